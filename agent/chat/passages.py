@@ -15,6 +15,8 @@ CANDIDATES_MAX: Final = 1024
 
 def candidates(corpus: Corpus, query: ContextQuery, words: list[Word]) -> Iterator[tuple[Hit, int]]:
     """With their sizes in bytes, the best first. Leaves out the texts that the prompt already has."""
+    if not words:
+        return iter(())
     scores = corpus.scorer(Wanted(terms_of(words), [])).for_prompt(words)
     scores[relevance.find(corpus.messages["fingerprint"], query.fingerprints)] = 0.0
     sizes = corpus.messages["bytes"]

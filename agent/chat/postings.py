@@ -1,7 +1,7 @@
 """The contents of a segment of `message_index`: a directory of its messages, and one posting for each different term of each message.
 
 A term selects its posting's page, and each page is one index row. A search therefore reads a segment's directory, and one row for each
-term. Prefixes have pages of their own, which are compressed: they are many, and only one is ever read.
+word. Prefixes have pages of their own, which are compressed: they are many, and only one is ever read.
 """
 
 import zlib
@@ -24,8 +24,10 @@ from agent.documents.indexes import terms
 from agent.documents.indexes.terms import Rows
 from agent.documents.storage.batches import Term, name_hash
 
-PAGE_POSTINGS: Final = 1024
+PAGE_POSTINGS: Final = 256
 """Pages of words hold up to this many on average."""
+PAGES_MIN: Final = 16
+"""A segment that would have fewer has one, since a query would read most of them."""
 PAUSE_S: Final = 6 * 3600
 _POSTING: Final = numpy.dtype([("term", "<u4"), ("position", "<u2"), ("count", "<u2")])
 """`position` numbers the segment's messages."""
@@ -81,6 +83,8 @@ def build(key: DocumentKey, entries: list[Entry], *, is_full: bool) -> tuple[Seg
             prefix_terms.append([term for word in analysis.words for term in word.prefixes])
     postings = _count(word_terms)
     page_count = 1 << (len(postings) // PAGE_POSTINGS).bit_length()
+    if page_count < PAGES_MIN:
+        page_count = 1
     messages = numpy.array(directory, _MESSAGE)
     word_count = int(messages["words"].sum())
     pages = {_DIRECTORY: messages.tobytes(), **_paginate(_WORDS, postings, page_count)}

@@ -4,6 +4,7 @@ Scores are BM25, with statistics from the searched texts alone. An answer often 
 share of the words of those just before and after it.
 """
 
+import math
 import os
 from typing import Any, Final, NamedTuple
 
@@ -20,6 +21,8 @@ LENGTH_WEIGHT: Final = 0.3
 """BM25's k1 and b. The texts are short, and a longer one usually does say more."""
 REACH: Final = 8
 """A topic lasts for about this many messages in each direction."""
+COMMON_HOLDERS: Final = 128
+"""A word in more texts than this, and in over 1% of all, marks no topic. Not spreading it saves most of the work."""
 PROMPT_WORDS_MAX: Final = 24
 """Only the rarest words of a long message select the quotes."""
 _ALONE: Final = numpy.ones(1)
@@ -78,11 +81,13 @@ def trait_bit(trait: int) -> int:
 
 
 def find(terms: Array, wanted: list[int]) -> Array:
-    """The indexes of the wanted terms. A table of their low bits rules out most others at once."""
+    """The indexes of the wanted terms. A table of their high bits rules out most others at once."""
     table = numpy.zeros(1 << 16, bool)
-    table[[term & 0xFFFF for term in wanted]] = True
-    likely = numpy.flatnonzero(table.take(terms & 0xFFFF))
-    return likely[numpy.isin(terms[likely], wanted)]
+    table[[term >> 16 for term in wanted]] = True
+    high_bits = terms[:, None].view("<u2")[:, 1]
+    likely = numpy.flatnonzero(table[high_bits])
+    ordered = numpy.sort(numpy.array(wanted, numpy.uint32))
+    return likely[ordered.take(ordered.searchsorted(terms[likely]), mode="clip") == terms[likely]]
 
 
 def _scaled(scores: Array) -> Array:
@@ -95,27 +100,36 @@ class Scorer:
     def __init__(self, texts: Texts, occurrences: Occurrences) -> None:
         self._texts = texts
         self._occurrences = occurrences
+        order = occurrences.terms.argsort()
+        terms, starts = numpy.unique(occurrences.terms[order], return_index=True)
+        self._rows = dict(zip(terms.tolist(), numpy.split(order, starts[1:]), strict=False))
         self._count = len(texts.lengths)
         self._places = numpy.arange(self._count) + REACH * (texts.groups + 1)
         self._norms = 1 - LENGTH_WEIGHT + LENGTH_WEIGHT * texts.lengths / max(texts.lengths.mean(), 1.0)
 
     def _column(self, spellings: tuple[int, ...]) -> _Column:
         found = self._occurrences
-        rows = numpy.concatenate([numpy.flatnonzero(found.terms == term) for term in spellings])
-        texts, firsts = numpy.unique(found.texts[rows], return_index=True)
-        return _Column(texts, found.counts[rows[firsts]] / self._norms[texts])
+        parts = [self._rows[term] for term in spellings if term in self._rows]
+        rows = numpy.concatenate(parts) if parts else numpy.arange(0)
+        if len(parts) > 1:  # a text counts once, however many spellings it has
+            _, firsts = numpy.unique(found.texts[rows], return_index=True)
+            rows = rows[firsts]
+        texts = found.texts[rows]
+        return _Column(texts, found.counts[rows] / self._norms[texts])
 
     def _bm25(self, columns: list[_Column], kernel: Array) -> Array:
         """From 0 to 1. `kernel` has the shares that a text gives to those around it."""
         offsets = numpy.arange(len(kernel)) - len(kernel) // 2
+        close = abs(offsets) <= len(_NEIGHBOURS) // 2
         scores = numpy.zeros(self._places[-1] + REACH + 1)
         frequencies = numpy.zeros_like(scores)
         total = 0.0
         for column in columns:
             holders = len(column.texts)
-            rarity = numpy.log(1 + (self._count - holders + 0.5) / (holders + 0.5))
-            reached = (self._places[column.texts, None] + offsets).ravel()
-            numpy.add.at(frequencies, reached, (column.frequencies[:, None] * kernel).ravel())
+            rarity = math.log(1 + (self._count - holders + 0.5) / (holders + 0.5))
+            used = close if holders > max(COMMON_HOLDERS, self._count // 100) else slice(None)
+            reached = (self._places[column.texts, None] + offsets[used]).ravel()
+            numpy.add.at(frequencies, reached, (column.frequencies[:, None] * kernel[used]).ravel())
             summed = frequencies[reached]
             scores[reached] += rarity * summed / (summed + SATURATION)  # a repeated index counts once
             frequencies[reached] = 0.0

@@ -42,13 +42,15 @@ _TIME_WORDS: Final = frozenset(
 )
 _NAME_OR_NUMBER: Final = re.compile(r'[a-z] ["A-Z]\w\w|\d')
 _STEMMED_LENGTH_MAX: Final = 40
+_START_BITS: Final = 0x1FF
 _ROOT_LENGTH: Final = 4
 _PREFIX_LENGTHS: Final = range(3, 13)
 QUERY_WORDS_MAX: Final = 64
 
 
 def _term(text: str) -> int:
-    return crc32(text.encode())
+    """The low bits depend only on the first letters, so that an index can keep the terms of one word together."""
+    return crc32(text.encode()) & ~_START_BITS | crc32(text[:3].encode()) & _START_BITS
 
 
 ASKS: Final = _term("?asks")
@@ -123,7 +125,7 @@ def _stemmed_word(word: str, languages: tuple[str, ...]) -> Word:
     language = language_of(word)
     if language == ENGLISH:
         main = stem(plain, ENGLISH)
-        others = {"~" + _unaccented(stem(word, other)) for other in languages if word.isalpha() and len(word) > 2}
+        others = {_unaccented(stem(word, other)) + "~" for other in languages if word.isalpha() and len(word) > 2}
     else:
         main = _unaccented(stem(word, language))
         others = {plain, _unaccented(stem(main or word, language))} - {main}  # a stemmer may cut a base form further than an inflected one

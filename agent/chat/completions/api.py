@@ -131,7 +131,7 @@ class CompletionsApi:
         character = self._characters.get(request.model)
         if character is None:
             raise ApiError(404, "model_not_found", f"model: found {request.model[:100]!r}, expected a persona from GET /v1/models", NO)
-        caller = identify(call, token, request.model, request.user)
+        caller = identify(call, token, request)
         return Turn(LocalDocuments(self._server, token), character, caller, request, self._server.config.timeout * PATIENCE_SHARE)
 
     async def _call_model(self, call: Call, turn: Turn, request_id: str) -> None:

@@ -4,6 +4,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 from urllib.parse import unquote
 
+from agent.chat.completions.transcript import CompletionRequest
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError, bad
 from agent.runtime.api.user_grant import VerifiedToken
@@ -12,6 +13,7 @@ from agent.runtime.api.user_request import TOKEN_PARAMETER, forbidden
 Verifier = Callable[[bytes], VerifiedToken]
 USER_LENGTH_MAX: Final = 128
 CONVERSATION_LENGTH_MAX: Final = 200
+_TEMPORARY_CHATS: Final = ("local:", "temporary:")
 
 
 class Caller(NamedTuple):
@@ -52,11 +54,12 @@ def _header(call: Call, *names: bytes) -> str:
         raise bad(names[0].decode(), value, "UTF-8") from None
 
 
-def identify(call: Call, token: VerifiedToken | None, persona: str, user_in_body: str) -> Caller:
+def identify(call: Call, token: VerifiedToken | None, request: CompletionRequest) -> Caller:
     """With a token, the body's `user` is only the client's own name for its user. Raises ApiError."""
+    persona = request.model
     if not may_chat(token, persona):
         raise forbidden(f"the token has no write access to the conversations of {persona[:100]!r}")
-    user = _header(call, b"pilotfish-user", b"x-openwebui-user-id") or user_in_body
+    user = _header(call, b"pilotfish-user", b"x-openwebui-user-id") or request.user
     if token is not None:
         user = token.grant.user
         if _header(call, b"pilotfish-user") not in ("", user):
@@ -65,10 +68,19 @@ def identify(call: Call, token: VerifiedToken | None, persona: str, user_in_body
         raise bad("user", user, "a user token as the API key, or the user's ID in `user` or the header Pilotfish-User")
     if len(user) > USER_LENGTH_MAX or "/" in user or not user.isprintable() or user == persona:
         raise bad("user", user, f"at most {USER_LENGTH_MAX} printable characters, without a slash, other than the persona's name")
+    return Caller(user, token, _named_conversation(call, user), _wants_storage(call, request))
+
+
+def _wants_storage(call: Call, request: CompletionRequest) -> bool | None:
+    """Open WebUI sends its tasks under their chat's ID, where one would pass for an edit of the first message."""
     store = _header(call, b"pilotfish-store").lower()
     if store not in ("", "true", "false"):
         raise bad("Pilotfish-Store", store, "true or false")
-    return Caller(user, token, _named_conversation(call, user), store == "true" if store else None)
+    if store:
+        return store == "true"
+    chat = _header(call, b"x-openwebui-chat-id")
+    is_task = bool(chat) and len(request.transcript) == 1 and not request.is_streamed
+    return False if is_task or chat.startswith(_TEMPORARY_CHATS) else None
 
 
 def _named_conversation(call: Call, user: str) -> str:

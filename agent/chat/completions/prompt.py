@@ -43,9 +43,9 @@ def quote_memory(source: str, text: str) -> Quote:
     return Quote("About the user:\n", (-1.0, 0), source, "-", text)
 
 
-def quote_passage(passage: Passage, user: str) -> Quote:
+def quote_passage(passage: Passage, user: str, persona: str) -> Quote:
     heading = time.strftime("On %Y-%m-%d:\n", time.gmtime(passage.time))
-    speaker = "User:" if passage.author == user else "You:"
+    speaker = {user: "User:", persona: "You:"}.get(passage.author, "Other:")
     return Quote(heading, (passage.time, passage.order), f"{passage.conversation}#{passage.id}", speaker, passage.content)
 
 

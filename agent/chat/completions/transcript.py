@@ -42,6 +42,7 @@ class SentMessage(NamedTuple):
 class _Known(Struct):
     model: str
     messages: Annotated[list[dict[str, Any]], Meta(min_length=1, max_length=TRANSCRIPT_MESSAGES_MAX)]
+    stream: bool | None = None
     user: str | None = None
     safety_identifier: str | None = None
 
@@ -49,6 +50,7 @@ class _Known(Struct):
 class CompletionRequest(NamedTuple):
     model: str
     user: str
+    is_streamed: bool
     fields: dict[str, Raw]
     instructions: list[SentMessage]
     transcript: list[SentMessage]
@@ -73,7 +75,8 @@ def parse_request(body: bytes) -> CompletionRequest:
     prefill = messages.pop() if messages[-1].role == ASSISTANT else None
     instructions = [message for message in messages if message.role in INSTRUCTION_ROLES]
     transcript = [message for message in messages if message.role not in INSTRUCTION_ROLES]
-    return CompletionRequest(known.model, known.user or known.safety_identifier or "", fields, instructions, transcript, prefill)
+    user = known.user or known.safety_identifier or ""
+    return CompletionRequest(known.model, user, bool(known.stream), fields, instructions, transcript, prefill)
 
 
 def _read_message(place: int, payload: dict[str, Any]) -> SentMessage:

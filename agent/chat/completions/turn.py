@@ -64,7 +64,7 @@ class Turn:
     async def prepare(self, budget_bytes: int) -> None:
         """Recognize the chat, and choose the quotes. Raises ApiError (401) for a revoked token."""
         request = self._request
-        may_guess = self.caller.wants_storage is None
+        may_guess = self.caller.wants_storage is not True
         is_task = not request.transcript or (may_guess and background_calls.is_task(request))
         if is_task:
             await self._attempt(self._context(ContextQuery(self.caller.user)))  # only checks the token
@@ -137,7 +137,7 @@ class Turn:
         memories = [prompt.quote_memory(f"memory#{one.id}", one.content) for one in context.memories]
         superseded = self._chat.alignment.superseded_ids()
         passages = [one for one in context.passages if one.conversation != self._chat.conversation or one.id not in superseded]
-        return [lore, memories, [prompt.quote_passage(passage, self.caller.user) for passage in passages]]
+        return [lore, memories, [prompt.quote_passage(passage, self.caller.user, self._persona.name) for passage in passages]]
 
     # -- while the model writes
 

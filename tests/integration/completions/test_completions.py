@@ -6,6 +6,7 @@ import secrets
 import sqlite3
 import threading
 from contextlib import closing
+from random import Random
 
 import httpx
 import openai
@@ -17,6 +18,7 @@ from tests.harness.access import token
 from tests.harness.agent import ROOT, AgentProcess
 from tests.harness.completions import BREAK, USAGE, ScriptedModel
 from tests.harness.documents.regions import DocumentRegions
+from tests.harness.postgres.server import PostgresServer
 from tests.harness.wait import wait_until
 
 CARD = {
@@ -206,6 +208,20 @@ def test_chats_that_begin_alike_stay_apart(ann):
     assert ann.message_counts() == [7, 7, 9]
 
 
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in (1, 2, 3))])
+def test_the_stored_chat_follows_a_client_that_moves_at_random(ann, seed):
+    random = Random(seed)
+    visited = [ann.say([model_says("Welcome!")], "Hello", "Yes")]
+    for step in range(40):
+        transcript = random.choice([visited[-1], visited[-1], random.choice(visited)])
+        kept = random.choice([len(transcript), len(transcript), random.randrange(3, len(transcript))])
+        text = random.choice(["Yes", "Go on", f"Step {step}"])
+        regenerates = transcript[kept - 1]["role"] == "user" and random.random() < 0.7
+        visited.append(ann.say(transcript[:kept], None if regenerates else text))
+        assert ann.stored() == visited[-1], step
+    assert len(ann.message_counts()) == 1
+
+
 def test_a_header_names_the_chat(ann):
     for text in ("Hello", "Good day"):
         transcript = ann.say([], text, "More", extra_headers={"Pilotfish-Chat": "inn"})
@@ -223,6 +239,8 @@ def test_background_calls_are_not_stored(model, ann):
     ):
         ann.send(messages)
         assert (ann.headers["Pilotfish-Stored"], model.request["messages"][-1]) == ("false; reason=background", messages[-1])
+    ann.send([user_says("Pick an emoji")], extra_headers={"X-OpenWebUI-Chat-Id": "1"})
+    ann.say([], "Off the record", extra_headers={"X-OpenWebUI-Chat-Id": "temporary:1"})
     ann.send([user_says("A secret")], extra_headers={"Pilotfish-Store": "false"})
     assert ann.message_counts() == [2]
 
@@ -294,6 +312,24 @@ def test_the_model_answers_while_storage_hangs(model, tmp_path):
             assert transcript[1]["content"].startswith("Reply") and ann.headers["Pilotfish-Stored"].startswith("false; reason=")
         wait_until(lambda: ann.say(transcript, "Hello again") and ann.chat, "storage to work again")
         assert ann.stored()[:3] == [*transcript, user_says("Hello again")]
+
+
+@pytest.mark.slow
+def test_the_model_answers_while_postgresql_is_down(model):
+    with (
+        PostgresServer() as server,
+        AgentProcess({**model.sections(), "documents": {"postgres": server.url()}}) as agent,
+        Sidecar(agent.addresses["api"][0], timeout_s=60) as sidecar,
+    ):
+        ann = User(agent, sidecar)
+        transcript = ann.say([], "Hello")
+        server.kill()
+        transcript = ann.say(transcript, "My sister is called Liv.")
+        assert transcript[-1]["content"].startswith("Reply") and ann.headers["Pilotfish-Stored"].startswith("false; reason=")
+        server.start()
+        wait_until(lambda: ann.say(transcript, "Hello again") and ann.chat, "storage to work again")
+        ann.say([], "Who is my sister?")
+        assert "Liv" in model.recalled and ann.message_counts() == [2, 6]
 
 
 # -- access

@@ -104,7 +104,7 @@ def indexed(monkeypatch):
 def test_search_agrees_with_the_messages(tmp_path, monkeypatch):
     monkeypatch.setattr(message_indexer, "SEGMENT_ENTRIES_MAX", 7)
     monkeypatch.setattr(message_indexer, "STEP_BYTES", 2 * message_indexer.SEGMENT_COST_BYTES)
-    monkeypatch.setattr(postings, "PAGE_POSTINGS", 4)
+    monkeypatch.setattr(postings, "PAGE_POSTINGS", 2)
     random, nouns = Random(1), ["wolf", "ale", "sword", "moon", "竜", "oak"]
 
     async def scenario():
