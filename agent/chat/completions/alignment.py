@@ -1,6 +1,6 @@
 """Compares a resent transcript with the end of a stored chat. It does no I/O."""
 
-from difflib import SequenceMatcher
+from collections import defaultdict
 from itertools import pairwise
 from typing import Final, NamedTuple
 
@@ -11,6 +11,7 @@ from pilotfish.conversations import Alternative, Message
 GENERATED_BY: Final = "generated_by"
 """The metadata key that names the model of a reply that this endpoint has relayed."""
 CONVINCING_MATCHES: Final = 3
+DISTINCTIVE_LENGTH: Final = 40
 SHARED_OPENING_MAX: Final = 24
 """More common messages than this are no greeting or examples."""
 DELETED_MESSAGES_MAX: Final = 4
@@ -38,14 +39,8 @@ class KeptMessage:
             return sent == self.identity
         return self.identity.text.startswith(sent.text) and sent.tool_calls in ((), self.identity.tool_calls)
 
-    def identity_among(self, sent: set[Identity]) -> Identity:
-        """The identity under which the client has this message, if it does."""
-        for identity in (self.identity, *self.versions):
-            if identity in sent:
-                return identity
-        if self.message.status == "complete":
-            return self.identity
-        return max(filter(self.shows, sent), default=self.identity)
+    def has(self, sent: Identity) -> bool:
+        return sent in self.versions or self.shows(sent)
 
 
 class Pair(NamedTuple):
@@ -54,22 +49,64 @@ class Pair(NamedTuple):
     sent: int
     kept: int
 
+    def moved(self, steps: int) -> "Pair":
+        return Pair(self.sent + steps, self.kept + steps)
+
 
 _BEFORE_START: Final = Pair(-1, -1)
 
 
-def _find_matches(transcript: list[SentMessage], history: list[KeptMessage]) -> list[Pair]:
-    skipped = max(len(transcript) - ALIGNED_MESSAGES, 0)
-    sent = [message.identity for message in transcript[skipped:]]
-    distinct = set(sent)
-    kept = [message.identity_among(distinct) for message in history]
-    blocks = SequenceMatcher(None, sent, kept, autojunk=False).get_matching_blocks()
-    matches = [Pair(skipped + block.a + offset, block.b + offset) for block in blocks for offset in range(block.size)]
-    if len(matches) > 1:
-        previous, last = matches[-2:]
-        if history[last.kept].role == USER and last.kept - previous.kept > last.sent - previous.sent:
-            matches.pop()  # a short message such as "Yes" also occurs later in the chat
-    return matches
+class _Matcher:
+    """Walks through both lists. After a difference, only a reply or a long message can resume the walk, since "Yes" may occur anywhere."""
+
+    def __init__(self, transcript: list[SentMessage], history: list[KeptMessage]) -> None:
+        self._sent = [message.identity for message in transcript]
+        self._history = history
+        self._places: dict[Identity, list[int]] = defaultdict(list)
+        for place, kept in enumerate(history):
+            for identity in {kept.identity, *kept.versions}:
+                self._places[identity].append(place)
+
+    def matches(self, *, is_whole: bool) -> list[Pair]:
+        start = Pair(max(len(self._sent) - ALIGNED_MESSAGES, 0), 0)
+        run = self._next_run(start)
+        if is_whole and not start.sent and not (run and run[0].sent == 0):
+            run = self._run_through(start, start) or run
+        run = run or self._last_question(start)
+        found: list[Pair] = []
+        while run:
+            found += run
+            run = self._next_run(found[-1].moved(1))
+        return found
+
+    def _is_match(self, pair: Pair, start: Pair) -> bool:
+        is_inside = start.sent <= pair.sent < len(self._sent) and start.kept <= pair.kept < len(self._history)
+        return is_inside and self._history[pair.kept].has(self._sent[pair.sent])
+
+    def _run_through(self, pair: Pair, start: Pair) -> list[Pair]:
+        """The consecutive matches around a pair, from `start` on."""
+        while self._is_match(pair.moved(-1), start):
+            pair = pair.moved(-1)
+        run = []
+        while self._is_match(pair, start):
+            run.append(pair)
+            pair = pair.moved(1)
+        return run
+
+    def _next_run(self, start: Pair) -> list[Pair]:
+        for index in range(start.sent, len(self._sent)):
+            identity = self._sent[index]
+            if identity.role == USER and len(identity.text) < DISTINCTIVE_LENGTH:
+                continue
+            places = [place for place in self._places.get(identity, ())[-ALIGNED_MESSAGES:] if place >= start.kept]
+            if places:
+                return max((self._run_through(Pair(index, place), start) for place in reversed(places)), key=len)
+        return []
+
+    def _last_question(self, start: Pair) -> list[Pair]:
+        """For a transcript that has been cut down to it."""
+        questions = [place for place, kept in enumerate(self._history) if kept.role == USER]
+        return self._run_through(Pair(start.sent, questions[-1]), start) if questions else []
 
 
 class Alignment:
@@ -78,7 +115,7 @@ class Alignment:
     def __init__(self, transcript: list[SentMessage], history: list[KeptMessage], *, is_whole: bool) -> None:
         self.transcript = transcript
         self.history = history
-        self.matches = _find_matches(transcript, history)
+        self.matches = _Matcher(transcript, history).matches(is_whole=is_whole)
         self._is_whole = is_whole
         end = self.matches[-1] if self.matches else self._end_without_matches()
         self.last = history[end.kept] if end.kept >= 0 else None
@@ -115,7 +152,7 @@ class Alignment:
             distance = match.sent - previous.sent
             is_anchored = previous != _BEFORE_START or self._is_whole
             if is_anchored and distance == match.kept - previous.kept:
-                pairs += [Pair(previous.sent + step, previous.kept + step) for step in range(1, distance)]
+                pairs += [previous.moved(step) for step in range(1, distance)]
             pairs.append(match)
         return [pair for pair in pairs if self._is_changed(pair)]
 

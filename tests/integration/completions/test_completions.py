@@ -222,6 +222,16 @@ def test_the_stored_chat_follows_a_client_that_moves_at_random(ann, seed):
     assert len(ann.message_counts()) == 1
 
 
+def test_a_model_that_repeats_itself_confuses_nothing(model, ann):
+    model.replies += ["I see."] * 8
+    first = ann.say([], "One", "Two", "Two")
+    assert ann.say([], "Red", "Green") == ann.stored()
+    rest = ann.say(first[3:], "Three", "Two")
+    assert ann.stored() == first[:3] + rest
+    assert ann.say(first[:2], "Four") == ann.stored()
+    assert len(ann.message_counts()) == 2
+
+
 def test_a_header_names_the_chat(ann):
     for text in ("Hello", "Good day"):
         transcript = ann.say([], text, "More", extra_headers={"Pilotfish-Chat": "inn"})
