@@ -143,9 +143,14 @@ class Recall:
         shared_memories = [stored for found in shared.value for stored in found]
         names: list[str] = []
         text_scores: dict[str, float] = {}
+        must_scan = query.text is not None or bool(query.where)
+        is_indexed = must_scan and await self._is_indexed(query.partitions)
         for ranking in rankings:
             covered_shared = [stored for stored in shared_memories if ranking.covers(stored.memory)]
-            candidates = await self._candidates(ranking, query, covered_shared)
+            if must_scan:
+                candidates = await self._scan_candidates(ranking, query, covered_shared, is_indexed=is_indexed)
+            else:
+                candidates = await self._candidates(ranking, query)
             names += candidates.documents
             text_scores |= candidates.text_scores
         keys = [DocumentKey(COLLECTION, name) for name in dict.fromkeys(names)]
@@ -173,15 +178,13 @@ class Recall:
         applied = self._service.state.applied
         return merge(*(applied[partition % len(applied)].get(COLLECTION, EMPTY).heads for partition in partitions))
 
-    async def _candidates(self, ranking: Ranking, query: PartQuery, shared: list[StoredMemory]) -> Candidates:
-        if query.text is not None or query.where:
-            return await self._scan_candidates(ranking, query, shared)
+    async def _candidates(self, ranking: Ranking, query: PartQuery) -> Candidates:
         if query.vector:
             return Candidates(await self._nearest(ranking, query, query.limit), {})
         by_server = await self._scanner.run(query.partitions, partial(ranking.select, count=query.limit))
         return Candidates([rank.document for ranks in by_server for rank in ranks], {})
 
-    async def _scan_candidates(self, ranking: Ranking, query: PartQuery, shared: list[StoredMemory]) -> Candidates:
+    async def _scan_candidates(self, ranking: Ranking, query: PartQuery, shared: list[StoredMemory], *, is_indexed: bool) -> Candidates:
         await import_scoring()
         from agent.chat.relevance import best_first
         from agent.chat.text_search import MemoryScan
@@ -196,7 +199,7 @@ class Recall:
 
         unindexed = shared
         by_server = []
-        if await self._is_indexed(query.partitions):
+        if is_indexed:
             by_server = await self._scanner.run(query.partitions, scan_index, slow=ranking.user is None)
         else:
             unindexed = shared + await self._read_all(ranking, query.partitions)

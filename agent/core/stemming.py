@@ -3,6 +3,7 @@
 The script selects the language. Words in Latin script are stemmed as English, and also in the language that their text seems to be in.
 """
 
+import re
 import unicodedata
 from collections.abc import Iterable
 from typing import Final
@@ -36,6 +37,8 @@ _COMMON_WORDS: Final = {
 _SIGNS: Final = {language: frozenset(words.split()) for language, words in _COMMON_WORDS.items()}
 LATIN_LANGUAGES: Final = tuple(_SIGNS)
 """Besides English."""
+_ARABIC_ARTICLE: Final = re.compile("^[وف]?(?:[بك]?ال|لل)(?=...)")
+"""With the particles before it. Snowball removes endings first, and then leaves the article on a short stem."""
 _IRREGULAR: Final = dict(
     pair.split(":")
     for pair in """
@@ -71,4 +74,6 @@ def stem(word: str, language: str) -> str:
 
     if language == ENGLISH:
         word = _IRREGULAR.get(word, word)
+    elif language == "arabic":
+        word = _ARABIC_ARTICLE.sub("", word)
     return str(Stemmer(language, 0).stemWord(word)) or word

@@ -27,6 +27,7 @@ def finds(query, text):
         ("gatto", "Ho due gatti"),
         ("kitap", "Bu kitaplar benim"),
         ("كتاب", "قرأتُ الكِتاب"),
+        ("سكين", "أخذ السكين"),
         ("δράκος", "Είδα δύο δράκους"),
         ("Who is Will?", "Will is my brother"),
         ("Can", "I met Can today"),
