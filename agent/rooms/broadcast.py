@@ -16,8 +16,7 @@ PAUSE_MAX_S: Final = 0.04
 
 
 class Broadcaster:
-    def __init__(self, before_flush: Callable[[], None]) -> None:
-        self._before_flush = before_flush
+    def __init__(self) -> None:
         self.clients: set[Client] = set()
         self._loop = asyncio.get_running_loop()
         self._updates: list[Update] = []
@@ -59,7 +58,6 @@ class Broadcaster:
             resume()
 
     def _flush(self) -> None:
-        self._before_flush()
         updates, self._updates = self._updates, []
         states, self._states = self._states, {}
         self._scheduled = False

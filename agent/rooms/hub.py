@@ -3,10 +3,10 @@
 import asyncio
 from typing import Final
 
+from agent.rooms.clock import RoomClock
 from agent.rooms.config import RoomsConfig
 from agent.rooms.interfaces import CloseCode, RoomStore
 from agent.rooms.room import Room
-from agent.rooms.saver import SaveClock
 from agent.rooms.stats import RoomStats
 from agent.runtime.log import Logger
 from agent.runtime.timer_wheel import TimerWheel
@@ -31,7 +31,7 @@ class RoomHub:
         self._store = store
         self._log = log
         self._sweep_at = 0.0
-        self._clock = SaveClock()
+        self._clock = RoomClock()
         self._collecting = asyncio.Lock()
         self._memory_is_short = False
 

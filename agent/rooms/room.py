@@ -15,9 +15,10 @@ from agent.core.yjs.nesting import NestingBound, measure
 from agent.core.yjs.replica import Applied, Replica
 from agent.core.yjs.update import Update, merge, parse
 from agent.rooms.broadcast import Broadcaster
+from agent.rooms.clock import RoomClock
 from agent.rooms.interfaces import Client, CloseCode, RoomError, RoomStore
 from agent.rooms.relayed import RelayedEdits
-from agent.rooms.saver import SaveClock, Saver
+from agent.rooms.saver import Saver
 from agent.rooms.stats import RoomStats
 from agent.runtime.log import Logger
 
@@ -41,14 +42,14 @@ class Room:
         stats: RoomStats,
         log: Logger,
         has_memory_for: Callable[[int], bool],
-        clock: SaveClock,
+        clock: RoomClock,
     ) -> None:
         self.name = name
         self.replica = Replica()
         self.awareness = Awareness()
         self.admission = Admission()
         self.saver = Saver(partial(store.append, name), self._on_storage_error, clock)
-        self.broadcaster = Broadcaster(self._relay)
+        self.broadcaster = Broadcaster()
         self.clients: set[Client] = set()
         self.nesting = NestingBound()
         self.analyzing = asyncio.Lock()
@@ -58,6 +59,7 @@ class Room:
         self._loop = asyncio.get_running_loop()
         self.last_left_at = self._loop.time()
         self._store = store
+        self._clock = clock
         self._size_max = size_max
         self._stats = stats
         self._log = log
@@ -95,6 +97,8 @@ class Room:
             self._stats.updates += 1
             self._snapshots_allowed = 2  # the first cannot replace an edit that is still being saved
             self.saver.add(change)
+            if not self._to_relay:
+                self._clock.at_next_relay(self._relay)
             self._to_relay.append(change)
         return complete
 
@@ -212,7 +216,7 @@ class Room:
     def _relay(self) -> None:
         """Send the local edits to the room's other agents. Those that cannot go from memory go through storage."""
         updates, self._to_relay = self._to_relay, []
-        if not updates or self.closed:
+        if self.closed:
             return
         merged = merge(updates)
         is_relayed = merged.size <= INLINE_BYTES_MAX and self._store.relay(self.name, merged.encode())

@@ -7,32 +7,15 @@ from itertools import accumulate
 from typing import Final
 
 from agent.core.yjs.update import Update, merge
+from agent.rooms.clock import SAVE_INTERVAL_S, RoomClock
 from agent.rooms.interfaces import RoomError
 
-INTERVAL_S: Final = 0.2
-"""All rooms of all agents save at multiples of this on the wall clock, so that an owner commits them together."""
 BATCH_BYTES: Final = 1024 * 1024
 RETRY_S: Final = 1.0
 
 
-class SaveClock:
-    """Wakes an agent's savers in one iteration of the event loop."""
-
-    def __init__(self) -> None:
-        self._waiting: list[asyncio.Event] = []
-
-    def set_when_due(self, event: asyncio.Event) -> None:
-        if not self._waiting:
-            asyncio.get_running_loop().call_later(INTERVAL_S - time.time() % INTERVAL_S, self._on_due)
-        self._waiting.append(event)
-
-    def _on_due(self) -> None:
-        while self._waiting:
-            self._waiting.pop().set()
-
-
 class Saver:
-    def __init__(self, write: Callable[[bytes], Awaitable[None]], on_error: Callable[[RoomError], None], clock: SaveClock) -> None:
+    def __init__(self, write: Callable[[bytes], Awaitable[None]], on_error: Callable[[RoomError], None], clock: RoomClock) -> None:
         self.unsaved_bytes = 0
         self.task: asyncio.Task[None] | None = None
         self._write = write
@@ -62,12 +45,12 @@ class Saver:
         """Save without waiting for the other rooms, at most once in an interval."""
         now = time.monotonic()
         if self._unsaved and now >= self._may_hurry_at:
-            self._may_hurry_at = now + INTERVAL_S
+            self._may_hurry_at = now + SAVE_INTERVAL_S
             self._is_due.set()
 
     async def _run(self) -> None:
         while self._unsaved:
-            self._clock.set_when_due(self._is_due)
+            self._clock.at_next_save(self._is_due.set)
             await self._is_due.wait()
             self._is_due = asyncio.Event()
             fitting = sum(size <= BATCH_BYTES for size in accumulate(update.size for update in self._unsaved))
