@@ -144,7 +144,8 @@ _CONVERSATIONS: Final = (
         "personas/{name}/pop",
         "conversations.pop_message",
         summary="Delete a message if it is the last of the selected branch, or else fail with 409",
-        query=(*CONSISTENCY, CONVERSATION, Parameter("id", "The message's ID")),
+        query=(*CONSISTENCY, CONVERSATION, required(Parameter("id", "The message's ID"))),
+        response=DocumentWritten,
         access=rules.write_persona,
     ),
     DocumentEndpoint(

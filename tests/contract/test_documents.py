@@ -353,6 +353,8 @@ def test_responses_match_the_openapi_description(store):
                 assert status == (404 if "replicas" in path or "erasure" in path else 409 if needs_cluster else 200), (path, body)
                 schema = operations[method]["responses"][str(status)]["content"]["application/json"]["schema"]
                 jsonschema.validate(body, {**schema, "components": description["components"]})
+                if path.endswith("/pop"):  # the later routes need the message
+                    store.call("POST", "personas/x/messages", bodies["post messages"])
 
 
 def test_parameters_described_as_required_are_required(store):
