@@ -1,7 +1,6 @@
 """The HTTP API for a persona's memories, emotions and relationships."""
 
 import asyncio
-import secrets
 import time
 from functools import partial
 from typing import Final
@@ -13,17 +12,18 @@ from agent.chat.layout import ChatRequests
 from agent.chat.memories import Memories
 from agent.chat.recall import Recall
 from agent.chat.relationships import Relationships
+from agent.chat.request_names import new_id, persona_name, required_id
 from agent.chat.routing import user_in
 from agent.core.clocks.vector import merge
 from agent.core.crdt.document import Document
 from agent.core.crdt.editor import Editor
 from agent.core.crdt.render import Renderer
-from agent.documents.api.requests import Response, envelope, path_name, write_of
+from agent.documents.api.requests import Response, envelope, write_of
 from agent.documents.cache import DocumentKey
 from agent.documents.erasure.revocation import token_user
 from agent.documents.service import Versioned, check_name
 from agent.runtime.api.call import Call
-from agent.runtime.api.errors import NO, ApiError, bad
+from agent.runtime.api.errors import NO, ApiError
 
 _MEMORY: Final = Decoder(model.NewMemory)
 _RECALL: Final = Decoder(model.RecallQuery)
@@ -31,24 +31,6 @@ _SELECTION: Final = Decoder(model.MemorySelection)
 FORGET_BATCH: Final = 100
 _EMOTIONS: Final = Decoder(model.EmotionChange)
 _RELATIONSHIP: Final = Decoder(model.RelationshipChange)
-
-
-def new_id(call: Call) -> str:
-    """An ID for the memory or message that the request creates. A retry gets the same one."""
-    return call.plan.sender.idempotency or secrets.token_hex(12)
-
-
-def required_id(call: Call, expected: str) -> str:
-    if not (found := call.plan.text("id")):
-        raise bad("id", found, expected)
-    return found
-
-
-def persona_name(call: Call) -> str:
-    name = check_name("persona", path_name(call))
-    if "/" in name:
-        raise bad("persona", name, "a name without a slash")
-    return name
 
 
 def _checked(metadata: model.Metadata | None) -> model.Metadata | None:

@@ -10,7 +10,6 @@ from msgspec.json import Decoder
 from msgspec.structs import asdict, replace
 
 from agent.chat import ids
-from agent.chat.api import persona_name
 from agent.chat.context_model import Context, ContextQuery, Fact, Passage, SimilarChat
 from agent.chat.excerpts import excerpt
 from agent.chat.fingerprints import without_reasoning
@@ -18,6 +17,7 @@ from agent.chat.layout import ChatRequests
 from agent.chat.message_search import MessageSearch
 from agent.chat.model import COLLECTION
 from agent.chat.recall import Recall
+from agent.chat.request_names import persona_name
 from agent.chat.stored_message import merge_versions
 from agent.core.crdt.entries import Entry
 from agent.core.replication.partitions import partition_of

@@ -12,13 +12,13 @@ from msgspec.structs import replace
 
 from agent.chat import branches, deleted_branches, history, ids, importing, model
 from agent.chat import conversation_model as conversation
-from agent.chat.api import new_id, persona_name, required_id
 from agent.chat.conversation_changes import ConversationChanges, Delta, parse_cursor
 from agent.chat.conversation_listing import PAGE_MAX, ConversationListing, ConversationQuery
 from agent.chat.conversation_model import MESSAGES
 from agent.chat.layout import ChatRequests
 from agent.chat.pruning import Pruner
 from agent.chat.replies import Replies, ReplyKey
+from agent.chat.request_names import new_id, persona_name, required_id
 from agent.core.crdt.editor import EditError, Editor
 from agent.core.crdt.entries import Entry
 from agent.core.crdt.partial import Selection

@@ -1,6 +1,5 @@
 """The HTTP API for streamed replies: write tokens, follow them, and stop or continue the reply. `replies.py` describes the design."""
 
-import re
 import time
 from collections.abc import Callable
 from functools import partial
@@ -10,20 +9,18 @@ from msgspec import UNSET
 from msgspec.json import Decoder
 from msgspec.structs import replace
 
-from agent.chat import conversation_model as conversation
-from agent.chat import ids, model, reply_model
-from agent.chat.api import persona_name, required_id
+from agent.chat import model, reply_model
 from agent.chat.conversation_api import conversation_key
 from agent.chat.layout import ChatRequests
-from agent.chat.payloads import checked_payload
 from agent.chat.replies import Replies, Reply, ReplyKey, Stored
 from agent.chat.reply_model import PARTS_BYTES_MAX, Output
+from agent.chat.reply_tokens import check_values, page_of, parse_cursor, spread_key, within_limits
+from agent.chat.request_names import persona_name, required_id
 from agent.chat.stored_message import INTERRUPTED, STOPPED, STREAMING, Alternative
-from agent.core.crdt.editor import EditError, encode_value
 from agent.documents.api.requests import Response, wait_time
 from agent.documents.erasure.revocation import token_user
 from agent.runtime.api.call import Call
-from agent.runtime.api.errors import NO, UNKNOWN, ApiError, bad
+from agent.runtime.api.errors import NO, UNKNOWN, ApiError
 from agent.runtime.api.user_request import forbidden
 
 COMPLETE: Final = "complete"
@@ -32,7 +29,6 @@ _TOO_LONG: Final = (
     f"a message has at most {model.MESSAGE_LENGTH_MAX} characters and {PARTS_BYTES_MAX} bytes of parts; "
     "the reply is stored up to there as interrupted, so put the rest into another message"
 )
-_CURSOR: Final = re.compile(r"([0-9]{1,18})(?:\.([0-9]{1,18}))?")
 _TOKENS: Final = Decoder(model.ReplyTokens)
 
 
@@ -42,63 +38,6 @@ def _not_found(key: ReplyKey) -> ApiError:
 
 def _status_of(version: Alternative) -> str:
     return COMPLETE if version.status is UNSET else version.status
-
-
-def _check_values(tokens: model.ReplyTokens) -> None:
-    """Refuse at once what could not be stored later."""
-    try:
-        if tokens.parts:
-            encode_value(tokens.parts)
-        if tokens.metadata is not None:
-            conversation.checked_metadata(tokens.metadata)
-        if tokens.payload is not None:
-            checked_payload(tokens.payload)
-    except EditError as error:
-        raise ApiError(413 if error.code == "too_large" else 400, error.code, str(error), NO) from None
-
-
-def _within_limits(tokens: model.ReplyTokens, output: Output) -> model.ReplyTokens:
-    """The request itself if it fits. Otherwise an interruption with as much as fits."""
-    room = max(model.MESSAGE_LENGTH_MAX - tokens.offset, 0)
-    parts_fit = output.has_room(tokens.parts_offset, tokens.parts)
-    if len(tokens.text) <= room and parts_fit:
-        return tokens
-    return replace(tokens, text=tokens.text[:room], parts=tokens.parts if parts_fit else [], end=INTERRUPTED)
-
-
-def is_plain_addition(tokens: model.ReplyTokens, reply: Reply) -> bool:
-    """Whether the tokens are valid, and only extend the reply in memory."""
-    try:
-        _check_values(tokens)
-    except ApiError:
-        return False
-    output = reply.output
-    if tokens.end is not None or tokens.run != reply.run or not reply.is_streaming:
-        return False
-    has_gap = tokens.offset > len(output.text) or tokens.parts_offset > output.parts_length
-    return not has_gap and _within_limits(tokens, output) is tokens
-
-
-def spread_key(persona: str, conversation: str, message: str, alternative: str) -> ReplyKey:
-    """Where a reply is, unless its conversation is still in the first layout."""
-    return ReplyKey(ids.spread(ids.conversation_id(persona, conversation), conversation), message, alternative)
-
-
-def parse_cursor(cursor: str) -> tuple[int, int | None]:
-    """The offsets in the text and in the parts. A reader that wants no parts has only the first."""
-    match = _CURSOR.fullmatch(cursor or "0")
-    if match is None:
-        raise bad("after", cursor, "a number, or the cursor of an earlier response")
-    return int(match[1]), None if match[2] is None else int(match[2])
-
-
-def page_of(output: Output, offset: int, parts_offset: int | None) -> Response:
-    page: Response = {"text": output.text[offset:], "cursor": str(max(offset, len(output.text)))}
-    if parts_offset is not None:
-        page["cursor"] = f"{page['cursor']}.{max(parts_offset, output.parts_length)}"
-        if pieces := output.pieces_after(parts_offset):
-            page["parts"] = pieces
-    return page
 
 
 class ReplyApi:
@@ -140,7 +79,7 @@ class ReplyApi:
 
     async def write(self, call: Call) -> Response:
         tokens = call.read_body(_TOKENS)
-        _check_values(tokens)
+        check_values(tokens)
         reply = await self._reply(call, tokens.run)
         if token_user(call.plan) not in ("", reply.stored.author):
             raise forbidden("only a message's author may stream into it")
@@ -164,7 +103,7 @@ class ReplyApi:
                 f"offset: the agent has only {len(output.text)} characters, and parts of length {output.parts_length}; send both from 0"
             )
             raise ApiError(409, "text_missing", detail, NO)
-        fitting = _within_limits(tokens, output)
+        fitting = within_limits(tokens, output)
         self._replies.write(reply, fitting)
         if fitting.end is None and reply.is_streaming:
             return {"status": STREAMING}

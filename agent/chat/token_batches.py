@@ -15,7 +15,7 @@ from msgspec.json import Decoder, encode
 
 from agent.chat.model import ReplyTokens
 from agent.chat.replies import Replies
-from agent.chat.reply_api import is_plain_addition, spread_key
+from agent.chat.reply_tokens import is_plain_addition, spread_key
 from agent.core.access import RequiredGrant
 from agent.core.replication.partitions import partition_of
 from agent.documents.forwarding.forwarder import Forwarder, Operation

@@ -14,9 +14,9 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
-from agent.chat.api import persona_name
 from agent.chat.replies import Replies, ReplyKey
-from agent.chat.reply_api import page_of, parse_cursor, spread_key
+from agent.chat.reply_tokens import page_of, parse_cursor, spread_key
+from agent.chat.request_names import persona_name
 from agent.chat.stored_message import STREAMING
 from agent.core.replication.partitions import partition_of
 from agent.documents.api.requests import wait_time

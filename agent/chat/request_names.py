@@ -1,0 +1,26 @@
+"""The persona and the ID that a request names."""
+
+import secrets
+
+from agent.documents.api.requests import path_name
+from agent.documents.service import check_name
+from agent.runtime.api.call import Call
+from agent.runtime.api.errors import bad
+
+
+def new_id(call: Call) -> str:
+    """An ID for the memory or message that the request creates. A retry gets the same one."""
+    return call.plan.sender.idempotency or secrets.token_hex(12)
+
+
+def required_id(call: Call, expected: str) -> str:
+    if not (found := call.plan.text("id")):
+        raise bad("id", found, expected)
+    return found
+
+
+def persona_name(call: Call) -> str:
+    name = check_name("persona", path_name(call))
+    if "/" in name:
+        raise bad("persona", name, "a name without a slash")
+    return name
