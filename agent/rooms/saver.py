@@ -26,10 +26,16 @@ class Saver:
         self._clock = clock
         self._is_due = asyncio.Event()
         self._may_hurry_at = 0.0
+        self._quiet_from = 0.0
 
     def add(self, update: Update) -> None:
+        """The first edit after a pause is saved at once, and later ones together with the other rooms'."""
         self._unsaved.append(update)
         self.unsaved_bytes += update.size
+        now = time.monotonic()
+        if now >= self._quiet_from:
+            self.hurry()
+        self._quiet_from = now + SAVE_INTERVAL_S
         if self.task is None:
             self.task = asyncio.create_task(self._run())
 

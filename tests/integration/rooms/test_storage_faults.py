@@ -136,3 +136,15 @@ def test_a_relayed_edit_is_saved_only_if_its_agent_fails_to(stored_as):
             assert room.text("text") == "one two"
 
     asyncio.run(run(FaultyStore(), FaultyStore()))
+
+
+def test_first_edit_after_a_pause_does_not_wait_for_the_other_rooms(monkeypatch):
+    monkeypatch.setattr("agent.rooms.clock.RoomClock.at_next_save", lambda clock, callback: None)
+    monkeypatch.setattr(FaultyStore, "relay", lambda store, name, update: True)
+
+    async def run(store):
+        async with serve(store) as (_, rooms), rooms.join("a") as room:
+            room.append_text("text", "first")
+            await until(lambda: store.updates)
+
+    asyncio.run(run(FaultyStore()))
