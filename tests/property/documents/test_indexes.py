@@ -51,7 +51,8 @@ def test_ranking_equals_scoring_every_memory(tmp_path, seed):
             memory_model.write(editor, memory_model.Memory("m", "", importance, 1000 - age, "ann"), b"")
             for term in memory_model.terms("p/memories/0", editor.document):
                 database.execute("INSERT INTO terms VALUES (0, '', ?, ?, ?, ?)", str(number), *term)
-        scores.append(memory_model.score(importance, 1000 - age, 1000, 1))
+        written_at = 1000 - age
+        scores.append(memory_model.score(importance, 1000 - written_at, half_life=1))
     for lowest in (False, True):
         ranks = Ranking("p", "ann", 1000, 1).select(Reader(database, None), 7, lowest=lowest)
         assert [rank.score for rank in ranks] == sorted(scores, reverse=not lowest)[:7]
