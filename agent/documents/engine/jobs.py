@@ -3,7 +3,7 @@
 import asyncio
 import traceback
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import nullcontext, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from enum import Enum, auto
 from types import MappingProxyType
 from typing import Any, Final, NamedTuple
@@ -170,7 +170,7 @@ class Engine:
             if not jobs or jobs[0].phase is not Phase.ALONE:
                 needs = [need for job in jobs for need in job.needs()]
                 self.store.prepare(needs, writes=writes, fresh=any(job.fresh for job in jobs))
-            with nullcontext() if writes else self.store.reading():
+            with nullcontext() if writes else _reading(self.store):
                 results += map(self._attempt, jobs[len(results) :])
             store = self.store
             received = store.received_keys()
@@ -307,6 +307,16 @@ class Engine:
         protocols = replicator.protocols()
         ownership = frozenset(store.owned), replicator.owners, replicator.links, store.lease_until
         return State(*common, replicas, replaced, replicator.active, *ownership, tuple(store.view.positions), store.down, protocols)
+
+
+@contextmanager
+def _reading(store: Store) -> Iterator[None]:
+    with store.reading():
+        store.is_reading = True
+        try:
+            yield
+        finally:
+            store.is_reading = False
 
 
 def _concerns_all_jobs(error: BaseException) -> bool:

@@ -1,8 +1,7 @@
 """The partitions that this agent owns. A batch reads with one statement and writes with another, for all of them on one server."""
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
 from typing import Final
 
@@ -379,14 +378,6 @@ class PartitionedStore(Store):
         if positions:
             self._update_view(positions)
         super().commit()
-
-    @contextmanager
-    def reading(self) -> Iterator[None]:
-        self.is_reading = True
-        try:
-            yield
-        finally:
-            self.is_reading = False
 
     def end_batch(self) -> None:
         for partition in self._used:
