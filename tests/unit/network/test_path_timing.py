@@ -68,3 +68,27 @@ def test_traffic_leaves_a_bad_link_and_returns(fault: Link, leaves_after_s: floa
     gateway = Gateway()
     assert gateway.seconds_until("detour", fault) == pytest.approx(leaves_after_s, abs=2 * PROBE_S)
     assert gateway.seconds_until("direct", Link()) == pytest.approx(returns_after_s, abs=2 * PROBE_S)
+
+
+@pytest.mark.parametrize(("silent_s", "is_up"), [(1.5, True), (1.501, False)])
+def test_link_is_down_after_one_and_a_half_silent_seconds(silent_s: float, is_up: bool) -> None:
+    estimator = LinkEstimator(bandwidth=0)
+    estimator.observe_rtt(0.03, now=0.0)
+    assert (estimator.quality(silent_s) is not None) == is_up
+
+
+@pytest.mark.parametrize(("worse_for_s", "hop"), [(2.999, "direct"), (3.0, "detour")])
+def test_working_path_is_left_after_three_worse_seconds(worse_for_s: float, hop: str) -> None:
+    selector = PathSelector("direct")
+    selector.update({"direct": 1.0, "detour": 2.0}, now=0.0)
+    selector.update({"direct": 4.0, "detour": 2.0}, now=worse_for_s)
+    assert selector.next_hop == hop
+
+
+@pytest.mark.parametrize(("age_s", "throughput"), [(60.0, 50_000), (60.001, 1_000_000)])
+def test_measured_capacity_is_remembered_for_a_minute(age_s: float, throughput: int) -> None:
+    estimator = LinkEstimator(bandwidth=1_000_000)
+    estimator.observe_tcp(TcpSample(retransmits=0, bytes_acked=0, unsent=65_536, segments=0), now=-1.0)
+    estimator.observe_tcp(TcpSample(retransmits=0, bytes_acked=50_000, unsent=65_536, segments=100), now=0.0)
+    estimator.observe_rtt(0.03, now=age_s)
+    assert estimator.quality(age_s).throughput == throughput
