@@ -2,6 +2,7 @@
 
 from itertools import count
 
+import pytest
 from msgspec.structs import replace
 
 from agent.core.modes.controller import Controller, GroupStats, Rules
@@ -74,3 +75,32 @@ def test_an_ineligible_command_does_not_use_up_a_probe():
     for _ in range(100):
         choice.sent(0.0, False)
     assert choice.wants_fast(0.0)
+
+
+def measured_choice(fast_s, ordered_s):
+    choice = PathChoice()
+    choice.finished(is_fast=False, latency_s=ordered_s)
+    choice.finished(is_fast=True, latency_s=fast_s)
+    return choice
+
+
+@pytest.mark.parametrize(("fast_s", "is_preferred"), [(0.749, True), (0.75, False)])
+def test_fast_path_must_save_more_than_a_quarter_of_the_latency(fast_s, is_preferred):
+    assert measured_choice(fast_s, ordered_s=1.0).wants_fast(0.0) == is_preferred
+
+
+@pytest.mark.parametrize(("fast_s", "prefers_fast", "commands"), [(1.0, False, 16), (0.5, True, 128)])
+def test_probe_waits_for_enough_commands_and_a_tenth_of_a_second(fast_s, prefers_fast, commands):
+    choice = measured_choice(fast_s, ordered_s=1.0)
+
+    def wants_probe(now):
+        return choice.wants_fast(now) != prefers_fast
+
+    choice.sent(0.0, is_fast=not prefers_fast)
+    for _ in range(commands - 1):
+        choice.sent(0.0, is_fast=prefers_fast)
+    assert not wants_probe(60.0)
+
+    choice.sent(0.0, is_fast=prefers_fast)
+    assert not wants_probe(0.099)
+    assert wants_probe(0.1)
