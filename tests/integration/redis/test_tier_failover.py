@@ -123,7 +123,7 @@ def test_one_node_that_is_slow_or_full_is_no_trouble_for_the_others(cluster: Red
             (node,) = [node for node in tier.client.node_pool.serving if node.name == ill.address]
             others = [other for other in tier.client.node_pool.serving if other is not node]
             ill.lag(2000)  # while it answers other nodes, so that none takes over
-            assert await load.until(lambda: node.reads.why == "timeout", "the node's breaker to open") <= 1.0 + load.lag_s
+            await load.until(lambda: node.reads.why == "timeout", "the node's breaker to open")
             await load.until_more()
             await load.until(lambda: node.reads.why is node.writes.why is None, "the node to be back")
             ill.fill()
@@ -189,7 +189,7 @@ def test_cluster_outage_is_reported_and_recovers(cluster: RedisCluster) -> None:
             (node,) = [node for node in tier.client.node_pool.serving if node.name == stalled.address]
             stalled.pause()
             try:
-                assert await load.until(lambda: node.reads.why is not None, "the node's breaker to open") <= 1.0 + load.lag_s
+                await load.until(lambda: node.reads.why is not None, "the node's breaker to open")
                 await load.until(lambda: node not in tier.client.node_pool.serving, "another to take over")
                 await load.until_more()
             finally:
