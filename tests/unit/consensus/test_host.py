@@ -14,6 +14,7 @@ from agent.cluster.consensus import applier as applier_module
 from agent.cluster.consensus import host as host_module
 from agent.cluster.consensus.host import Host
 from agent.cluster.consensus.interfaces import Job
+from agent.cluster.consensus.machine_time import MachineTime
 from agent.cluster.consensus.reader import Reader
 from agent.core.machine.commands import Put, SessionOpen
 from agent.core.machine.envelope import encode_command, seal, unseal
@@ -328,15 +329,18 @@ def test_failing_callback_is_counted_and_isolated() -> None:
 
 def test_machine_time_continues_on_a_new_leader() -> None:
     async def work(rig: Rig) -> None:
+        now = 100.0
+        rig.host.time = MachineTime(rig.machine, lambda: now)
         rig.machine.shared.time_ms = 5_000
         rig.core.before = lambda event: (Changed("leader", 1, 1, Members()),) if not isinstance(event, Propose) else None
         rig.host.start()
         await rig.turn()
         assert rig.host.leads
-        assert 5_000 <= rig.host.machine_ms() < 6_000
+        assert rig.host.machine_ms() == 5_000
+        now += 0.25
         rig.host.submit(RecordingCallback())
         await rig.turn()
-        assert 5_000 <= unseal(rig.core.waiting[0][0].data).time_ms < 6_000
+        assert unseal(rig.core.waiting[0][0].data).time_ms == 5_250
 
     run(work)
 

@@ -1,9 +1,11 @@
 """Reads from the global state's replica: waiting and staleness tracking."""
 
 import asyncio
-import time
 from collections.abc import Callable
+from types import SimpleNamespace
 from typing import Any
+
+import pytest
 
 from agent.cluster.hierarchy.reader import MARKS_MAX, GlobalReader
 from agent.core.machine.outcome import Outcome
@@ -32,6 +34,14 @@ class Group:
 class RecordingCallback(list[tuple[str, int]]):
     def __call__(self, reason: str, index: int) -> None:
         self.append((reason, index))
+
+
+@pytest.fixture
+def clock(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
+    """The reader's clock, which moves only when the test sets `now`."""
+    clock = SimpleNamespace(now=1000.0)
+    monkeypatch.setattr("agent.cluster.hierarchy.reader.time", SimpleNamespace(monotonic=lambda: clock.now))
+    return clock
 
 
 def run(test: Callable[[Group, GlobalReader], Any]) -> None:
@@ -109,13 +119,15 @@ def test_undecided_reads_fail_within_their_timeout() -> None:
     run(test)
 
 
-def test_stale_replica_is_refreshed_or_reported() -> None:
+def test_stale_replica_is_refreshed_or_reported(clock: SimpleNamespace) -> None:
     async def test(group: Group, reader: GlobalReader) -> None:
         good, bad = RecordingCallback(), RecordingCallback()
         reader.read("stale", good, 5.0, 1.0)
         await turn()
+        clock.now += 0.25
         group.decide(0, 5)
-        assert good == [("", 5)] and reader.age_s() < 1.0
+        assert good == [("", 5)]
+        assert reader.age_s() == 0.25
         reader.read("stale", bad, 5.0, 0.0)
         await turn()
         group.marks[1]("not_leader", None)
@@ -124,7 +136,7 @@ def test_stale_replica_is_refreshed_or_reported() -> None:
     run(test)
 
 
-def test_freshness_dates_from_the_last_applied_mark_request() -> None:
+def test_freshness_dates_from_the_last_applied_mark_request(clock: SimpleNamespace) -> None:
     async def test(group: Group, reader: GlobalReader) -> None:
         def stale(bound_s: float) -> RecordingCallback:
             told = RecordingCallback()
@@ -132,15 +144,15 @@ def test_freshness_dates_from_the_last_applied_mark_request() -> None:
             return told
 
         assert stale(60.0) == [] and stale(float("inf")) == [("", 5)]
-        now = time.monotonic()
-        reader.prove(9, now - 2.0)
+        reader.prove(9, clock.now - 2.0)
         assert stale(60.0) == []  # the replica has not applied it yet
         group.at = 9
         reader.on_applied()
-        assert stale(60.0) == [("", 9)] and stale(1.0) == [] and 2.0 <= reader.age_s() < 60.0
-        reader.prove(3, now - 30.0)  # older proofs change nothing
-        assert reader.age_s() < 30.0
-        assert reader.wanted_until > now
+        assert stale(2.0) == [("", 9)]
+        assert stale(1.999) == []
+        reader.prove(3, clock.now - 30.0)  # older proofs change nothing
+        assert reader.age_s() == 2.0
+        assert reader.wanted_until > clock.now
         group.at = 0
         assert stale(60.0) == stale(float("inf")) == [("no_copy", 0)]
         reader.stop()
