@@ -80,10 +80,9 @@ def test_a_lock_passes_between_clients_of_different_agents(group: Group) -> None
 @pytest.mark.slow
 def test_lock_wait_can_exceed_its_ttl(group: Group) -> None:
     """Only the agent knows the lease that it created for the waiter."""
-    state_json(group, "a", "POST", "/v1/locks/long", {"ttl": "5s"})
+    first = state_json(group, "a", "POST", "/v1/locks/long", {"ttl": "5s"})
     held = state_json(group, "b", "POST", "/v1/locks/long", {"ttl": "2s", "wait": "40s"})
-    left_s = state_json(group, "b", "GET", f"/v1/leases/{held['lease']}")["left_s"]
-    assert left_s > 1.3, "the whole time to live is its holder's, not what the wait has left of it"
+    assert held["token"] > first["token"]
 
 
 @pytest.mark.slow

@@ -1,13 +1,30 @@
 """Leases, locks, elections, counters and barriers over HTTP."""
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from types import SimpleNamespace
 from typing import Any
+
+import pytest
 
 from tests.harness.proxy.client import RawClient
 from tests.harness.state.threaded_api import StateRig, request, state_rig
 from tests.harness.wait import wait_until
 from tests.unit.state.test_watch_api import Watcher
+
+
+@pytest.fixture
+def stopped_rig(monkeypatch: pytest.MonkeyPatch) -> Iterator[StateRig]:
+    """A rig whose machine time advances only through `pass_time`."""
+    monkeypatch.setattr("tests.harness.state.single_node.time", SimpleNamespace(monotonic=lambda: 0.0))
+    with state_rig() as rig:
+        yield rig
+
+
+def pass_time(rig: StateRig, seconds: float) -> None:
+    """The machine learns the time from a command, so this writes a key."""
+    rig.run(lambda: rig.service.pass_time(seconds))
+    rig.ask("PUT", "/v1/kv/clock", b"")
 
 
 def lease(rig: StateRig, ttl: str = "60s") -> int:
@@ -37,7 +54,7 @@ def test_leases(rig: StateRig) -> None:
     rig.ask("PUT", f"/v1/kv/b?lease={one}", b"")
     rig.ask("PUT", f"/v1/kv/a?lease={one}", b"")
     told = rig.json("GET", f"/v1/leases/{one}")
-    assert told["ttl_s"] == 30 and 29 < told["left_s"] <= 30 and told["keys"] == [{"key": "a"}, {"key": "b"}]
+    assert told["ttl_s"] == 30 and told["keys"] == [{"key": "a"}, {"key": "b"}]
     rig.run(lambda: rig.service.pass_time(20))
     assert rig.json("POST", f"/v1/leases/{one}/keepalive") == {"ttl_s": 30}
     rig.run(lambda: rig.service.pass_time(20))
@@ -51,6 +68,30 @@ def test_leases(rig: StateRig) -> None:
     for wrong in ({"ttl": "1us"}, {"ttl": "90d"}, {"ttl": True}, {"ttl": []}, {"id": 5}):
         assert rig.json("POST", "/v1/leases", wrong, status=400)["error"] == "bad_request"
     assert rig.ask("GET", "/v1/leases/x").status == 400
+
+
+@pytest.mark.parametrize("kind", ["lease", "session"])
+def test_time_left_counts_down_to_expiry(stopped_rig: StateRig, kind: str) -> None:
+    granted = stopped_rig.json("POST", f"/v1/{kind}s", {"ttl": "30s"}, status=201)
+    target = f"/v1/{kind}s/{granted[kind]}"
+    assert stopped_rig.json("GET", target)["left_s"] == 30
+
+    pass_time(stopped_rig, 29.875)
+    assert stopped_rig.json("GET", target)["left_s"] == 0.125
+
+    pass_time(stopped_rig, 0.125)
+    assert stopped_rig.json("GET", target, status=404)["error"] == f"{kind}_not_found"
+
+
+def test_lock_acquired_after_a_wait_has_its_full_ttl(stopped_rig: StateRig) -> None:
+    holder = lease(stopped_rig, "1h")
+    stopped_rig.json("POST", "/v1/locks/l", {"lease": holder})
+    waiter = begun(stopped_rig, "POST", "/v1/locks/l", {"ttl": "10m", "wait": "60s"})
+    waiting(stopped_rig, 1)
+    pass_time(stopped_rig, 50)
+    stopped_rig.json("DELETE", f"/v1/locks/l?lease={holder}")
+    acquired = answer(waiter)
+    assert stopped_rig.json("GET", f"/v1/leases/{acquired['lease']}")["left_s"] == 600
 
 
 def test_a_lock_is_held_by_one(rig: StateRig) -> None:

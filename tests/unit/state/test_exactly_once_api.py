@@ -27,7 +27,7 @@ def test_a_request_of_a_session_is_done_once(rig: StateRig) -> None:
     assert rig.json("POST", "/v1/counters/c", {"add": 5}, *under(session, 2, 1)) == {"value": 10}
     assert rig.json("POST", "/v1/counters/c", {}, *under(session, 1), status=422)["error"] == "request_too_old"
     told = rig.json("GET", f"/v1/sessions/{session}")
-    assert (told["ttl_s"], told["window"], told["highest"], told["acked"]) == (30, 4, 2, 1) and 29 < told["left_s"] <= 30
+    assert (told["ttl_s"], told["window"], told["highest"], told["acked"]) == (30, 4, 2, 1)
     assert rig.json("POST", f"/v1/sessions/{session}/keepalive") == {"ttl_s": 30}
     assert rig.json("DELETE", f"/v1/sessions/{session}")["ended"] is True
     lost = rig.json("POST", "/v1/counters/c", {}, *under(session, 3), status=404)
