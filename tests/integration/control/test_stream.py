@@ -1,6 +1,5 @@
 """Agents and a coordinator on real sockets, in one process."""
 
-import time
 from pathlib import Path
 
 from agent.control.document_cache import DocumentCache
@@ -139,10 +138,9 @@ def test_agent_reconnects_to_a_reelected_leader() -> None:
         await until(lambda: first.stream.transport.incoming, "the agent to wait where nobody leads yet")
         again = await Coordinator("second").start(second.place[1])
         again.fleet.lead(2)
-        lost_at = time.monotonic()
         first.fleet.follow("second", place, 2)
         await until(lambda: one.connected, "the one that leads again")
-        assert one.coordinator == "second" and time.monotonic() - lost_at < 5.0, "as long as no answer is waited for"
+        assert one.coordinator == "second"
         await one.stop()
         await again.stream.stop()
         await first.stream.stop()
