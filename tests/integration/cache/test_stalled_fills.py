@@ -5,11 +5,18 @@ import threading
 import pytest
 
 from tests.harness.agent import AgentProcess
+from tests.harness.consensus.partitioned_group import broken
 from tests.harness.proxy.client import RawClient
 from tests.harness.proxy.upstream import Upstream, response
 from tests.harness.wait import wait_until
 
 FRESH = [("Cache-Control", "max-age=600")]
+STALL_S = 3
+HURRIED = f"""
+from agent.proxy.cache import flight
+flight.STALL_S = {STALL_S}
+"""
+"""No setting lowers this limit. tests/unit/proxy/test_timing.py checks its real value."""
 
 
 @pytest.mark.slow
@@ -22,9 +29,14 @@ def test_stalled_readers_and_hung_revalidations_are_dropped():
         "/stale": [response("old", headers=stale), None, response("new", headers=FRESH)],
     }
     with Upstream(lambda request: scripts[request.target].pop(0)) as upstream:
-        services = {"web": {"hosts": ["*"], "endpoints": [upstream.address], "cache": {"enabled": True}}}
+        cache = {"enabled": True, "wait_timeout": f"{STALL_S}s"}
+        services = {"web": {"hosts": ["*"], "endpoints": [upstream.address], "cache": cache}}
         config = {"services": services, "cache": {"object_bytes_max": "1MiB"}}
-        with AgentProcess(config) as agent, RawClient(agent.egress) as stalled, RawClient(agent.egress, 120) as reader:
+        with (
+            AgentProcess(config, wrapper=broken(HURRIED)) as agent,
+            RawClient(agent.egress) as stalled,
+            RawClient(agent.egress, 120) as reader,
+        ):
             assert [reader.get("/stale").body for _ in range(2)] == [b"old"] * 2
             for client in (stalled, reader):
                 client.send(b"GET /large HTTP/1.1\r\nHost: test\r\n\r\n")
