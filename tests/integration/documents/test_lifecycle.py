@@ -7,7 +7,6 @@ import psycopg
 import pytest
 
 from agent.cli.main import main
-from agent.features.documents.discovery import SETTLE_MAX_S
 from pilotfish import CompareFailed, Sidecar, Unavailable, Update
 from tests.harness.agent import AgentProcess
 from tests.harness.documents.regions import DocumentRegions, impatiently
@@ -88,7 +87,7 @@ def test_replica_without_bootstrap_waits_for_an_existing_one(tmp_path):
         region.sections["documents"] = {"bootstrap": False}
         region.start("eu-2")
         with pytest.raises(Unavailable, match="has not caught up"):
-            region.client("eu-2", SETTLE_MAX_S + 2).documents.document("profiles", "ann").get()
+            impatiently(region.client("eu-2", 1.0).documents.document("profiles", "ann").get)
         region.start("eu")
         assert region.client("eu-2", 60).documents.document("profiles", "ann").get().value == {"level": 42}
 
@@ -178,6 +177,6 @@ def test_expected_replicas_start_a_cluster_only_together(tmp_path):
         region.gateways["eu"] = "eu"
         region.start("eu")
         with pytest.raises(Unavailable, match="has not caught up"):
-            region.client("eu", SETTLE_MAX_S + 2).documents.document("profiles", "ann").get()
+            impatiently(region.client("eu", 1.0).documents.document("profiles", "ann").get)
         region.start("eu-2")
         region.client("eu", 60).documents.document("profiles", "ann").update(Update().set("level", 42))

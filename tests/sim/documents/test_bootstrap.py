@@ -1,0 +1,104 @@
+"""When a new replica may start a cluster without data, on simulated time."""
+
+import asyncio
+from unittest.mock import Mock, patch
+
+import pytest
+
+from agent.cluster.config import ClusterDiscovery
+from agent.documents.config import DocumentsConfig
+from agent.documents.replication.network import Advertisement
+from agent.features.documents.discovery import STARTING_INTERVAL_S, ReplicaDiscovery
+from tests.sim.documents.services import Simulation
+from tests.sim.documents.test_idle import simulate
+
+LONG_S = 120
+"""Longer than every wait of a joining replica."""
+UPKEEP_S = 0.5
+"""Enough for a replica to notice that it may start, and to store that."""
+
+
+def replica_discovery(members, join_attempts):
+    cluster = Mock(region="eu", gateway=None)
+    cluster.name = "eu"
+    cluster.config.discovery = ClusterDiscovery()
+    cluster.peers.live = {name: Mock() for name in members}
+    cluster.joiner.attempts = join_attempts
+    with patch.multiple("agent.features.documents.discovery", GossipDirectory=Mock(), Network=Mock(), secured=lambda *_: ()):
+        discovery = ReplicaDiscovery(DocumentsConfig(), cluster)
+    discovery._directory.endpoints.return_value = {}
+    discovery.network.has_settled = False
+    return discovery
+
+
+@pytest.mark.parametrize(
+    ("members", "join_attempts", "limit_s"),
+    [
+        pytest.param([], 0, 1.0, id="alone"),
+        pytest.param(["eu-2"], 1, 3.0, id="with another member"),
+        pytest.param([], 1, 10.0, id="with silent seeds"),
+    ],
+)
+def test_discovery_settles_within_a_round_of_its_limit(members, join_attempts, limit_s):
+    async def scenario():
+        discovery = replica_discovery(members, join_attempts)
+        running = asyncio.create_task(discovery.run(Mock(), leads=lambda: True))
+        margin_s = 1.5 * STARTING_INTERVAL_S
+
+        await asyncio.sleep(limit_s - margin_s)
+        assert not discovery.network.has_settled
+
+        await asyncio.sleep(2 * margin_s)
+        assert discovery.network.has_settled
+        running.cancel()
+
+    simulate(scenario())
+
+
+async def new_replica(folder, config, *, has_settled=True):
+    """Returns its service and the task that runs its upkeep."""
+    with patch("tests.sim.documents.services.DocumentsConfig", return_value=config):
+        region = Simulation(folder, 0, "eu").regions["eu/eu"]
+    region.service.network.has_settled = has_settled
+    await region.upkeep.start()
+    return region.service, asyncio.create_task(region.upkeep.run())
+
+
+def test_first_replica_starts_once_discovery_has_settled(tmp_path):
+    async def scenario():
+        service, upkeep = await new_replica(tmp_path, DocumentsConfig(), has_settled=False)
+        await asyncio.sleep(LONG_S)
+        assert not service.has_joined
+
+        service.network.has_settled = True
+        await asyncio.sleep(UPKEEP_S)
+        assert service.has_joined
+        upkeep.cancel()
+
+    simulate(scenario())
+
+
+def test_replica_without_bootstrap_never_starts_alone(tmp_path):
+    async def scenario():
+        service, upkeep = await new_replica(tmp_path, DocumentsConfig(bootstrap=False))
+        await asyncio.sleep(LONG_S)
+        assert not service.has_joined
+        assert not upkeep.done()
+        upkeep.cancel()
+
+    simulate(scenario())
+
+
+def test_replica_starts_once_the_expected_replicas_appear(tmp_path):
+    async def scenario():
+        service, upkeep = await new_replica(tmp_path, DocumentsConfig(bootstrap_expect=2))
+        await asyncio.sleep(LONG_S)
+        assert not service.has_joined
+
+        new_store = Advertisement(service.state.format, "b" * 12, joining=True, upgrades=False)
+        service.network.agents = {"eu/eu-2": Mock(store=new_store)}
+        await asyncio.sleep(UPKEEP_S)
+        assert service.has_joined
+        upkeep.cancel()
+
+    simulate(scenario())
