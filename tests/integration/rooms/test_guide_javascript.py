@@ -10,11 +10,12 @@ import pytest
 
 from pilotfish import Sidecar
 from tests.harness.agent import AgentProcess
+from tests.harness.documents.regions import DocumentRegions
 from tests.harness.programs import NODE_MODULES, require_program
 from tests.harness.wait import wait_until
 
 GUIDE = Path(__file__).resolve().parents[3] / "docs/guides/rooms.md"
-NODE_EXAMPLE, BROWSER_EXAMPLE = re.findall(r"```js\n(.*?)```", GUIDE.read_text(), re.DOTALL)
+NODE_EXAMPLE, BROWSER_EXAMPLE, RECONNECT_EXAMPLE = re.findall(r"```js\n(.*?)```", GUIDE.read_text(), re.DOTALL)
 ORIGIN = "https://app.example.com"
 
 
@@ -60,3 +61,32 @@ def test_browser_example_replaces_a_refused_token(agent, tmp_path):
         """
         with running(page + BROWSER_EXAMPLE.replace("wss://rooms.example.com", f"ws://{agent.addresses['rooms'][0]}"), tmp_path):
             wait_until(lambda: room.text("note") == "signed in again", "the edit")
+
+
+def check_presence_after_a_reconnect(yjs, name, first_api, second_api):
+    yjs.join(first_api, name, "a", "b")
+    yjs.run("for (const client of [a, b]) clearInterval(client.awareness._checkInterval)")  # a renewal would hide a lost state
+    yjs.run(f"{{ const {{ provider }} = a; {RECONNECT_EXAMPLE} }}")
+    yjs.run("a.awareness.setLocalState({name: 'Ranger'}); b.awareness.setLocalState({name: 'Bard'})")
+    yjs.expect("[a.names(), b.names()]", [["Bard", "Ranger"]] * 2)
+
+    yjs.run("a.provider.shouldConnect = false; a.provider.ws.terminate()")
+    yjs.expect("[a.names(), b.names()]", [["Ranger"], ["Bard"]])
+    yjs.run(f"a.provider.serverUrl = 'ws://{second_api}/v1/rooms'; a.provider.connect()")
+    yjs.expect("[a.names(), b.names()]", [["Bard", "Ranger"]] * 2)
+
+    yjs.run("b.awareness.setLocalState({name: 'Minstrel'})")
+    yjs.expect("a.names()", ["Minstrel", "Ranger"])
+    yjs.run("b.provider.destroy()")
+    yjs.expect("a.names()", ["Ranger"])
+
+
+def test_reconnect_example_restores_presence(yjs, agent, name):
+    api = agent.addresses["api"][0]
+    check_presence_after_a_reconnect(yjs, name, api, api)
+
+
+@pytest.mark.slow
+def test_reconnect_example_restores_presence_through_another_agent(yjs, name, tmp_path):
+    with DocumentRegions(tmp_path, "eu", "eu-client", relayed=False) as region:
+        check_presence_after_a_reconnect(yjs, name, region.api("eu"), region.api("eu-client"))
