@@ -4,19 +4,22 @@ import asyncio
 import time
 from collections import Counter
 from collections.abc import Callable, Sequence, Set
+from contextlib import suppress
 from functools import lru_cache, partial
 from hashlib import blake2b
 from typing import Final, cast
 
 from agent.browser.limits import IN_FLIGHT_MAX, UserLimits
+from agent.browser.revoked_watches import RevokedWatches
 from agent.browser.routes import OpenRoute, open_routes
 from agent.browser.tokens import expired, verify
 from agent.core.http.head import RequestHead
+from agent.documents.erasure.erased_users import ErasedUsers
 from agent.runtime.api import live, wire
 from agent.runtime.api.call import Call
 from agent.runtime.api.connection import ApiConnection
 from agent.runtime.api.errors import NO, ApiError
-from agent.runtime.api.plan import CallPlan, Route
+from agent.runtime.api.plan import TIMEOUT_S_MAX, CallPlan, Route
 from agent.runtime.api.router import ALL, Router
 from agent.runtime.api.server import ApiServer
 from agent.runtime.api.user_grant import VerifiedToken
@@ -44,10 +47,20 @@ def _refuse_unlisted(kind: str, found: Set[str], listed: Set[str]) -> None:
         raise forbidden(f"the {kind} {quoted(min(unlisted))} is not available to user tokens")
 
 
+def _is_watch(plan: CallPlan) -> bool:
+    """Whether the request waits for a change. Raises ApiError."""
+    endpoint = plan.route.endpoint
+    return endpoint is not None and endpoint.is_live and plan.seconds("wait", 0.0, TIMEOUT_S_MAX) > 0
+
+
 class UserGateway:
     """`api` has the handlers. `outcomes` counts requests that were `allowed`, and the others by error code."""
 
-    def __init__(self, api: Router, origins: Sequence[str], secrets: Sequence[str], requests_per_s: float, log: Logger) -> None:
+    def __init__(
+        self, api: Router, origins: Sequence[str], secrets: Sequence[str], requests_per_s: float, erased: ErasedUsers, log: Logger
+    ) -> None:
+        self._revoked = RevokedWatches(erased)
+        erased.listeners.append(self._on_erased)
         self._limits = UserLimits(requests_per_s)
         self.outcomes: Counter[str] = Counter()
         self._api = api
@@ -136,14 +149,30 @@ class UserGateway:
 
     def _serve(self, opened: OpenRoute, call: Call) -> None:
         try:
-            self._confine(opened, call)
+            token = self._confine(opened, call)
         except ApiError as error:
             self.outcomes[error.code] += 1
             raise
         self.outcomes["allowed"] += 1
+        if self._revoked.may_concern(token) and _is_watch(call.plan):
+            self._revoked.take(call, token)
+            return
         route = call.plan.route
         assert route.handler is not None
         route.handler(route.owner, call)
+
+    def _on_erased(self, user: str) -> None:
+        for request in self._limits.in_flight(user):
+            if isinstance(request, live.LiveWatch):
+                request.authorize_again()
+            elif not request.answered:
+                self._end_poll_if_revoked(request)
+
+    def _end_poll_if_revoked(self, call: Call) -> None:
+        with suppress(ApiError):  # a token that has expired ends its poll anyway
+            token = self._authenticate(call.plan.sender.head)
+            if self._revoked.is_revoked(token) and _is_watch(call.plan):
+                self._revoked.take(call, token)
 
     def _end_poll_at(self, expires_at: float, call: Call) -> None:
         left_s = expires_at - time.time()
@@ -157,7 +186,7 @@ class UserGateway:
                 call.on_gone()
             call.fail(expired())
 
-    def _confine(self, opened: OpenRoute, call: Call) -> None:
+    def _confine(self, opened: OpenRoute, call: Call) -> VerifiedToken:
         """Turn the call into one for the application API, or raise ApiError."""
         endpoint = opened.endpoint
         plan, sender = call.plan, call.plan.sender
@@ -191,3 +220,4 @@ class UserGateway:
         if endpoint.is_audited:
             address = cast(ApiConnection, call.connection).transport.get_extra_info("peername")
             self._audited[call] = str(address[0]) if isinstance(address, tuple) else ""
+        return token

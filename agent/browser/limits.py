@@ -68,6 +68,10 @@ class UserLimits:
         if (usage := self._in_flight.pop(call, None)) is not None:
             usage.calls.discard(call)
 
+    def in_flight(self, user: str) -> list[Request]:
+        usage = self._users.get(user)
+        return [] if usage is None else [call for call in usage.calls if not _has_ended(call)]
+
     def _release_abandoned(self, usage: _Usage) -> None:
         for call in [call for call in usage.calls if _has_ended(call)]:
             self.release(call)

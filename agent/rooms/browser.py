@@ -5,6 +5,7 @@ from functools import partial
 from typing import Final
 
 from agent.core.http.head import RequestHead
+from agent.documents.erasure.erased_users import ErasedUsers
 from agent.rooms.api import requested_room
 from agent.rooms.config import RoomsBrowserConfig
 from agent.rooms.connection import RoomConnection
@@ -24,7 +25,7 @@ PIPELINE_MAX: Final = 4
 class BrowserListener(ApiServer):
     """`check_head` may refuse a request before its body is read, by raising ApiError."""
 
-    def __init__(self, config: RoomsBrowserConfig, hub: RoomHub, check_head: Callable[[RequestHead], None]) -> None:
+    def __init__(self, config: RoomsBrowserConfig, hub: RoomHub, check_head: Callable[[RequestHead], None], erased: ErasedUsers) -> None:
         super().__init__(
             ApiConfig(
                 listen=config.listen,
@@ -36,6 +37,8 @@ class BrowserListener(ApiServer):
         )
         self._check_head = check_head
         self._hub = hub
+        self._erased = erased
+        erased.listeners.append(self._on_erased)
         self._secrets = config.secrets
         self._origins = {origin.lower().encode() for origin in config.origins}
         self.router = Router()
@@ -54,4 +57,21 @@ class BrowserListener(ApiServer):
     def _authorize(self, room: str, origin: bytes | None, token: bytes) -> Grant:
         if origin is not None and origin.lower() not in self._origins:
             raise RoomError(CloseCode.FORBIDDEN, "the page's origin is not in rooms.browser.origins")
-        return verify(token, room, self._secrets)
+        grant = verify(token, room, self._secrets)
+        self._refuse_erased_user(grant)
+        return grant
+
+    def _on_erased(self, user: str) -> None:
+        for client, grant in list(self._hub.grants.get(user, {}).items()):
+            try:
+                self._refuse_erased_user(grant)
+            except RoomError as error:
+                client.close(error.code, error.reason)
+
+    def _refuse_erased_user(self, grant: Grant) -> None:
+        """The user's own rooms are erased too, and that close code tells the page to clear its offline copy."""
+        if not grant.user or grant.issued_at is None or not self._erased.revokes(grant.user, grant.issued_at):
+            return
+        if f"{grant.room}/".startswith(f"{grant.user}/"):
+            raise RoomError(CloseCode.DELETED, "the room was erased")
+        raise RoomError(CloseCode.FORBIDDEN, "the user was erased")

@@ -80,6 +80,7 @@ class RoomConnection(WebSocket):
         self._pause()
         self._room = self._hub.open(self._grant.room)
         self._joined = True
+        self._hub.add_grant(self, self._grant)
         self._room.join(self)
 
     def on_loaded(self) -> None:
@@ -118,6 +119,7 @@ class RoomConnection(WebSocket):
         self._fragments.clear()
         if self._joined:
             self._joined = False
+            self._hub.remove_grant(self, self._grant)
             self._room.leave(self)
 
     def _schedule_heartbeat(self) -> None:

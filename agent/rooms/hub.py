@@ -5,9 +5,10 @@ from typing import Final
 
 from agent.rooms.clock import RoomClock
 from agent.rooms.config import RoomsConfig
-from agent.rooms.interfaces import CloseCode, RoomStore
+from agent.rooms.interfaces import Client, CloseCode, RoomStore
 from agent.rooms.room import Room
 from agent.rooms.stats import RoomStats
+from agent.rooms.tokens import Grant
 from agent.runtime.log import Logger
 from agent.runtime.timer_wheel import TimerWheel
 
@@ -28,6 +29,8 @@ class RoomHub:
         self.rooms: dict[str, Room] = {}
         self.receiving: dict[object, int] = {}
         """The size of each connection's large message, until it has been applied."""
+        self.grants: dict[str, dict[Client, Grant]] = {}
+        """By user, the connections whose token names one."""
         self._store = store
         self._log = log
         self._sweep_at = 0.0
@@ -43,6 +46,16 @@ class RoomHub:
                 name, self._store, self.config.size_max, self.stats, self._log, self._has_memory_for, self._clock
             )
         return room
+
+    def add_grant(self, client: Client, grant: Grant) -> None:
+        if grant.user:
+            self.grants.setdefault(grant.user, {})[client] = grant
+
+    def remove_grant(self, client: Client, grant: Grant) -> None:
+        if grant.user:
+            del self.grants[grant.user][client]
+            if not self.grants[grant.user]:
+                del self.grants[grant.user]
 
     def _has_memory_for(self, size: int) -> bool:
         if not self._memory_is_short or size <= LARGE_ROOM_BYTES:

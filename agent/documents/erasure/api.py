@@ -16,6 +16,7 @@ from agent.documents.api.requests import Requests, Response, path_name, wait_tim
 from agent.documents.engine.jobs import Phase
 from agent.documents.erasure import intents
 from agent.documents.erasure import records as erasure
+from agent.documents.erasure.erased_users import serve_erasures
 from agent.documents.erasure.export import Exporter
 from agent.documents.erasure.external import pending_stores
 from agent.documents.erasure.intents import Intent
@@ -93,6 +94,7 @@ class SubjectApi:
         self._forwarder.handle(_HAS_DATA, self._has_data_part)
         self._forwarder.handle(HAS_WRITTEN, self._has_written_part)
         serve_checks(self._forwarder, self._service)
+        serve_erasures(self._forwarder, self._service)
 
     async def _in_steps(self, query: SubjectQuery, step: Callable[[list[Replica]], T], phase: Phase = Phase.READ) -> list[T]:
         """Run `step` for a few partitions at a time, so that other requests get the storage thread in between."""

@@ -21,6 +21,7 @@ from agent.runtime.api.plan import CallPlan
 from agent.runtime.api.user_request import TOKEN_PARAMETER
 
 TOKEN_REVOKED: Final = "token_revoked"
+REVOKED_DETAIL: Final = "the user's data was erased after this token was issued"
 
 
 class Issued(Struct, frozen=True, array_like=True):
@@ -29,7 +30,7 @@ class Issued(Struct, frozen=True, array_like=True):
 
     def check(self, replica: Replica) -> None:
         if erased_since(replica, self.user, self.at) is not None:
-            raise EditError(TOKEN_REVOKED, "the user's data was erased after this token was issued")
+            raise EditError(TOKEN_REVOKED, REVOKED_DETAIL)
 
 
 _CHECK: Final = Operation("token.check", Issued, bool)

@@ -1,12 +1,15 @@
 """Serves rooms on the application API and, if configured, rooms and users' own data on the browser listener."""
 
+import asyncio
+
 from agent.browser import api as user_tokens
 from agent.browser.gateway import UserGateway
 from agent.core.control.components import RoomsReport
+from agent.documents.erasure.erased_users import ErasedUsers
 from agent.features.access.spec import USER_AUDIT
 from agent.features.api.spec import API
 from agent.features.control.spec import CONTROL
-from agent.features.documents.spec import YJS_DOCUMENTS
+from agent.features.documents.spec import DOCUMENT_FORWARDER, YJS_DOCUMENTS
 from agent.features.rooms import metrics
 from agent.features.rooms.store import DocumentRoomRecords, DocumentRoomStore
 from agent.framework.feature import Feature
@@ -23,6 +26,7 @@ from agent.runtime.api.typed import TypedRoutes
 class RoomsFeature(Feature):
     browser: BrowserListener | None = None
     gateway: UserGateway | None = None
+    _following_erasures: asyncio.Task[None] | None = None
 
     async def start(self) -> None:
         agent = self.agent
@@ -38,15 +42,18 @@ class RoomsFeature(Feature):
         self._routes = TypedRoutes(api, management.API, management.RoomManagement(self.hub, records), agent.log)
         if config.browser is not None:
             origins, secrets = config.browser.origins, config.browser.secrets
-            self.gateway = UserGateway(api.router, origins, secrets, config.browser.requests_per_second, agent.log)
+            token_life_s = max(user_tokens.TTL_MAX_S, rooms_api.TOKEN_TTL_MAX_S)
+            erased = ErasedUsers(agent.require(DOCUMENT_FORWARDER), token_life_s, agent.log)
+            self.gateway = UserGateway(api.router, origins, secrets, config.browser.requests_per_second, erased, agent.log)
             self.gateway.on_allowed = agent.get(USER_AUDIT)
-            self.browser = BrowserListener(config.browser, self.hub, self.gateway.check_head)
+            self.browser = BrowserListener(config.browser, self.hub, self.gateway.check_head, erased)
             self.gateway.mount(self.browser)
             try:
                 await self.browser.start()
             except ListenError as error:
                 raise OSError(f"rooms.browser.listen: cannot listen on {config.browser.listen}: {error.__cause__}") from None
             agent.addresses["rooms"] = [self.browser.address]
+            self._following_erasures = asyncio.create_task(erased.run())
 
     def _report(self) -> RoomsReport:
         rooms = self.hub.rooms.values()
@@ -63,6 +70,8 @@ class RoomsFeature(Feature):
             metrics.GATEWAY.collect(families, self.gateway)
 
     async def stop(self) -> None:
+        if self._following_erasures is not None:
+            self._following_erasures.cancel()
         if self.browser is not None:
             await self.browser.stop()
         self._routes.stop()

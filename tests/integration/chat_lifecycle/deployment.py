@@ -9,7 +9,7 @@ import psycopg
 
 from agent.documents.storage.postgres import NAMESPACE
 from agent.documents.storage.sqlite import FILE_NAME
-from pilotfish import AsyncSidecar, Credentials
+from pilotfish import AccessDenied, AsyncSidecar, Credentials
 from tests.harness.documents.regions import DocumentRegions, region_of
 from tests.integration.chat_lifecycle.model import view_of
 
@@ -105,6 +105,15 @@ class Watcher:
     async def view(self):
         if self.task.done():
             raise AssertionError("the watch has ended") from self.task.exception()
+        return self._shown()
+
+    async def expect_revoked(self, last_view):
+        await asyncio.wait([self.task], timeout=TIMEOUT_S)
+        error = self.task.exception()
+        assert isinstance(error, AccessDenied) and error.code == "token_revoked"
+        assert self._shown() == last_view
+
+    def _shown(self):
         ordered = sorted(self._messages.values(), key=lambda message: message.position)
         return list(map(view_of, ordered)), self._metadata
 

@@ -308,6 +308,8 @@ class Scenario:
         for erased in self.chats_of(chat.user):
             erased.clear()
             await self.check(erased)
+            await self.watchers[erased][0].expect_revoked(last_view=(erased.view(), erased.metadata))
+            self.watchers[erased][0] = self.deployment.watch(erased, user=erased.user, tokens=True)
         await self.export(chat)
         await self.ask(chat)
         await self.backend(chat).remember("Has returned", user=chat.user)

@@ -85,11 +85,12 @@ class Agent:
                     router.add_endpoint(opened.endpoint, self._handle, scope, scope)
             elif "room" not in opened.endpoint.resource:
                 router.add_endpoint(opened.endpoint, self._handle, "")
-        self.gateway = UserGateway(router, ["https://App.example"], [SECRET], REQUESTS_PER_S, self.log)
+        self.erased = Mock(revokes=lambda user, issued_at: False)
+        self.gateway = UserGateway(router, ["https://App.example"], [SECRET], REQUESTS_PER_S, self.erased, self.log)
         self.listener = loop.run_until_complete(self._listen())
 
     async def _listen(self):
-        listener = BrowserListener(RoomsBrowserConfig(), None, self.gateway.check_head)
+        listener = BrowserListener(RoomsBrowserConfig(), None, self.gateway.check_head, self.erased)
         self.gateway.mount(listener)
         return listener
 
