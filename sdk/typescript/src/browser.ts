@@ -3,7 +3,7 @@
 import { Client, type ClientOptions, TIMEOUT_S } from "./client.js";
 import { AccessDenied, InvalidRequest, SidecarError, Unavailable } from "./errors.js";
 import { LiveConnection } from "./live.js";
-import { type HttpRequest, type HttpResponse, Transport, now } from "./transport.js";
+import { type HttpRequest, type HttpResponse, Transport, failure, now } from "./transport.js";
 
 export * from "./common.js";
 
@@ -31,6 +31,8 @@ async function readBody(response: Response, onProgress: (() => void) | undefined
 
 class Connection {
   #token: Promise<string> | undefined;
+  /** The last token, if its user's erasure has revoked it. It still reads, for example the erasure's status. */
+  #revoked: string | undefined;
   readonly live = new LiveConnection(() => {
     const url = new URL(`${this.#base}/v1/live?push=1`, globalThis.location?.href);
     return new WebSocket(url.href.replace(/^http/, "ws"));
@@ -45,6 +47,7 @@ class Connection {
   /** Watches that are waiting send their requests again, so that none goes on with the former user's token. */
   forgetToken(): void {
     this.#token = undefined;
+    this.#revoked = undefined;
     this.live.reconnect();
   }
 
@@ -67,10 +70,22 @@ class Connection {
     const current = this.#token;
     const timeout = new Promise<never>((_, reject) => signal.addEventListener("abort", () => reject(new Error("timed out"))));
     try {
-      return [await Promise.race([current, timeout]), current];
+      const token = await Promise.race([current, timeout]);
+      this.#revoked = undefined;
+      return [token, current];
     } catch (error) {
       if (this.#token === current) this.#token = undefined;
       throw error instanceof SidecarError ? error : new Unavailable(`cannot obtain a user token: ${String(error)}`, "no_token");
+    }
+  }
+
+  /** A backend may issue no token to an erased user, whose page still waits for the erasure to complete. */
+  async #firstToken(request: HttpRequest): Promise<[string, Promise<string> | undefined]> {
+    try {
+      return await this.#obtainToken(request.signal);
+    } catch (error) {
+      if (!this.#revoked || request.watch) throw error;
+      return [this.#revoked, undefined];
     }
   }
 
@@ -90,12 +105,13 @@ class Connection {
    */
   readonly send = async (request: HttpRequest): Promise<HttpResponse> => {
     if (/\/(%2E){1,2}([/?]|$)/.test(request.target)) throw new InvalidRequest('a browser cannot send the names "." and ".."', "bad_request");
-    let [token, source] = await this.#obtainToken(request.signal);
+    let [token, source] = await this.#firstToken(request);
     for (let mayRetry = true; ; ) {
       const sentAt = now();
       const response = await this.#sendWith(token, request);
       const isRefused = response.status === 401 || response.status === 403;
       if (!isRefused || typeof this.options.token === "string") return response;
+      if (source && this.#token === source && failure(response).code === "token_revoked") this.#revoked = token;
       const expiredWhileWaiting: boolean = request.watch !== undefined && response.status === 401 && now() - sentAt > WAITED_S;
       if (!expiredWhileWaiting && !mayRetry) return response;
       mayRetry = expiredWhileWaiting;

@@ -137,6 +137,43 @@ def test_a_waiting_watch_outlasts_any_number_of_tokens(application, refusals_ms,
     assert node(application, *script(code)).strip() == outcome
 
 
+@pytest.mark.parametrize(
+    ("renew", "outcome"),
+    [
+        ("sidecar.userToken(user, grants)", [{"a": 1}, None, True, {"a": 2}]),
+        ("first", [{"a": 1}, None, True, "token_revoked"]),
+        ("Promise.reject(new Error('signed out'))", [{"a": 1}, None, True, "waiting"]),
+    ],
+    ids=["a new token", "the same token", "no token"],
+)
+def test_a_page_that_erases_its_user_sees_the_deletion_and_the_status(application, agent, renew, outcome):
+    code = f"""
+        const {{ UserClient }} = await import("pilotfish-sdk/browser");
+        globalThis.WebSocket ??= (await import("ws")).default;
+        const sidecar = new Sidecar({{ timeout_s: 60 }}), user = crypto.randomUUID(), note = sidecar.documents.document("notes", user);
+        const grants = {{ collections: {{ notes: "read" }}, erase: true }}, first = await sidecar.userToken(user, grants);
+        let calls = 0, onRenewal;
+        const renewal = new Promise((resolve) => (onRenewal = resolve));
+        const token = () => (calls++ ? (onRenewal(), {renew}) : first);
+        const page = new UserClient({{ url: "http://{agent.addresses["rooms"][0]}", token, timeout_s: 60 }});
+        await note.put({{ a: 1 }});
+        const watch = page.documents.document("notes", user).watch();
+        const next = () => watch.next().then(({{ value }}) => value?.value, (error) => error.code);
+        const seen = [await next()];
+        await sidecar.documents.erase(user);
+        seen.push(await next());
+        const last = next();
+        await renewal;
+        seen.push((await page.documents.erasure(user)).complete);
+        await note.put({{ a: 2 }});
+        seen.push(await {'Promise.race([last, "waiting"])' if "waiting" in outcome else "last"});
+        console.log(JSON.stringify(seen));
+        page.close();
+        await sidecar.close();
+    """
+    assert json.loads(node(application, *script(code), PILOTFISH_API=agent.addresses["api"][0])) == outcome
+
+
 def test_a_write_whose_response_is_lost_applies_once(application, agent):
     code = """
         const sidecar = new Sidecar({ timeout_s: 60 }), lines = (await import("node:readline")).createInterface(process.stdin);
