@@ -12,6 +12,7 @@ from typing import Final, cast
 from agent.browser.limits import IN_FLIGHT_MAX, UserLimits
 from agent.browser.revoked_watches import RevokedWatches
 from agent.browser.routes import OpenRoute, open_routes
+from agent.browser.server_errors import conceal
 from agent.browser.tokens import expired, verify
 from agent.core.http.head import RequestHead
 from agent.documents.erasure.erased_users import ErasedUsers
@@ -78,6 +79,7 @@ class UserGateway:
     def mount(self, listener: ApiServer) -> None:
         self._listener = listener
         listener.response_fields = self._on_response
+        listener.conceal = partial(conceal, self._log)
         listener.fallback = Route("", UserGateway._serve_unlisted, owner=self)
         listener.router.add("GET", "live", ALL, UserGateway._connect_live, self, endless=True)
         for opened in open_routes():

@@ -16,6 +16,7 @@ from agent.rooms.interfaces import CloseCode, RoomError
 from agent.rooms.room import INLINE_BYTES_MAX, Room
 from agent.rooms.tokens import Grant
 from agent.runtime.api.call import Call
+from agent.runtime.api.errors import ApiError
 from agent.runtime.api.websocket import WebSocket
 from agent.runtime.timer_wheel import Alarm
 
@@ -50,6 +51,7 @@ class RoomConnection(WebSocket):
         super().__init__(call, INLINE_BYTES_MAX)
         self._hub = hub
         self._authorize = authorize
+        self._conceal = call.connection.conceal
         self._alarm = Alarm(self._on_alarm)
         self._joined = False
         self._fragments = bytearray()
@@ -98,6 +100,8 @@ class RoomConnection(WebSocket):
     def close(self, code: int, reason: str) -> None:
         if not self.over:
             self._hub.stats.closes[int(code)] += 1
+            if code == CloseCode.UNAVAILABLE and self._conceal is not None:
+                reason = self._conceal(ApiError(503, "room_unavailable", reason)).detail
             super().close(int(code), reason)
 
     def on_closing(self) -> None:

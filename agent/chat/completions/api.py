@@ -49,8 +49,7 @@ def _fail(call: Call, error: ApiError) -> None:
     """Respond with an error in OpenAI's format."""
     if not call.answered:
         call.count(error)
-        kind = "server_error" if error.status >= 500 else "invalid_request_error"
-        call.answer({"error": {"message": error.detail, "type": kind, "param": None, "code": error.code}}, status=error.status)
+        call.answer(relay.openai_error(call.shown(error)), status=error.status)
 
 
 def _unknown_model(name: str) -> ApiError:

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, Final
 from urllib.parse import quote
 
@@ -12,6 +13,7 @@ from msgspec.json import decode, encode
 from agent.chat.completions.turn import Turn
 from agent.runtime.api import wire
 from agent.runtime.api.call import Call
+from agent.runtime.api.errors import ApiError
 
 RESPONSE_BYTES_MAX: Final = 64 * 1024 * 1024
 """Of a whole body, or of one event."""
@@ -84,6 +86,22 @@ def _fields(response: ClientResponse, turn: Turn) -> bytes:
     return b"".join(b"%b: %b\r\n" % header for header in headers) + _EXPOSED
 
 
+def openai_error(error: ApiError) -> dict[str, object]:
+    kind = "server_error" if error.status >= 500 else "invalid_request_error"
+    return {"error": {"message": error.detail, "type": kind, "param": None, "code": error.code}}
+
+
+def _failure_of(status: int, body: bytes) -> ApiError:
+    """Takes the detail only from the proxy, because it is logged, and a model's may quote the prompt."""
+    code, detail = None, f"the model responded with status {status}"
+    with suppress(DecodeError, KeyError, TypeError):
+        document = decode(body, type=dict[str, Any])
+        code = document["error"]["code"]
+        if "agent" in document:
+            detail = document["detail"]
+    return ApiError(status, code if isinstance(code, str) else "model_failed", detail)
+
+
 def _with_openai_error(problem: bytes) -> bytes:
     """Add the member that chat clients display to one of the proxy's problem documents. Any other body stays as it is."""
     try:
@@ -110,6 +128,9 @@ async def relay_body(call: Call, response: ClientResponse, turn: Turn) -> None:
         body = _with_openai_error(body)
     await turn.wait_reply_stored()
     kind = response.headers.get("Content-Type", "application/json").encode(errors="replace")
+    if response.status >= 500 and call.connection.conceal is not None:
+        kind = wire.JSON
+        body = encode(openai_error(call.shown(_failure_of(response.status, body))))
     call.reply(response.status, kind, body, _fields(response, turn))
 
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import msgspec
 
 from agent.runtime.api import wire
-from agent.runtime.api.errors import ApiError
+from agent.runtime.api.errors import ApiError, Concealer
 from agent.runtime.api.plan import CallPlan
 from agent.runtime.api.stats import ServerStats
 
@@ -26,6 +26,7 @@ class ResponseWriter:
         self.stats = stats
         self.disconnected = False
         """The client has disconnected."""
+        self.conceal: Concealer | None = None
 
     def advance(self) -> None:
         """Write the responses that are ready, in request order."""
@@ -83,6 +84,7 @@ class Call:
 
     def fail(self, error: ApiError) -> None:
         self.count(error)
+        error = self.shown(error)
         fields = b"Retry-After: 1\r\n" if error.status in (429, 503) else b""
         if "revision" in error.more:
             fields += b"Pilotfish-Revision: %d\r\n" % error.more["revision"]
@@ -91,6 +93,11 @@ class Call:
         if error.status == 405:
             fields += b"Allow: " + str(error.more["allow"]).encode("ascii") + b"\r\n"
         self.reply(error.status, wire.JSON, wire.to_json(error.document()), fields)
+
+    def shown(self, error: ApiError) -> ApiError:
+        """The error as this client may see it."""
+        conceal = self.connection.conceal
+        return error if conceal is None or error.status < 500 else conceal(error)
 
     def count(self, error: ApiError) -> None:
         counts = self.connection.stats.errors
@@ -140,6 +147,9 @@ class BufferedCall(Call):
 
     def reply(self, status: int, kind: bytes, body: bytes, fields: bytes = b"") -> None:
         self.status, self.kind, self.response_body, self.fields = status, kind, body, fields
+
+    def shown(self, error: ApiError) -> ApiError:
+        return error
 
     def count(self, error: ApiError) -> None:
         """Do nothing: the agent that received the original request counts the error."""

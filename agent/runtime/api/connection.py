@@ -37,6 +37,7 @@ class ApiConnection(ResponseWriter):
         super().__init__(api.stats)
         self.alarm = Alarm(self.on_deadline)
         self.api = api
+        self.conceal = api.conceal
         self._response_fields = api.response_fields
         self.transport: Any = None
         self.calls: deque[Call] = deque()

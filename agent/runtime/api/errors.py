@@ -1,5 +1,6 @@
 """API errors: an HTTP status, a machine-readable code and a message."""
 
+from collections.abc import Callable
 from typing import Annotated, Any, Final, NotRequired, TypedDict
 
 from agent.core.schema import choice
@@ -37,6 +38,10 @@ class ApiError(Exception):
         if self.applied:
             document["applied"] = self.applied
         return document
+
+
+Concealer = Callable[[ApiError], ApiError]
+"""Turns a server error into one that an untrusted client may see."""
 
 
 def bad(name: str, found: object, expected: str) -> ApiError:

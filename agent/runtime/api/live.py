@@ -185,6 +185,7 @@ class LiveWatch:
         server = self._connection.server
         self.is_parked = False
         writer = RelayWriter(server.stats, self._connection.transport, self, self._relay)
+        writer.conceal = server.conceal
         call = self._call = Call(writer, server.no_plan, b"", keep=True)
         try:
             request = self._request

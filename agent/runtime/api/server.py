@@ -15,7 +15,7 @@ from agent.runtime.api.call import Call
 from agent.runtime.api.config import ApiConfig
 from agent.runtime.api.connection import HEADERS_MAX, ApiConnection
 from agent.runtime.api.declaration import Api, Endpoint, EndpointT
-from agent.runtime.api.errors import ApiError
+from agent.runtime.api.errors import ApiError, Concealer
 from agent.runtime.api.guard import Guard
 from agent.runtime.api.plan import CallPlan, Route, Sender, foreign, split_target
 from agent.runtime.api.router import Router
@@ -48,6 +48,8 @@ class ApiServer:
         self.guard: Guard | None = None
         self.response_fields: Callable[[Call], bytes] | None = None
         """Returns header lines for each response, including errors. Set it before `start`."""
+        self.conceal: Concealer | None = None
+        """For a listener whose clients are not trusted. Set it before `start`."""
         self.fallback: Route | None = None
         """Handles the requests that match no route."""
         self.router = Router()

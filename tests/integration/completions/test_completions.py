@@ -472,6 +472,17 @@ def test_a_client_can_show_why_the_model_is_unreachable(model, tmp_path):
     assert f"cannot connect to {address}" in response.json()["error"]["message"]
 
 
+def test_a_user_does_not_learn_why_the_model_is_unreachable(model, tmp_path):
+    sections = model.sections() | {"documents": {"data": str(tmp_path)}}
+    address = closed_address()
+    sections["services"]["llm"]["endpoints"] = [address]
+    with AgentProcess(sections) as agent, Sidecar(agent.addresses["api"][0], timeout_s=60) as sidecar:
+        response = post(agent, {}, "rooms", Authorization=f"Bearer {User(agent, sidecar).key}")
+        assert (response.status_code, list(response.json())) == (503, ["error"])
+        assert address not in response.text and response.json()["error"]["code"] != "model_failed"
+        wait_until(lambda: any(event["event"] == "browser_request_failed" and address in str(event) for event in agent.events), "the log")
+
+
 def test_access_control_fallback_and_token_limits_apply(model, tmp_path):
     grant = {"resource": "documents", "allow": "write", "prefix": "personas/mira/"}
     sections = model.sections(oren={}) | {"access": {"tokens": [token("app")], "grants": {"app": [grant]}}}

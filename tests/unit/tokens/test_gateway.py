@@ -15,6 +15,8 @@ from agent.browser.tokens import issue
 from agent.rooms.browser import BrowserListener
 from agent.rooms.config import RoomsBrowserConfig
 from agent.runtime.api.connection import ApiConnection
+from agent.runtime.api.errors import ApiError
+from agent.runtime.api.live import HEARTBEAT_S
 from agent.runtime.api.router import Router
 from agent.runtime.api.user_grant import UserGrant
 from tests.sim.loop import SimulatedLoop
@@ -336,6 +338,42 @@ def test_live_watches_do_not_use_up_the_requests_in_flight(agent):
     assert len(agent.calls) == IN_FLIGHT_MAX
     agent.holds_calls = False
     assert agent.request(READ, token).status == 200
+
+
+def test_a_client_that_sends_no_next_request_is_told_by_a_close_frame(agent):
+    client = agent.send("GET live", **HANDSHAKE)
+    client.watch(1, agent.token())
+    agent.wait(2 * HEARTBEAT_S - 2)
+    assert client.received[-1] == b"\x81\x02{}"
+    agent.wait(4)
+    assert client.received[-1] == b"\x88\x0c" + (1000).to_bytes(2) + b"no watches"
+
+
+def test_a_late_request_resumes_its_watch_while_others_keep_the_connection_open(agent):
+    agent.holds_calls = True
+    client = agent.send("GET live", **HANDSHAKE)
+    for number in (1, 2):
+        client.watch(number, agent.token())
+    agent.calls[0].answer({})
+    agent.wait(4 * HEARTBEAT_S)
+    client.watch(1, agent.token())
+    for call in agent.calls[1:]:
+        call.answer({})
+    assert [json.loads(frame[2:])["id"] for frame in client.received[-2:]] == [2, 1]
+
+
+# -- server errors
+
+
+@pytest.mark.parametrize("more", [{}, {"lasting": True}])
+def test_a_server_error_keeps_only_what_a_client_acts_on(agent, more):
+    agent.holds_calls = True
+    client = agent.send(READ, agent.token())
+    agent.calls[0].fail(ApiError(503, "storage_unavailable", "db.internal refused", "unknown", leader="db.internal", **more))
+    body = json.loads(client.response.body)
+    assert "db.internal" not in body.pop("detail")
+    assert (client.response.status, body) == (503, {"error": "storage_unavailable", "applied": "unknown", **more})
+    assert agent.log.warning.call_args.kwargs["error"] == "db.internal refused"
 
 
 # -- the audit trail
