@@ -116,7 +116,7 @@ def test_tokens_are_pushed_until_an_erasure(agent, backend):
             reply.write(text)
             assert eve.page(1)["text"] == text
         backend.documents.erase("eve")
-        assert eve.frame()["body"]["error"] == "message_not_found"
+        assert eve.frame()["body"]["error"] in ("token_revoked", "message_not_found")  # whichever reaches the watch first
 
 
 @pytest.mark.parametrize("unclaimed_s", [0, 60], ids=["slow reader", "prompt reader"])
