@@ -428,6 +428,8 @@ class DocumentService:
     def _on_commit(self, state: State, changed: Changed | None, messages: Sequence[tuple[str, bytes]]) -> None:
         earlier = self.state
         self.state = state
+        if state.owned and not earlier.owned:
+            self.others_work_until = 0.0  # it was learned before this owner's database worked, so it says nothing about the next outage
         if self.network is not None:
             self.network.format = state.format
             for peer, message in messages:

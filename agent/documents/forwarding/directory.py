@@ -65,8 +65,11 @@ class Directory:
         """Answer another agent's request for the owners."""
         service, network = self._service, self._network
         assert service is not None and network is not None
+        is_for_store = peer in self._stores(network)
+        if (is_for_store or peer in self.owners.addresses) and not service.is_cut_off:
+            await service.refresh()  # the peer gives way on this response, but may only have noticed a common outage first
         serves_all_reads = service.database.is_read_only and service.health.works and not service.is_replaced
-        if serves_all_reads and peer not in self._stores(network):  # another owner does the same itself
+        if serves_all_reads and not is_for_store:  # another owner does the same itself
             return Owners([network.name] * PARTITIONS, {network.name: network.place})
         if service.is_cut_off or service.is_replaced or (service.is_impaired and not accepts_impaired):
             raise ApiError(503, "storage_unavailable", "this owner cannot reach its database", NO)
