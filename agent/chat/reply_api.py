@@ -1,7 +1,6 @@
 """The HTTP API for streamed replies: write tokens, follow them, and stop or continue the reply. `replies.py` describes the design."""
 
 import time
-from collections.abc import Callable
 from functools import partial
 from typing import Final
 
@@ -12,7 +11,7 @@ from msgspec.structs import replace
 from agent.chat import model, reply_model
 from agent.chat.conversation_api import conversation_key
 from agent.chat.layout import ChatRequests
-from agent.chat.replies import Replies, Reply, ReplyKey, Stored
+from agent.chat.replies import Change, Replies, Reply, ReplyKey, Stored
 from agent.chat.reply_model import PARTS_BYTES_MAX, Output
 from agent.chat.reply_tokens import check_values, page_of, parse_cursor, spread_key, within_limits
 from agent.chat.request_names import persona_name, required_id
@@ -54,6 +53,9 @@ class ReplyApi:
         reply = self._replies.get(key)
         if reply is not None and reply.is_streaming and reply.run >= run:
             return reply
+        return await self._load(call, key)
+
+    async def _load(self, call: Call, key: ReplyKey) -> Reply:
         required = self._requests.requirement(call, key.document)
         served = await self._requests.consistency.read(key.document, required, partial(self._replies.load, key))
         if served.value is None:
@@ -66,14 +68,14 @@ class ReplyApi:
             raise _not_found(key)
         return stored
 
-    async def _end(self, call: Call, reply: Reply, change: Callable[..., Alternative]) -> Response:
+    async def _end(self, call: Call, reply: Reply, change: Change, *, may_withdraw: bool = False) -> Response:
         """Store the reply's end. If it had already ended, the response has that status."""
         key = reply.key
-        written = await self._requests.write(call, key.document, reply.edit(change), "", key.selection(), unlimited=True)
-        stored = (await self._replies.load(key)).value
-        is_withdrawn = reply.last_request is not None and reply.last_request.end == INTERRUPTED
-        reply.on_stored(stored)
-        if stored is None and not is_withdrawn:
+        with reply.ending(change):
+            written = await self._requests.write(call, key.document, reply.edit(change), "", key.selection(), unlimited=True)
+            stored = (await self._replies.load(key)).value
+            reply.on_stored(stored)
+        if stored is None and not may_withdraw:
             raise _not_found(key)
         return {"status": INTERRUPTED if stored is None else _status_of(stored.version), "session": written["session"]}
 
@@ -83,6 +85,10 @@ class ReplyApi:
         reply = await self._reply(call, tokens.run)
         if token_user(call.plan) not in ("", reply.stored.author):
             raise forbidden("only a message's author may stream into it")
+        if reply.is_ending:
+            await self._replies.wait_for_end(reply, call.plan.timeout_s)
+            if reply.is_deleted:
+                raise _not_found(reply.key)
         has_attachments = bool(tokens.parts) or tokens.payload is not None or tokens.metadata is not None
         if tokens.run != reply.run:
             if has_attachments:
@@ -107,19 +113,15 @@ class ReplyApi:
         self._replies.write(reply, fitting)
         if fitting.end is None and reply.is_streaming:
             return {"status": STREAMING}
-        reply.last_request = fitting
-        try:
-            response = await self._end(call, reply, partial(reply_model.ended, last=fitting))
-        except ApiError as error:
-            if error.status < 500:  # after an outage, the reply's task stores it
-                reply.last_request = None
-            raise
+        response = await self._end(call, reply, partial(reply_model.ended, last=fitting), may_withdraw=fitting.end == INTERRUPTED)
         if fitting is not tokens:
             raise ApiError(413, "too_large", _TOO_LONG, UNKNOWN)
         return response
 
     async def stop(self, call: Call) -> Response:
         reply = await self._reply(call)
+        if reply.is_streaming and not call.plan.text("alternative"):  # the session may have selected another in a different region
+            reply = await self._load(call, reply.key._replace(alternative=""))
         if not reply.is_streaming:
             return {"status": _status_of(reply.stored.version)}
         return await self._end(call, reply, reply_model.stopped)
@@ -142,7 +144,8 @@ class ReplyApi:
         if reply.is_deleted:
             raise _not_found(reply.key)
         if reply.is_streaming and not reply.is_abandoned:
-            return {"status": STREAMING, **page_of(reply.output, offset, parts_offset)}
+            named = {} if call.plan.text("alternative") else {"alternative": reply.key.alternative}
+            return {"status": STREAMING, **page_of(reply.output, offset, parts_offset), **named}
         stored = await self._stored(reply.key) if reply.is_streaming else reply.stored
         output = Output.of(stored.version)
         status = INTERRUPTED if stored.version.status == STREAMING else _status_of(stored.version)

@@ -47,7 +47,7 @@ def is_plain_addition(tokens: model.ReplyTokens, reply: Reply) -> bool:
     except ApiError:
         return False
     output = reply.output
-    if tokens.end is not None or tokens.run != reply.run or not reply.is_streaming:
+    if tokens.end is not None or tokens.run != reply.run or not reply.is_streaming or reply.is_ending:
         return False
     has_gap = tokens.offset > len(output.text) or tokens.parts_offset > output.parts_length
     return not has_gap and within_limits(tokens, output) is tokens

@@ -96,6 +96,7 @@ class ReplyText(ReplyStatus):
     text: str
     parts: NotRequired[list[dict[str, Any]]]
     cursor: str
+    alternative: NotRequired[str]
     message: NotRequired[Message]
 
 

@@ -12,6 +12,7 @@ from agent.chat.replies import Replies, Reply
 from agent.chat.reply_tokens import page_of, parse_cursor
 from agent.chat.stored_message import STREAMING
 from agent.chat.token_feeds import FOLLOW, PAGES, UNSENT_BYTES_MAX, FeedQuery, TokenPage
+from agent.core.replication.partitions import partition_of
 from agent.documents.forwarding.forwarder import Forwarder
 from agent.runtime.api import wire
 
@@ -59,7 +60,7 @@ class TokenSource:
 
     async def _follow(self, query: FeedQuery, peer: str) -> bool:
         reply = self._replies.get(query.key)
-        if reply is None:
+        if reply is None or not self._forwarder.serves(partition_of(query.key.document.id)):
             return False
         follower = _Follower(reply, query, peer)
         self._on_change(follower)

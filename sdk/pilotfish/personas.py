@@ -219,13 +219,17 @@ class Persona:
 
     async def follow_message(self, conversation: str, id: str) -> AsyncIterator[str]:
         """The text of a message so far, and then each further piece, until it ends. Raises NotFound."""
-        message = await self.message(conversation, id)
-        if message is None:
+        first = await self._request("GET", "stream", conversation=conversation, id=id)  # needs no database while the reply streams
+        if "alternative" in first:
+            text, status, alternative = first["text"], first["status"], first["alternative"]
+        elif (message := await self.message(conversation, id)) is not None:  # it has ended, or its owner has version 0.4
+            text, status, alternative = message.content, message.status, message.version
+        else:
             raise NotFound(f"message {id} is not in this conversation", "message_not_found", 404)
-        if message.content:
-            yield message.content
-        if message.status == STREAMING:
-            async for page in self._reply_pages(conversation, id, message.version, str(len(message.content))):
+        if text:
+            yield text
+        if status == STREAMING:
+            async for page in self._reply_pages(conversation, id, alternative, str(len(text))):
                 if page["text"]:
                     yield page["text"]
 

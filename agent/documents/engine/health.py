@@ -1,5 +1,6 @@
 """Whether this agent's store works, as the event loop sees it. The answer decides on leases, forwarding and `status`."""
 
+import math
 import time
 from collections.abc import Sequence
 from typing import Final
@@ -25,6 +26,7 @@ class StorageHealth:
         """For the batches and for the lease, if the latest attempt failed."""
         self._error = ""
         self._error_at = -ERROR_SHOWN_S
+        self._recovered_at = -math.inf
 
     def on_batch(self, error: str, *, is_full: bool = False) -> None:
         """A full volume still serves reads and deletions, and another owner could do no better."""
@@ -37,8 +39,8 @@ class StorageHealth:
         now = time.monotonic()
         if is_failing:
             self._failing_since.setdefault(activity, now)
-        else:
-            self._failing_since.pop(activity, None)
+        elif self._failing_since.pop(activity, None) is not None:
+            self._recovered_at = now
         if error:
             if now - self._error_at >= ERROR_SHOWN_S:
                 self._log.error("documents_storage_failed", text=error)
@@ -56,6 +58,10 @@ class StorageHealth:
     @property
     def works(self) -> bool:
         return not self._failing_since and not self.is_blocked
+
+    def has_failed_within(self, period_s: float) -> bool:
+        """Whether storage fails now, or has recovered less than this long ago."""
+        return not self.works or time.monotonic() < self._recovered_at + period_s
 
     @property
     def refusal(self) -> str:

@@ -133,7 +133,11 @@ export class Persona {
 
   /** The text of a message so far, and then each further piece, until it ends. Throws NotFound. */
   async *followMessage(conversation: string, id: string, { signal }: { signal?: AbortSignal } = {}): AsyncGenerator<string, void> {
-    const message = await this.message(conversation, id, { signal });
+    // This needs no database while the reply streams. It names no alternative if the reply has ended, or its owner has version 0.4.
+    const first = await this.#send<ReplyText>("GET", "stream", { query: { conversation, id }, signal });
+    const message = first.alternative
+      ? { content: first.text, status: first.status, selected: first.alternative }
+      : await this.message(conversation, id, { signal });
     if (!message) throw new NotFound(`message ${id} is not in this conversation`, "message_not_found", 404);
     if (message.content) yield message.content;
     if (message.status !== "streaming") return;

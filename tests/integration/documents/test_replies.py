@@ -1,7 +1,9 @@
 """Streamed replies: tokens, resuming, stopping, and writers or owners that die."""
 
+import asyncio
 import threading
 from contextlib import ExitStack, suppress
+from itertools import count
 
 import httpx
 import pytest
@@ -88,6 +90,57 @@ def test_a_participant_stops_the_writer(mira):
         wait_until(lambda: not reply.write(" blah"), "the writer to notice")
     message = mira.message("ann/chat", reply.id)
     assert (reply.status, message.status, message.content) == ("stopped", "stopped", "Blah")
+
+
+def test_a_stop_keeps_all_that_readers_have_received(api):
+    async def stop_in_mid_stream(http, name):
+        url = f"http://{api}/v1/personas/racing/{{}}?conversation={name}/chat&id=r&alternative=r&timeout=30s"
+        await http.post(url.format("messages"), json={"conversation": f"{name}/chat", "author": "mira", "id": "r", "streaming": True})
+
+        async def write():
+            for offset in count():
+                response = await http.post(url.format("stream"), json={"offset": offset, "text": "x"})
+                if response.json()["status"] != "streaming":
+                    return
+
+        async def read(after):
+            return (await http.get(url.format("stream") + f"&after={after}&wait=30s")).json()
+
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(write())
+            page = await read(0)
+            received = page["text"]
+            tasks.create_task(http.post(url.format("stop")))
+            while page["status"] == "streaming":
+                page = await read(page["cursor"])
+                received += page["text"]
+        assert received == page["message"]["content"]
+
+    async def scenario():
+        async with httpx.AsyncClient(timeout=60, trust_env=False) as http:
+            for number in range(30):
+                await stop_in_mid_stream(http, f"user{number}")
+
+    asyncio.run(scenario())
+
+
+def test_a_refused_stop_lets_the_reply_go_on(api, mira):
+    with mira.stream_message("ann/chat", "mira", id="r") as reply:
+        url = f"http://{api}/v1/personas/{mira.name}/stop?conversation=ann/chat&id=r&alternative=r&level=none"
+        assert httpx.post(url, trust_env=False).status_code == 400
+        reply.write("On")
+    assert [(one.content, one.status) for one in mira.history("ann/chat")] == [("On", "complete")]
+
+
+def test_a_reader_without_an_alternative_gets_the_selected_one(mira):
+    with mira.stream_message("ann/chat", "mira") as first:
+        first.write("One")
+        assert next(mira.follow_message("ann/chat", first.id)) == "One"
+        with mira.stream_message("ann/chat", "mira", alternative_to=first.id) as second:
+            second.write("Two")
+            assert next(mira.follow_message("ann/chat", first.id)) == "Two"
+            mira.edit_message("ann/chat", first.id, selected=first.id)
+            assert next(mira.follow_message("ann/chat", first.id)) == "One"
 
 
 def test_parts_are_live_and_survive_a_reload(mira):
