@@ -29,8 +29,6 @@ class Load:
         """(operation, reason)."""
         self.slowest_open_s = 0.0
         """The slowest rejection by an open breaker."""
-        self.lag_s = 0.0
-        """This process's longest wake-up delay."""
         self.wrong: list[str] = []
         self.keys = [[new_key("load") for _ in range(keys)] for _ in range(workers)]
         self._lossy = lossy
@@ -65,9 +63,7 @@ class Load:
                 self.errors[(operation, error.reason)] += 1
                 if error.reason == "open":
                     self.slowest_open_s = max(self.slowest_open_s, self._loop.time() - began)
-            due = self._loop.time() + PAUSE_S
             await asyncio.sleep(PAUSE_S)
-            self.lag_s = max(self.lag_s, self._loop.time() - due)
 
     async def _batch(self, keys: list[Key], at: int, stored: dict[Key, int]) -> None:
         before = sum(self.tier.stats.errors.values())
