@@ -221,11 +221,16 @@ class Persona:
         """The text of a message so far, and then each further piece, until it ends. Raises NotFound."""
         first = await self._request("GET", "stream", conversation=conversation, id=id)  # needs no database while the reply streams
         if "alternative" in first:
-            text, status, alternative = first["text"], first["status"], first["alternative"]
-        elif (message := await self.message(conversation, id)) is not None:  # it has ended, or its owner has version 0.4
-            text, status, alternative = message.content, message.status, message.version
-        else:
-            raise NotFound(f"message {id} is not in this conversation", "message_not_found", 404)
+            text = first["text"]
+            status = first["status"]
+            alternative = first["alternative"]
+        else:  # it has ended, or its owner has version 0.4
+            message = await self.message(conversation, id)
+            if message is None:
+                raise NotFound(f"message {id} is not in this conversation", "message_not_found", 404)
+            text = message.content
+            status = message.status
+            alternative = message.version
         if text:
             yield text
         if status == STREAMING:
