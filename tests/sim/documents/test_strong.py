@@ -2,7 +2,7 @@
 
 import asyncio
 from contextlib import suppress
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, patch
 
 import pytest
 
@@ -19,7 +19,8 @@ from tests.sim.documents.services import Simulation
 from tests.sim.loop import SimulatedLoop
 
 ITEMS = 20
-SEEDS_MAX = 40
+SEEDS_MAX = 200
+"""Without fences, about one seed in twenty sells an item twice."""
 SHARES = {"message": 0.01, "consensus": 0.02, "job": 0.2, "statement": 0.1, "batch": 0.001}
 TIMEOUTS_S = (5.0, 30.0)
 
@@ -60,7 +61,8 @@ async def sell(folder, seed):
 
 
 def simulate(folder, seed):
-    with asyncio.Runner(loop_factory=SimulatedLoop) as runner:
+    """Each process draws the phase of its ticks at random. A fixed one lets the seed alone decide the run."""
+    with patch("agent.runtime.ticks._PHASE_S", 0.0), asyncio.Runner(loop_factory=SimulatedLoop) as runner:
         return runner.run(sell(folder / str(seed), seed))
 
 
