@@ -134,6 +134,7 @@ def test_rabbitmq(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
+@pytest.mark.xdist_group("opensearch")  # test_search_index.py says why
 def test_opensearch_index_follows_edits_deletions_and_erasures(tmp_path):
     url = "elasticsearch+http://127.0.0.1:9200/chats"
     with own_network(), opensearch(), httpx.Client(base_url="http://127.0.0.1:9200/chats", trust_env=False, timeout=BOUND_S) as index:

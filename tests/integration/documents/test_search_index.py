@@ -16,7 +16,9 @@ from tests.harness.infrastructure import opensearch
 from tests.harness.net.namespace import own_network
 from tests.harness.wait import BOUND_S, wait_until
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+# All tests that start OpenSearch share a worker. Launchers that start together have the same ids in their PID namespaces, and so
+# compete for one file in /tmp/hsperfdata_nobody. The loser's JVM prints a warning, which the start script takes for its options.
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600), pytest.mark.xdist_group("opensearch")]
 URL = "http://127.0.0.1:9200"
 SETTINGS = {"discovery.type": "single-node", "cluster.routing.allocation.disk.threshold_enabled": "false"}
 
