@@ -1,11 +1,14 @@
-"""Personas: an AI character's conversations, memories, emotions and relationships, stored as documents in the collection `personas`.
+"""Chat with personas: an AI character's conversations, memories, emotions and relationships, as documents in the collection `personas`.
 
-`ids` names the documents. `api` and `conversation_api` handle requests at the owner of the partition that `routing` chooses. The
-`*_model` modules and `relationships` define what the documents hold. `memories` writes memories, and `recall` finds them through the
-index terms (`ranking`, `text_search`, `similarity`) or `qdrant`. `history` reads the selected one of a conversation's `branches`,
-`replies` holds those that are being streamed, and `user_chats` lists a user's conversations and searches their `message_index`.
+| Package | Job |
+|---|---|
+| `personas` | Names a persona's documents, and chooses their partition and owner |
+| `conversations` | Stores messages with their alternatives and branches, and lists a user's chats |
+| `replies` | Holds a reply while it is streamed, and brings its tokens to watchers |
+| `memories` | Stores and recalls lore and memories |
+| `search` | Indexes messages, and gathers the context for a prompt |
+| `completions` | Serves personas as models, in OpenAI's format |
+| `spreading` | Moves data that versions before 0.4 stored into its user's partition |
 
-A popular persona must not become one partition's work, so whatever concerns one user lies in that user's partition. Versions before 0.4
-look for everything in the persona's partition. A cluster therefore keeps that `layout` until none of them is left, and `mover` then
-carries the data over in `parcels`.
+The modules beside them connect these to the document store: `endpoints` declares the routes, and `extension` the store's hooks.
 """

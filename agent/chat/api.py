@@ -8,14 +8,15 @@ from typing import Final
 
 from msgspec.json import Decoder, encode
 
-from agent.chat import ids, memory_model, model
-from agent.chat.erasure_fence import Guard, write_unless_erased
-from agent.chat.layout import ChatRequests
-from agent.chat.memories import Memories
-from agent.chat.recall import Recall
-from agent.chat.relationships import Relationships
-from agent.chat.request_names import new_id, persona_name, required_id
-from agent.chat.routing import user_in
+from agent.chat.memories import memory_model
+from agent.chat.memories.recall import Recall
+from agent.chat.memories.writes import Memories
+from agent.chat.personas import ids, model
+from agent.chat.personas.erasure_fence import Guard, write_unless_erased
+from agent.chat.personas.layout import ChatRequests
+from agent.chat.personas.relationships import Relationships
+from agent.chat.personas.request_names import new_id, persona_name, required_id
+from agent.chat.personas.routing import user_in
 from agent.core.clocks.vector import merge
 from agent.core.crdt.document import Document
 from agent.core.crdt.editor import Editor

@@ -3,8 +3,9 @@
 from dataclasses import replace
 from typing import Final
 
-from agent.chat import model, responses, routing, rules
-from agent.chat.context_model import Context, ContextQuery
+from agent.chat import responses, rules
+from agent.chat.personas import model, routing
+from agent.chat.search.context_model import Context, ContextQuery
 from agent.core.access import RequiredGrant
 from agent.documents.api.endpoints import AFTER, CONSISTENCY, ID, LIMIT, PREFIX, WAIT, DocumentEndpoint
 from agent.documents.api.endpoints import API as DOCUMENT_API

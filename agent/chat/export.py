@@ -5,9 +5,9 @@ from collections import defaultdict
 from msgspec import MsgspecError, Raw
 from msgspec.json import Decoder, encode
 
-from agent.chat import ids
-from agent.chat.memory_model import is_memory, shared_key
-from agent.chat.model import COLLECTION
+from agent.chat.memories.memory_model import is_memory, shared_key
+from agent.chat.personas import ids
+from agent.chat.personas.model import COLLECTION
 from agent.documents.cache import DocumentKey
 from agent.documents.queries import Rendered
 

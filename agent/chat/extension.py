@@ -3,12 +3,15 @@
 from types import MappingProxyType
 from typing import Final
 
-from agent.chat import branches, endpoints, ids, message_index, ownership, routing
-from agent.chat.conversation_model import MESSAGES
+from agent.chat import endpoints
+from agent.chat.conversations import branches
+from agent.chat.conversations.conversation_model import MESSAGES
+from agent.chat.conversations.stored_message import merge_versions
 from agent.chat.export import fold_personas
 from agent.chat.index import PersonaIndex
-from agent.chat.model import COLLECTION
-from agent.chat.stored_message import merge_versions
+from agent.chat.personas import ids, ownership, routing
+from agent.chat.personas.model import COLLECTION
+from agent.chat.search import message_index
 from agent.chat.watchers import ConversationWatcher, PersonaWatcher
 from agent.core.crdt.document import Document
 from agent.core.crdt.entries import Entry

@@ -3,9 +3,12 @@
 from collections import deque
 from functools import cached_property
 
-from agent.chat import branch_gaps, deleted_branches, ids, memory_model, message_index, ownership, recency
-from agent.chat.deleted_branches import DeletedBranches
-from agent.chat.memory_cache import MemoryCache
+from agent.chat.conversations import branch_gaps, deleted_branches, recency
+from agent.chat.conversations.deleted_branches import DeletedBranches
+from agent.chat.memories import memory_model
+from agent.chat.memories.memory_cache import MemoryCache
+from agent.chat.personas import ids, ownership
+from agent.chat.search import message_index
 from agent.core import words
 from agent.core.crdt.document import Document
 from agent.core.crdt.entries import Change, Entry, EntryId

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 import msgspec
 
-from agent.chat.model import ChatScope
+from agent.chat.personas.model import ChatScope
 from agent.core.access import RequiredGrant
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import bad

@@ -2,8 +2,9 @@
 
 from collections.abc import Iterable
 
-from agent.chat import ids, pushed_pages
-from agent.chat.model import COLLECTION
+from agent.chat.conversations import pushed_pages
+from agent.chat.personas import ids
+from agent.chat.personas.model import COLLECTION
 from agent.core.clocks.session_token import decode_token, encode_token
 from agent.core.replication.partitions import PARTITIONS, partition_of
 from agent.documents.api.requests import path_name

@@ -4,9 +4,9 @@ from functools import partial
 
 from msgspec import Raw
 
-from agent.chat import conversation_model as conversation
-from agent.chat import history
-from agent.chat.conversation_changes import Delta
+from agent.chat.conversations import conversation_model as conversation
+from agent.chat.conversations import history
+from agent.chat.conversations.changes import Delta
 from agent.core.clocks.vector import Vector
 from agent.core.crdt.document import Document
 from agent.core.crdt.entries import Entry, is_covered

@@ -7,10 +7,10 @@ from typing import Any, Final, NamedTuple
 from msgspec import Raw
 from msgspec.json import decode, encode
 
-from agent.chat import ids
-from agent.chat.conversation_changes import ConversationChanges
-from agent.chat.layout import is_vacated
-from agent.chat.model import COLLECTION as PERSONAS
+from agent.chat.conversations.changes import ConversationChanges
+from agent.chat.personas import ids
+from agent.chat.personas.layout import is_vacated
+from agent.chat.personas.model import COLLECTION as PERSONAS
 from agent.core.clocks.vector import Vector, descends
 from agent.core.crdt.partial import Selection
 from agent.core.yjs.versions import SUFFIX as VERSIONS_SUFFIX

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from msgspec import Struct
 
-from agent.chat.conversation_changes import ConversationChanges
+from agent.chat.conversations.changes import ConversationChanges
 from agent.core.replication.partitions import PARTITIONS
 from agent.documents.changes import progress
 from agent.documents.engine.jobs import State

@@ -12,8 +12,8 @@ import apsw
 import numpy
 import sqlite_vec
 
-from agent.chat import memory_model
-from agent.chat.similarity import nearest
+from agent.chat.memories import memory_model
+from agent.chat.memories.similarity import nearest
 from agent.core.crdt.document import Document
 from agent.core.crdt.editor import Editor
 from agent.documents.scanner import Reader

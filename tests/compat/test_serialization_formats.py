@@ -130,8 +130,16 @@ MOVED = {
 
 
 def name_today(old_name: str, present: dict[str, type[msgspec.Struct]]) -> str:
-    moved = (new + old_name.removeprefix(old) for old, new in MOVED.items() if old_name.startswith(f"{old}."))
-    return RENAMED.get(old_name) or next((name for name in moved if name in present), old_name)
+    """A struct that has moved within its package, such as `agent.chat`, needs no entry while its class name is unique there."""
+    if old_name in RENAMED:
+        return RENAMED[old_name]
+    moved = [new + old_name.removeprefix(old) for old, new in MOVED.items() if old_name.startswith(f"{old}.")]
+    for name in (*moved, old_name):
+        if name in present:
+            return name
+    _, package, *_, class_name = (moved or [old_name])[0].split(".")
+    namesakes = [name for name in present if name.startswith(f"agent.{package}.") and name.endswith(f".{class_name}")]
+    return namesakes[0] if len(namesakes) == 1 else old_name
 
 
 def structures() -> dict[str, type[msgspec.Struct]]:

@@ -29,7 +29,7 @@ AREAS = {
         ["unit/replication", "unit/documents", "sim/documents"],
     ),
     "erasure": Area(
-        ["documents/erasure/*.py", "chat/ownership.py"],
+        ["documents/erasure/*.py", "chat/personas/ownership.py"],
         [
             "unit/erasure",
             "sim/documents/test_failing_jobs.py",

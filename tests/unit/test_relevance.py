@@ -5,8 +5,8 @@ from random import Random
 
 import pytest
 
-from agent.chat import relevance
-from agent.chat.relevance import Occurrences, Scorer, Texts, numpy
+from agent.chat.search import relevance
+from agent.chat.search.relevance import Occurrences, Scorer, Texts, numpy
 
 SHARES = {-2: 0.2, -1: 0.4, 0: 1.0, 1: 0.4, 2: 0.2}
 

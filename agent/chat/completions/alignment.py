@@ -5,7 +5,7 @@ from itertools import pairwise
 from typing import Final, NamedTuple
 
 from agent.chat.completions.transcript import ASSISTANT, USER, Identity, SentMessage, identity_of
-from agent.chat.context_model import ALIGNED_MESSAGES
+from agent.chat.search.context_model import ALIGNED_MESSAGES
 from pilotfish.conversations import Alternative, Message
 
 GENERATED_BY: Final = "generated_by"

@@ -7,7 +7,7 @@ import re
 from typing import Final
 
 from agent.chat.completions.transcript import ASSISTANT, CompletionRequest
-from agent.chat.context_model import Passage
+from agent.chat.search.context_model import Passage
 
 EDGE_LENGTH: Final = 1000
 """A task is stated at the start or the end of a message."""

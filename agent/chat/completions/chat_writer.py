@@ -8,8 +8,8 @@ from msgspec.json import encode
 
 from agent.chat.completions.alignment import Alignment, KeptMessage, Pair
 from agent.chat.completions.transcript import ASSISTANT, USER, SentMessage
-from agent.chat.conversation_model import ALTERNATIVES_MAX
-from agent.chat.payloads import PAYLOAD_BYTES_MAX
+from agent.chat.conversations.conversation_model import ALTERNATIVES_MAX
+from agent.chat.conversations.payloads import PAYLOAD_BYTES_MAX
 from pilotfish.conversations import Message
 from pilotfish.errors import Conflict
 from pilotfish.personas import Persona

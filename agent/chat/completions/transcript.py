@@ -5,9 +5,9 @@ from typing import Annotated, Any, Final, NamedTuple
 from msgspec import Meta, MsgspecError, Raw, Struct
 from msgspec.json import decode
 
-from agent.chat.context_model import TRANSCRIPT_MESSAGES_MAX
-from agent.chat.fingerprints import comparable, fingerprint
-from agent.chat.payloads import text_of
+from agent.chat.conversations.payloads import text_of
+from agent.chat.search.context_model import TRANSCRIPT_MESSAGES_MAX
+from agent.chat.search.fingerprints import comparable, fingerprint
 from agent.runtime.api.errors import NO, ApiError, bad
 
 USER: Final = "user"

@@ -15,7 +15,7 @@ from agent.chat.completions.characters import Character
 from agent.chat.completions.chat_writer import ChatWriter
 from agent.chat.completions.recorder import Recorder
 from agent.chat.completions.transcript import USER, CompletionRequest
-from agent.chat.context_model import ALIGNED_MESSAGES, Context, ContextQuery, SimilarChat
+from agent.chat.search.context_model import ALIGNED_MESSAGES, Context, ContextQuery, SimilarChat
 from agent.runtime.api.errors import NO, ApiError
 from pilotfish.documents import Documents
 from pilotfish.errors import SidecarError

@@ -6,8 +6,8 @@ from collections import defaultdict
 from hashlib import blake2b
 from typing import Final, NamedTuple
 
-from agent.chat.conversation_model import ALTERNATIVES_MAX
-from agent.chat.model import MESSAGE_LENGTH_MAX
+from agent.chat.conversations.conversation_model import ALTERNATIVES_MAX
+from agent.chat.personas.model import MESSAGE_LENGTH_MAX
 from agent.cli.chat_files.chat import Chat, FormatError, Record, Target, parse_time
 
 _MARKUP: Final = re.compile("\ue200([^\ue200\ue201\n]*)\ue201|[\ue203\ue204\ue206]")

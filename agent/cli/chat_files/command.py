@@ -9,8 +9,8 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from msgspec.json import encode
 
-from agent.chat.conversation_model import ALTERNATIVES_MAX
-from agent.chat.payloads import PAYLOAD_BYTES_MAX
+from agent.chat.conversations.conversation_model import ALTERNATIVES_MAX
+from agent.chat.conversations.payloads import PAYLOAD_BYTES_MAX
 from agent.cli.chat_files.chat import Chat, Target
 from agent.cli.chat_files.files import Problem, read_chats
 from agent.cli.chat_files.merge import ChatMerger, MergeError

@@ -4,8 +4,8 @@ import json
 from hashlib import blake2b
 from typing import Final
 
-from agent.chat.conversation_model import ALTERNATIVES_MAX
-from agent.chat.model import MESSAGE_LENGTH_MAX
+from agent.chat.conversations.conversation_model import ALTERNATIVES_MAX
+from agent.chat.personas.model import MESSAGE_LENGTH_MAX
 from agent.cli.chat_files.chat import Chat, FormatError, Record, Target, parse_time
 
 _NAME_LENGTH_MAX: Final = 200

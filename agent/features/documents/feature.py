@@ -7,11 +7,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from agent.chat import token_batches
-from agent.chat.layout import ChatRequests
-from agent.chat.replies import Replies
-from agent.chat.token_feeds import TokenFeeds
-from agent.chat.token_source import TokenSource
+from agent.chat.personas.layout import ChatRequests
+from agent.chat.replies import token_batches
+from agent.chat.replies.live import Replies
+from agent.chat.replies.token_feeds import TokenFeeds
+from agent.chat.replies.token_source import TokenSource
 from agent.documents.api.routes import Routes
 from agent.documents.changes.broadcasts import Broadcasts
 from agent.documents.changes.streams import ChangeStreams
@@ -103,8 +103,8 @@ class DocumentsFeature(Feature):
         self._forwarder.is_starting = False
 
     async def _start_store(self, service: DocumentService, scanner: Scanner) -> dict[str, object]:
-        from agent.chat.message_search import MessageSearch
-        from agent.chat.mover import Mover
+        from agent.chat.search.message_search import MessageSearch
+        from agent.chat.spreading.mover import Mover
         from agent.documents.engine.upkeep import Upkeep
         from agent.documents.erasure.api import SubjectApi
         from agent.features.documents.store_apis import document_apis
@@ -125,7 +125,7 @@ class DocumentsFeature(Feature):
         if config.servers:
             self._spawn(self._follow_commits(service))
         if config.personas.qdrant:
-            from agent.chat.qdrant import QdrantIndex
+            from agent.chat.memories.qdrant import QdrantIndex
 
             index = QdrantIndex(service)
             service.copies_are_current = index.has_followed

@@ -3,16 +3,16 @@
 from typing import TYPE_CHECKING
 
 from agent.chat.api import PersonaApi
-from agent.chat.context_api import ContextApi
-from agent.chat.conversation_api import ConversationApi
-from agent.chat.layout import ChatRequests
-from agent.chat.memories import Memories
-from agent.chat.message_search import MessageSearch
-from agent.chat.recall import Recall
-from agent.chat.relationships import Relationships
-from agent.chat.replies import Replies
-from agent.chat.reply_api import ReplyApi
-from agent.chat.user_chats import UserChatApi
+from agent.chat.conversations.api import ConversationApi
+from agent.chat.conversations.user_chats import UserChatApi
+from agent.chat.memories.recall import Recall
+from agent.chat.memories.writes import Memories
+from agent.chat.personas.layout import ChatRequests
+from agent.chat.personas.relationships import Relationships
+from agent.chat.replies.api import ReplyApi
+from agent.chat.replies.live import Replies
+from agent.chat.search.context_api import ContextApi
+from agent.chat.search.message_search import MessageSearch
 from agent.documents.api.documents import DocumentApi
 from agent.documents.engine.upkeep import Upkeep
 from agent.documents.indexes.api import QueryApi
@@ -20,7 +20,7 @@ from agent.documents.scanner import Scanner
 from agent.events.resend import ResendApi
 
 if TYPE_CHECKING:
-    from agent.chat.qdrant import QdrantIndex
+    from agent.chat.memories.qdrant import QdrantIndex
 
 
 def document_apis(requests: ChatRequests, scanner: Scanner, upkeep: Upkeep, index: "QdrantIndex | None") -> dict[str, object]:

@@ -9,8 +9,8 @@ import sys
 
 def main():
     sys.path.insert(0, os.getcwd())
-    from agent.chat.layout import PersonaLayout
-    from agent.chat.mover import Mover
+    from agent.chat.personas.layout import PersonaLayout
+    from agent.chat.spreading.mover import Mover
     from agent.cli.main import main
 
     async def stay(self):

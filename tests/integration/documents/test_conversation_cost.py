@@ -8,12 +8,12 @@ from unittest.mock import Mock
 
 from msgspec.json import decode, encode
 
-from agent.chat import branch_gaps, history
-from agent.chat.conversation_api import ConversationApi
-from agent.chat.layout import ChatRequests
-from agent.chat.mover import Mover
-from agent.chat.replies import Replies
-from agent.chat.user_chats import UserChatApi
+from agent.chat.conversations import branch_gaps, history
+from agent.chat.conversations.api import ConversationApi
+from agent.chat.conversations.user_chats import UserChatApi
+from agent.chat.personas.layout import ChatRequests
+from agent.chat.replies.live import Replies
+from agent.chat.spreading.mover import Mover
 from agent.core.replication.partitions import partition_of
 from agent.documents.api.record_writer import RecordRoute, RecordWriter
 from agent.documents.api.records import WriteRecord

@@ -20,14 +20,14 @@ from agent.chat import (
     postings,
 )
 from agent.chat.api import PersonaApi
-from agent.chat.conversation_api import ConversationApi
+from agent.chat.conversations.api import ConversationApi
+from agent.chat.conversations.user_chats import UserChatApi
 from agent.chat.index import PersonaIndex
-from agent.chat.layout import ChatRequests
-from agent.chat.memories import Memories
-from agent.chat.mover import Mover
-from agent.chat.recall import Recall
-from agent.chat.replies import Replies
-from agent.chat.user_chats import UserChatApi
+from agent.chat.memories.recall import Recall
+from agent.chat.memories.writes import Memories
+from agent.chat.personas.layout import ChatRequests
+from agent.chat.replies.live import Replies
+from agent.chat.spreading.mover import Mover
 from agent.core import words
 from agent.core.crdt.editor import EditError
 from agent.core.replication.partitions import partition_of

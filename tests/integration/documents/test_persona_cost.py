@@ -7,14 +7,14 @@ from unittest.mock import Mock
 from msgspec.json import encode
 
 from agent.chat.api import PersonaApi
-from agent.chat.conversation_api import ConversationApi
-from agent.chat.layout import ChatRequests
-from agent.chat.memories import Memories
-from agent.chat.mover import Mover
-from agent.chat.recall import Recall
-from agent.chat.relationships import Relationships
-from agent.chat.replies import Replies
-from agent.chat.user_chats import UserChatApi
+from agent.chat.conversations.api import ConversationApi
+from agent.chat.conversations.user_chats import UserChatApi
+from agent.chat.memories.recall import Recall
+from agent.chat.memories.writes import Memories
+from agent.chat.personas.layout import ChatRequests
+from agent.chat.personas.relationships import Relationships
+from agent.chat.replies.live import Replies
+from agent.chat.spreading.mover import Mover
 from agent.documents.api.routes import _NO_HEADERS
 from agent.documents.consistency.levels import Consistency
 from agent.documents.erasure import removal

@@ -8,8 +8,8 @@ from itertools import count
 import httpx
 import pytest
 
-from agent.chat.model import MESSAGE_LENGTH_MAX
-from agent.chat.stored_message import SILENCE_S
+from agent.chat.conversations.stored_message import SILENCE_S
+from agent.chat.personas.model import MESSAGE_LENGTH_MAX
 from pilotfish import Conflict, NotFound, Sidecar, TooLarge
 from tests.harness.agent import AgentProcess
 from tests.harness.documents.regions import DocumentRegions

@@ -5,7 +5,7 @@ from contextlib import ExitStack, contextmanager
 import httpx
 import pytest
 
-from agent.chat.stored_message import LEASE_S
+from agent.chat.conversations.stored_message import LEASE_S
 from agent.runtime.api.live import PAGES_PER_REQUEST
 from tests.harness.documents.live import LiveClient
 from tests.harness.documents.regions import DocumentRegions

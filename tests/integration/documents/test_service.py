@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import pytest
 from pycrdt import Doc, Text
 
-from agent.chat import memory_model
+from agent.chat.memories import memory_model
 from agent.core.crdt.editor import Editor
 from agent.core.replication.partitions import partition_of
 from agent.documents.cache import DocumentKey
@@ -120,7 +120,7 @@ def test_database_has_one_region_and_failover_changes_its_id(server):
 
 @pytest.mark.parametrize("lost", ["everything", "the vectors"])
 def test_index_is_filled_again_after_qdrant_lost_data(tmp_path, lost):
-    from agent.chat.qdrant import QdrantIndex
+    from agent.chat.memories.qdrant import QdrantIndex
 
     async def scenario():
         database, vector = SqliteDatabase(tmp_path, "agent"), memory_model.pack([1.0])
@@ -146,7 +146,7 @@ def test_index_is_filled_again_after_qdrant_lost_data(tmp_path, lost):
 
 
 def test_index_drops_vectors_of_removed_memories(tmp_path):
-    from agent.chat.qdrant import QdrantIndex
+    from agent.chat.memories.qdrant import QdrantIndex
 
     async def scenario():
         database, vector = SqliteDatabase(tmp_path, "agent"), memory_model.pack([1.0])
@@ -167,7 +167,7 @@ def test_index_drops_vectors_of_removed_memories(tmp_path):
 
 
 def test_payload_indexes_are_created_after_an_interrupted_attempt(tmp_path):
-    from agent.chat.qdrant import QdrantIndex
+    from agent.chat.memories.qdrant import QdrantIndex
 
     async def scenario():
         async with running(SqliteDatabase(tmp_path, "agent"), personas=PersonasConfig(qdrant="local")) as service:

@@ -4,8 +4,9 @@ from functools import partial
 
 import pytest
 
-from agent.chat import conversation_model, ids, model, recency
-from agent.chat.conversation_model import MESSAGES
+from agent.chat.conversations import conversation_model, recency
+from agent.chat.conversations.conversation_model import MESSAGES
+from agent.chat.personas import ids, model
 from agent.documents.engine.jobs import Job, Phase
 from agent.documents.indexes import ranked
 from agent.documents.replica import Write

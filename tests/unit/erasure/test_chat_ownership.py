@@ -3,10 +3,10 @@
 import pytest
 from msgspec.json import encode
 
-from agent.chat import ids, ownership
-from agent.chat.layout import record_spreading
-from agent.chat.model import COLLECTION
-from agent.chat.ownership import MoveProgress, indexing_conversation, move_progress, persona_documents, progress_flag
+from agent.chat.personas import ids, ownership
+from agent.chat.personas.layout import record_spreading
+from agent.chat.personas.model import COLLECTION
+from agent.chat.personas.ownership import MoveProgress, indexing_conversation, move_progress, persona_documents, progress_flag
 from agent.core.crdt.editor import Editor
 from agent.core.replication.partitions import PARTITIONS, partition_of
 from agent.core.replication.positions import IndexState

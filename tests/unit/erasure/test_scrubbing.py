@@ -6,8 +6,8 @@ import pytest
 from msgspec.msgpack import encode
 from msgspec.structs import replace
 
-from agent.chat import ids
-from agent.chat.ownership import indexing_conversation
+from agent.chat.personas import ids
+from agent.chat.personas.ownership import indexing_conversation
 from agent.core.crdt.editor import Editor
 from agent.core.crdt.entries import Kind
 from agent.documents.cache import DocumentKey

@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from agent.chat import rules
-from agent.chat.model import ChatScope
+from agent.chat.personas.model import ChatScope
 from agent.core.access import RequiredGrant
 from tests.unit.tokens.requests import OTHER_USERS, WRITES, call_of, confined, passes_token, refused
 

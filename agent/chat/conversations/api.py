@@ -1,0 +1,290 @@
+"""The HTTP API for a persona's conversations."""
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Final
+
+from msgspec import Raw
+from msgspec.json import Decoder
+from msgspec.structs import replace
+
+from agent.chat.conversations import conversation_model as conversation
+from agent.chat.conversations import deleted_branches, history, importing
+from agent.chat.conversations.changes import ConversationChanges, Delta, parse_cursor
+from agent.chat.conversations.conversation_model import MESSAGES
+from agent.chat.conversations.follow_ups import FollowUps
+from agent.chat.conversations.listing import PAGE_MAX, ConversationListing, ConversationQuery
+from agent.chat.conversations.message_addition import NEW_MESSAGE, MessageAddition, MessageRecords
+from agent.chat.conversations.pruning import Pruner
+from agent.chat.personas import ids, model
+from agent.chat.personas.erasure_fence import Guard, write_unless_erased
+from agent.chat.personas.layout import ChatRequests
+from agent.chat.personas.request_names import new_id, persona_name, required_id
+from agent.chat.personas.routing import user_in
+from agent.chat.replies.live import Replies
+from agent.core.crdt.editor import EditError, Editor
+from agent.core.crdt.entries import Entry
+from agent.core.crdt.partial import Selection
+from agent.core.replication.partitions import partition_of
+from agent.documents.api.requests import Response, envelope, wait_time
+from agent.documents.cache import DocumentKey
+from agent.documents.consistency.levels import ReadResult
+from agent.documents.replica import Replica
+from agent.documents.scanner import Scanner
+from agent.documents.service import Versioned, check_name
+from agent.documents.store import Need
+from agent.runtime.api.call import Call
+from agent.runtime.api.errors import ApiError, bad
+
+_MESSAGE_EDIT: Final = Decoder(model.MessageEdit)
+_CONVERSATION_EDIT: Final = Decoder(model.ConversationEdit)
+_IMPORT: Final = Decoder(model.MessageImport)
+_LAST_SEQUENCE: Final = 2**62
+
+
+async def conversation_key(requests: ChatRequests, call: Call, name: str = "") -> DocumentKey:
+    """Where the request's conversation is stored. `name` replaces the query parameter."""
+    name = check_name("conversation", name or call.plan.text("conversation"))
+    public_key = requests.service.key(model.COLLECTION, ids.conversation_id(persona_name(call), name))
+    return await requests.layout.locate(public_key, requests.deadline(call))
+
+
+def _place(replica: Replica, key: DocumentKey, parameter: str, name: str) -> Entry:
+    """The place in the log of the message with this ID or position."""
+    if found := replica.inspect(key, lambda document: document.find_event(MESSAGES, name)):
+        return min(found, key=Entry.order)
+    place = conversation.at_position(name)
+    if place is None:
+        raise EditError("conflict", f"{parameter}: message {name} is not in this conversation; its position still works after a deletion")
+    if parameter == "before":
+        return place
+    origin, _, _ = place.id
+    return replace(place, id=(origin, _LAST_SEQUENCE, 0))  # sorts after the message
+
+
+class ConversationApi:
+    def __init__(self, requests: ChatRequests, scanner: Scanner, replies: Replies) -> None:
+        self._requests = requests
+        self._service = requests.service
+        self._replies = replies
+        self._keep = requests.service.config.personas.messages_max
+        self._changes = ConversationChanges(requests.service, scanner)
+        self._pruner = Pruner(requests.service)
+        requests.service.change_listeners.append(FollowUps(requests.service, self._pruner).on_commit)
+        self._listing = ConversationListing(requests, scanner)
+        self.plan_add_message = MessageRecords(requests, self._pruner, replies).plan
+
+    async def _key(self, call: Call, name: str = "") -> DocumentKey:
+        return await conversation_key(self._requests, call, name)
+
+    async def history(self, call: Call) -> Response:
+        key = await self._key(call)
+        plan = call.plan
+        limit = plan.number("limit", 100)
+        before = plan.text("before")
+        after = plan.text("after")
+        is_forwards = bool(after) or plan.flag("oldest")
+        all_branches = plan.flag("all_branches")
+        if before and is_forwards:
+            raise bad("before", before, "neither `after` nor `oldest` with it")
+        newest = 0 if before or is_forwards else limit
+        selection = Selection().add(MESSAGES, keys=[before, after], newest=newest)
+
+        def read(replica: Replica) -> Versioned[list[Raw]]:
+            if is_forwards:
+                start = _place(replica, key, "after", after) if after else history.START
+                page = history.after(replica, key, start, limit, all_branches=all_branches)
+            else:
+                end = _place(replica, key, "before", before) if before else None
+                page = history.before(replica, key, end, limit, all_branches=all_branches)
+            return Versioned(list(map(conversation.render, page)), replica.version(key))
+
+        required = self._requests.requirement(call, key)
+        job = partial(self._service.on_replica, partition_of(key.id), read, need=Need(key, selection))
+        served = await self._requests.consistency.read(key, required, job)
+        return {"messages": served.value, **envelope(served, required)}
+
+    async def message(self, call: Call) -> Response:
+        key = await self._key(call)
+        message_id = required_id(call, "a message's ID")
+        selection = Selection().add(MESSAGES, keys=[message_id])
+        read = partial(self._service.inspect, key, lambda document: document.find_event(MESSAGES, message_id), selection)
+        required = self._requests.requirement(call, key)
+        served = await self._requests.consistency.read(key, required, read)
+        message = conversation.render(served.value) if served.value else None
+        return {"message": message, **envelope(served, required)}
+
+    async def changes(self, call: Call) -> Response:
+        key = await self._key(call)
+        requests = self._requests
+        after = parse_cursor(call.plan.text("after"))
+        limit = call.plan.number("limit", 100, 1000)
+
+        def at_level(read: Callable[[], Awaitable[Versioned[Delta]]]) -> Awaitable[ReadResult[Delta]]:
+            return requests.consistency.read(key, requests.requirement(call, key), read)
+
+        served = await self._changes.poll(key, after, limit, wait_time(call), at_level)
+        return {**served.value.response(), **envelope(served, requests.requirement(call, key))}
+
+    async def _write(
+        self,
+        call: Call,
+        key: DocumentKey,
+        edit: Callable[[Editor], object],
+        subject: str,
+        selection: Selection,
+        guard: Guard | None = None,
+    ) -> Response:
+        """Only `messages_max` bounds a conversation. With a limit in bytes, long messages would fill it for good."""
+        needs_pruning = False
+
+        def edit_and_look(editor: Editor) -> None:
+            nonlocal needs_pruning
+            edit(editor)
+            needs_pruning = bool(deleted_branches.pending(editor.document))
+
+        written = await self._requests.write(call, key, edit_and_look, subject, selection, unlimited=True, guard=guard)
+        if not needs_pruning:
+            return written
+        pruning = self._pruner.start(key)
+        if call.plan.method != "DELETE":
+            return written
+        await asyncio.wait([pruning], timeout=call.plan.timeout_s / 2)  # a very long branch goes on in the background
+        return {**written, "session": await self._current_session(call, key)}
+
+    async def _fenced(
+        self, call: Call, key: DocumentKey, write: Callable[[Guard | None], Awaitable[Response]], user: str, author: str = ""
+    ) -> Response:
+        """A user's own message is never refused."""
+        owner = user_in(ids.conversation_name(key))
+        return await write_unless_erased(self._requests, call, write, {user, owner} - {author}, key, owner)
+
+    async def _current_session(self, call: Call, key: DocumentKey) -> str:
+        """A session token that covers the conversation as it is now."""
+        read = partial(self._service.inspect, key, conversation.message_count, Selection())
+        served = await self._requests.consistency.read(key, self._requests.requirement(call, key), read)
+        return served.session
+
+    async def add_message(self, call: Call) -> Response:
+        new = call.read_body(NEW_MESSAGE)
+        key = await self._key(call, new.conversation)
+        addition = MessageAddition(key, persona_name(call), new.id or new_id(call), new, self._keep)
+
+        def write_behind(fence: Guard | None) -> Awaitable[Response]:
+            def guard(replica: Replica) -> None:
+                if fence is not None:
+                    fence(replica)
+                addition.find_path(replica)
+
+            return self._write(call, key, addition.edit, addition.subject, addition.selection, guard)
+
+        write = partial(self._fenced, call, key, write_behind, new.user or "", new.author)
+        if new.reply_to is not None or new.alternative_to is not None:
+            written = await self._write_after_cause(call, key, write)
+        else:
+            written = await write()
+        if new.streaming:
+            await self._replies.expect_tokens(addition.reply_key)
+        return {**addition.response, **written}
+
+    async def import_messages(self, call: Call) -> Response:
+        batch = call.read_body(_IMPORT)
+        key = await self._key(call)
+        persona = persona_name(call)
+        for message in batch.messages:
+            check_name("user", message.user or batch.user or message.author)
+        imported = 0
+
+        def edit(editor: Editor) -> None:
+            nonlocal imported
+            imported = importing.append_batch(editor, persona, batch, self._keep)
+
+        keys = [name for message in batch.messages for name in (message.id, message.reply_to, message.alternative_to)]
+        selection = Selection().add(MESSAGES, keys=keys, newest=1)
+        written = await self._write(call, key, edit, batch.user or "", selection)
+        return {"imported": imported, **written}
+
+    async def _write_after_cause(self, call: Call, key: DocumentKey, write: Callable[[], Awaitable[Response]]) -> Response:
+        """A reply or an alternative waits up to half the timeout for its cause to arrive from another replica."""
+        deadline = self._requests.loop.time() + call.plan.timeout_s / 2
+        while True:
+            with self._service.watching(key) as changed:
+                try:
+                    return await write()
+                except ApiError as error:
+                    if error.code != "unknown_cause":
+                        raise
+                    try:
+                        await asyncio.wait_for(changed.wait(), deadline - self._requests.loop.time())
+                    except TimeoutError:
+                        raise error from None
+
+    async def edit_message(self, call: Call) -> Response:
+        change = call.read_body(_MESSAGE_EDIT)
+        message_id = required_id(call, "a message's ID")
+        edit = partial(conversation.edit, message_id=message_id, change=change, now=time.time())
+        selection = Selection().add(MESSAGES, keys=[message_id], newest=1 if change.branch else 0)
+        return await self._write(call, await self._key(call), edit, "", selection)
+
+    async def delete_message(self, call: Call) -> Response:
+        message_id = required_id(call, "a message's ID")
+        edit = partial(conversation.delete, message_id=message_id)
+        if "alternative" in call.plan.parameters:
+            alternative = check_name("alternative", call.plan.text("alternative"))
+            edit = partial(conversation.delete_alternative, message_id=message_id, alternative_id=alternative, now=time.time())
+        selection = Selection().add(MESSAGES, keys=[message_id], newest=1)
+        return await self._write(call, await self._key(call), edit, "", selection)
+
+    async def pop_message(self, call: Call) -> Response:
+        key = await self._key(call)
+        message_id = required_id(call, "a message's ID")
+
+        def require_last(replica: Replica) -> None:
+            last = history.before(replica, key, history.END, 1)
+            if [entries[0].key for entries in last] != [message_id]:
+                raise EditError("conflict", f"message {message_id} is not the last one")
+
+        edit = partial(conversation.delete, message_id=message_id)
+        return await self._write(call, key, edit, "", Selection().add(MESSAGES, keys=[message_id]), require_last)
+
+    async def describe(self, call: Call) -> Response:
+        change = call.read_body(_CONVERSATION_EDIT)
+        key = await self._key(call)
+        user = change.user or ""
+        write = partial(self._write, call, key, partial(conversation.describe, edit=change), user, Selection())
+        return await self._fenced(call, key, write, user)
+
+    async def patch_metadata(self, call: Call) -> Response:
+        change = call.read_body(_CONVERSATION_EDIT)
+        key = await self._key(call)
+        user = change.user or ""
+        write = partial(self._write, call, key, partial(conversation.patch_metadata, edit=change), user, Selection())
+        if user_in(ids.conversation_name(key)):  # an erased one is not found
+            return await write()
+        return await self._fenced(call, key, write, user)
+
+    async def delete(self, call: Call) -> Response:
+        return await self._requests.write(call, await self._key(call), Editor.delete)
+
+    async def list_of_persona(self, call: Call) -> Response:
+        prefix = ids.conversation_id(persona_name(call), _optional_name(call, "prefix"))
+        return await self._list(call, prefix, _optional_name(call, "user"))
+
+    async def list_of_user(self, call: Call) -> Response:
+        return await self._list(call, "", check_name("user", call.plan.text("user")))
+
+    async def _list(self, call: Call, prefix: str, user: str) -> Response:
+        after = _optional_name(call, "after")
+        limit = max(call.plan.number("limit", 100, PAGE_MAX), 1)
+        query = ConversationQuery(prefix, user, after, limit)
+        required = self._requests.listing_requirement(call, self._service.check_collection(model.COLLECTION))
+        read = partial(self._listing.page, query, required.deadline)
+        served = await self._requests.consistency.read(DocumentKey(model.COLLECTION, ""), required, read)
+        return {**served.value, **envelope(served, required)}
+
+
+def _optional_name(call: Call, parameter: str) -> str:
+    name = call.plan.text(parameter)
+    return check_name(parameter, name) if name else ""

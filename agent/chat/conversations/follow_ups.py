@@ -1,0 +1,73 @@
+"""Starts the work that a change to a conversation has left for later, because it takes many jobs of the storage thread."""
+
+import asyncio
+from collections.abc import Coroutine
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+from agent.chat.conversations import recency
+from agent.chat.conversations.pruning import Pruner
+from agent.chat.index import PersonaIndex
+from agent.chat.personas.model import COLLECTION
+from agent.chat.search import message_index
+from agent.core.crdt.entries import EntryId
+from agent.core.crdt.partial import Selection
+from agent.core.replication.partitions import partition_of
+from agent.documents.cache import DocumentKey
+from agent.documents.engine.jobs import Phase, State
+from agent.documents.service import DocumentService
+from agent.documents.store import Changed, Need, NotOwnerError
+from agent.runtime.api.errors import ApiError
+
+
+class FollowUps:
+    def __init__(self, service: DocumentService, pruner: Pruner) -> None:
+        self._service = service
+        self._pruner = pruner
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._ranking: set[DocumentKey] = set()
+        self._checking: set[DocumentKey] = set()
+        self._unchecked: set[DocumentKey] = set()
+
+    def on_commit(self, changed: Changed | None, before: State) -> None:
+        index = self._service.worker.engine.store.indexes.get(COLLECTION)
+        if not isinstance(index, PersonaIndex):
+            return
+        while index.awaiting_rank:
+            key = index.awaiting_rank.popleft()
+            if key not in self._ranking:
+                self._ranking.add(key)
+                self._start(self._rank(key))
+        while index.awaiting_check:
+            key = index.awaiting_check.popleft()
+            self._unchecked.add(key)
+            if key not in self._checking:
+                self._checking.add(key)
+                self._start(self._check_index(key))
+        while index.deleted_elsewhere:
+            self._start(self._pruner.prune_concurrent(*index.deleted_elsewhere.popleft()))
+
+    def _start(self, work: Coroutine[Any, Any, None]) -> None:
+        task = asyncio.create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    async def _check_index(self, key: DocumentKey) -> None:
+        """If it fails, the next search does the same."""
+        while key in self._unchecked:
+            self._unchecked.remove(key)
+            after: EntryId | None = ("", 0, 0)
+            with suppress(ApiError, NotOwnerError):
+                while after is not None:
+                    check = partial(message_index.check_next, key=key, after=after)
+                    after = await self._service.on_replica(partition_of(key.id), check, Phase.WRITE)
+        self._checking.remove(key)
+
+    async def _rank(self, key: DocumentKey) -> None:
+        """If it fails, the conversation keeps the rank of its last change."""
+        with suppress(ApiError, NotOwnerError):
+            try:
+                await self._service.on_replica(partition_of(key.id), partial(recency.rank, key=key), Phase.WRITE, Need(key, Selection()))
+            finally:
+                self._ranking.discard(key)

@@ -1,0 +1,135 @@
+"""Lists the conversations of a persona, of a user, or of both, in the order of their public IDs."""
+
+from functools import partial
+from typing import Final
+
+from msgspec import Raw, Struct
+from msgspec.json import encode
+from msgspec.structs import replace
+
+from agent.chat.conversations import conversation_model as conversation
+from agent.chat.conversations import history
+from agent.chat.conversations.stored_message import merge_versions
+from agent.chat.personas import ids
+from agent.chat.personas.layout import ChatRequests
+from agent.chat.personas.model import COLLECTION
+from agent.chat.personas.routing import user_in
+from agent.core.clocks.hybrid import physical_ms
+from agent.core.clocks.vector import merge
+from agent.core.crdt.document import Document
+from agent.core.crdt.partial import Selection
+from agent.core.replication.partitions import partition_of
+from agent.documents.api.requests import Response
+from agent.documents.cache import DocumentKey
+from agent.documents.forwarding.forwarder import Operation
+from agent.documents.replica import Replica
+from agent.documents.scanner import Reader, Scanner
+from agent.documents.scans import documents_of_subject, first_ids
+from agent.documents.service import Versioned
+
+PAGE_MAX: Final = 200
+
+
+class ConversationQuery(Struct, frozen=True, array_like=True):
+    prefix: str
+    """Of the public ID. Empty: all personas."""
+    user: str
+    after: str
+    limit: int
+    partitions: list[int] = []
+
+
+class ConversationPart(Struct, frozen=True, array_like=True):
+    items: list[tuple[str, bytes | None]]
+    """Public IDs and JSON, which is None for a deleted conversation. One more than the limit, if there are as many."""
+    version: dict[str, int]
+
+
+class Summary(Struct, frozen=True, array_like=True):
+    public_id: str
+    time: float
+    """That of the last message, or else of the last write."""
+    json: bytes
+
+
+_LIST: Final = Operation("conversations", ConversationQuery, ConversationPart)
+
+
+def _names_of_user(reader: Reader, query: ConversationQuery) -> list[str]:
+    def is_wanted(name: str) -> bool:
+        public_id = ids.public(name)
+        return public_id.startswith(query.prefix) and public_id > query.after and ids.parse(name).section == ids.CONVERSATIONS
+
+    return list(filter(is_wanted, documents_of_subject(reader, COLLECTION, query.user)))
+
+
+def _names_in_range(reader: Reader, query: ConversationQuery, is_spread: bool) -> list[str]:
+    """The start of the range under each prefix of the spread layout, and of the one in the first layout."""
+    prefixes = [ids.PREFIXES[partition] for partition in query.partitions] if is_spread else []
+    if partition_of(query.prefix) in query.partitions:
+        prefixes.append("")
+    ranges = [(prefix + query.prefix, prefix + query.after) for prefix in prefixes]
+    return first_ids(reader, COLLECTION, ranges, query.limit + 1)
+
+
+def summarize(replica: Replica, key: DocumentKey) -> Summary | None:
+    """None for a deleted conversation."""
+
+    def view(document: Document) -> tuple[bool, object, int, int]:
+        return document.exists, conversation.metadata(document), conversation.message_count(document), document.stamp
+
+    exists, metadata, count, stamp = replica.inspect(key, view)
+    if not exists:
+        return None
+    persona, _, name = ids.parse(key.id)
+    last = next(iter(history.before(replica, key, None, 1)), None)
+    last_message = None if last is None else conversation.render(last)
+    fields = {"persona": persona, "id": name, "metadata": metadata, "message_count": count, "last_message": last_message}
+    time = physical_ms(stamp) / 1000 if last is None else merge_versions(last).time
+    return Summary(ids.public(key.id), time, encode(fields))
+
+
+class ConversationListing:
+    def __init__(self, requests: ChatRequests, scanner: Scanner) -> None:
+        self._requests = requests
+        self._scanner = scanner
+        requests.forwarder.handle(_LIST, self._part)
+
+    async def page(self, query: ConversationQuery, deadline: float) -> Versioned[Response]:
+        def share(partitions: list[int]) -> ConversationQuery:
+            return replace(query, partitions=partitions)
+
+        if query.prefix:
+            persona, _, name_prefix = ids.parse(query.prefix)
+            partitions = [partition_of(name_prefix)] if user_in(name_prefix) else None
+            parts = await self._requests.layout.gather(persona, partitions, _LIST, share, deadline)
+        else:
+            parts = await self._requests.scatter(_LIST, share, deadline)
+        summaries: dict[str, bytes | None] = {}
+        for part in parts:
+            for name, summary in part.items:
+                summaries[name] = summary or summaries.get(name)  # a conversation that has moved leaves an empty document behind
+        names = sorted(summaries)[: query.limit]
+        more = len(summaries) > query.limit
+        conversations = [Raw(summary) for name in names if (summary := summaries[name])]
+        response: Response = {"conversations": conversations, "cursor": names[-1] if more else "", "more": more}
+        return Versioned(response, merge(*(part.version for part in parts)))
+
+    async def _part(self, query: ConversationQuery, peer: str) -> ConversationPart:
+        service = self._requests.service
+        await service.refresh()
+        scan = partial(_names_of_user, query=query)
+        if not query.user:
+            scan = partial(_names_in_range, query=query, is_spread=self._requests.layout.is_spread)
+        by_server = await self._scanner.run(query.partitions, scan)
+        names = [name for found in by_server for name in found]
+        public_ids = sorted({ids.public(name) for name in names})
+        first = set(public_ids[: query.limit + 1])
+        keys = [DocumentKey(COLLECTION, name) for name in names if ids.public(name) in first]
+
+        def view(replica: Replica, key: DocumentKey) -> tuple[str, bytes | None]:
+            summary = summarize(replica, key)
+            return ids.public(key.id), None if summary is None else summary.json
+
+        read = await service.inspect_each(keys, view, Selection().add(conversation.MESSAGES, newest=1))
+        return ConversationPart(read.value, read.version)

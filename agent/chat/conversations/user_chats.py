@@ -1,0 +1,179 @@
+"""A user's conversations across personas: the most recent ones, and a search of their messages."""
+
+from functools import partial
+from typing import Final
+
+import msgspec
+from msgspec import Raw, Struct
+from msgspec.structs import replace
+
+from agent.chat.conversations.conversation_model import MESSAGES
+from agent.chat.conversations.listing import PAGE_MAX, Summary, summarize
+from agent.chat.conversations.recent_chats import Place, RecentChats
+from agent.chat.personas import ids
+from agent.chat.personas.layout import ChatRequests
+from agent.chat.personas.model import COLLECTION, CONTENT_LENGTH_MAX, ChatScope
+from agent.chat.personas.ownership import index_subject
+from agent.chat.personas.routing import user_in
+from agent.chat.search.message_search import Match, MessageSearch
+from agent.core.clocks.vector import merge
+from agent.core.crdt.partial import Selection
+from agent.core.replication.partitions import partition_of
+from agent.documents.api.requests import Response, envelope, path_name
+from agent.documents.cache import DocumentKey
+from agent.documents.forwarding.forwarder import Operation
+from agent.documents.scanner import Reader, Scanner
+from agent.documents.scans import documents_of_subject
+from agent.documents.service import Versioned, check_name
+from agent.runtime.api.call import Call
+from agent.runtime.api.errors import bad
+
+MATCHES_MAX: Final = 100
+
+
+class ChatQuery(Struct, frozen=True, array_like=True):
+    user: str
+    scope: ChatScope | None
+    group_chats: list[str]
+    """The stored IDs of those in the scope."""
+    limit: int
+    after: Place | None = None
+    text: str = ""
+    partitions: list[int] = []
+
+    def covers(self, document_id: str) -> bool:
+        persona, section, name = ids.parse(document_id)
+        if section != ids.CONVERSATIONS:
+            return False
+        return self.scope is None or (user_in(name) == self.user and self.scope.has_persona(persona))
+
+
+class RecentPart(Struct, frozen=True, array_like=True):
+    summaries: list[Summary]
+    """One more than the limit, if there are as many."""
+    version: dict[str, int]
+
+
+class SearchPart(Struct, frozen=True, array_like=True):
+    matches: list[Match]
+    version: dict[str, int]
+
+
+_RECENT: Final = Operation("chats.recent", ChatQuery, RecentPart)
+_SEARCH: Final = Operation("chats.search", ChatQuery, SearchPart)
+
+
+def _place_of(summary: Summary) -> Place:
+    return -summary.time, summary.public_id
+
+
+def _parse_cursor(cursor: str) -> Place | None:
+    if not cursor:
+        return None
+    time, _, public_id = cursor.partition("/")
+    try:
+        return -float(time), public_id.replace("\0", "")
+    except ValueError:
+        raise bad("after", cursor, "the cursor of an earlier response") from None
+
+
+def _parse_scope(text: str) -> ChatScope | None:
+    try:
+        return msgspec.json.decode(text, type=ChatScope) if text else None
+    except msgspec.MsgspecError as error:
+        raise bad("within", text, f"a JSON object: {error}") from None
+
+
+def _documents_of_user(reader: Reader, user: str) -> set[str]:
+    named_for_user = set() if "/" in user else documents_of_subject(reader, COLLECTION, index_subject(user))
+    return documents_of_subject(reader, COLLECTION, user) | named_for_user
+
+
+class UserChatApi:
+    def __init__(self, requests: ChatRequests, scanner: Scanner) -> None:
+        self._requests = requests
+        self._service = requests.service
+        self._scanner = scanner
+        self._recent = RecentChats(requests.service, scanner)
+        self._search = MessageSearch(requests.service, scanner)
+        requests.forwarder.handle(_RECENT, self._recent_here)
+        requests.forwarder.handle(_SEARCH, self._search_here)
+
+    async def _query(self, call: Call, limit: int) -> ChatQuery:
+        scope = _parse_scope(call.plan.text("within"))
+        deadline = self._requests.deadline(call)
+        group_chats = []
+        for name in scope.group_chats if scope is not None else ():
+            persona, _, conversation = name.partition("/")
+            public_key = self._service.key(COLLECTION, ids.conversation_id(persona, conversation))
+            key = await self._requests.layout.locate(public_key, deadline)
+            group_chats.append(key.id)
+        return ChatQuery(check_name("user", path_name(call)), scope, group_chats, max(limit, 1))
+
+    async def recent(self, call: Call) -> Response:
+        required = self._requests.listing_requirement(call, self._service.check_collection(COLLECTION))
+        query = await self._query(call, call.plan.number("limit", 100, PAGE_MAX))
+        query = replace(query, after=_parse_cursor(call.plan.text("after")))
+
+        async def read() -> Versioned[list[Summary]]:
+            parts = await self._requests.scatter(_RECENT, lambda share: replace(query, partitions=share), required.deadline)
+            # A conversation that is moving is in two places.
+            by_id = {summary.public_id: summary for part in parts for summary in part.summaries}
+            version = merge(*(part.version for part in parts))
+            return Versioned(sorted(by_id.values(), key=_place_of), version)
+
+        served = await self._requests.consistency.read(DocumentKey(COLLECTION, ""), required, read)
+        page = served.value[: query.limit]
+        more = len(served.value) > query.limit
+        cursor = f"{page[-1].time!r}/{page[-1].public_id}" if more else ""
+        conversations = [Raw(summary.json) for summary in page]
+        return {"conversations": conversations, "cursor": cursor, "more": more, **envelope(served, required)}
+
+    async def search(self, call: Call) -> Response:
+        required = self._requests.listing_requirement(call, self._service.check_collection(COLLECTION))
+        text = call.plan.text("query")
+        if not 0 < len(text) <= CONTENT_LENGTH_MAX:
+            raise bad("query", text, "the words to search for")
+        query = await self._query(call, call.plan.number("limit", 20, MATCHES_MAX))
+        query = replace(query, text=text)
+
+        async def read() -> Versioned[list[Match]]:
+            parts = await self._requests.scatter(_SEARCH, lambda share: replace(query, partitions=share), required.deadline)
+            matches = [match for part in parts for match in part.matches]
+            matches.sort(key=lambda match: match.score, reverse=True)
+            return Versioned(matches[: query.limit], merge(*(part.version for part in parts)))
+
+        served = await self._requests.consistency.read(DocumentKey(COLLECTION, ""), required, read)
+        return {"matches": [match.response() for match in served.value], **envelope(served, required)}
+
+    # -- this agent's partitions
+
+    async def _keys(self, query: ChatQuery) -> list[DocumentKey]:
+        await self._service.refresh()
+        by_server = await self._scanner.run(query.partitions, partial(_documents_of_user, user=query.user))
+        return self._in_scope(query, {name for found in by_server for name in found})
+
+    def _in_scope(self, query: ChatQuery, found: set[str]) -> list[DocumentKey]:
+        names = set(filter(query.covers, found))
+        holder_of = self._service.holder_of
+        names.update(name for name in query.group_chats if holder_of(partition_of(name)) in query.partitions)
+        return [DocumentKey(COLLECTION, name) for name in sorted(names)]
+
+    async def _recent_here(self, query: ChatQuery, peer: str) -> RecentPart:
+        owned: Versioned[list[Summary]] = Versioned([], {})
+        if await self._recent.is_indexed(query.partitions):
+            owned = await self._recent.owned(query.partitions, query.user, query.after, query.limit + 1, query.covers)
+            joined = await self._recent.joined(query.partitions, query.user) if query.scope is None else set()
+            keys = self._in_scope(query, joined)
+        else:
+            keys = await self._keys(query)
+        read = await self._service.inspect_each(keys, summarize, Selection().add(MESSAGES, newest=1))
+        wanted = [summary for summary in read.value if summary is not None]
+        if query.after is not None:
+            wanted = [summary for summary in wanted if _place_of(summary) > query.after]
+        by_id = {summary.public_id: summary for summary in wanted + owned.value}  # a token may name an own chat as a group chat
+        return RecentPart(sorted(by_id.values(), key=_place_of)[: query.limit + 1], merge(read.version, owned.version))
+
+    async def _search_here(self, query: ChatQuery, peer: str) -> SearchPart:
+        found = await self._search.run(await self._keys(query), query.text, query.limit)
+        return SearchPart(found.value, found.version)

@@ -1,0 +1,72 @@
+"""Scans the index rows of memories for a recall by text or metadata: in the store, or in the `memory_cache` if a user has very many."""
+
+import asyncio
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Final
+
+from agent.chat.index import PersonaIndex
+from agent.chat.memories import memory_cache, memory_model
+from agent.chat.memories.memory_cache import CachedRows, MemoryCache, Scope
+from agent.chat.personas.layout import ChatRequests
+from agent.chat.personas.model import COLLECTION
+from agent.core.replication.partitions import partition_of
+from agent.documents.indexes import terms
+from agent.documents.replica import Replica
+from agent.documents.scanner import Reader, Scanner
+from agent.documents.storage.database import Row
+
+if TYPE_CHECKING:
+    from agent.chat.memories.text_search import MemoryScan
+
+PAGE_ROWS: Final = 2000
+
+
+def _pages(reader: Reader, persona: str, user: str | None) -> Iterator[list[Row]]:
+    prefix = b"" if user is None else memory_model.user_key(user)
+    return terms.pages_with_prefix(reader, memory_model.words_name(persona), prefix, PAGE_ROWS)
+
+
+class IndexScans:
+    def __init__(self, requests: ChatRequests, scanner: Scanner) -> None:
+        self._service = requests.service
+        self._layout = requests.layout
+        self._scanner = scanner
+
+    @property
+    def _cache(self) -> MemoryCache:
+        index = self._service.worker.engine.store.indexes[COLLECTION]
+        assert isinstance(index, PersonaIndex)
+        return index.memory_cache
+
+    async def run(self, persona: str, user: str | None, partitions: list[int], new_scan: "Callable[[], MemoryScan]") -> "list[MemoryScan]":
+        """`user` is empty for the lore, and None for all memories. The index must be complete."""
+
+        def scan(reader: Reader) -> "MemoryScan":
+            return new_scan().add(_pages(reader, persona, user))
+
+        home = partition_of(user if user and self._layout.is_spread else persona)
+        if user is None or home not in partitions or not self._service.state.has_partitions:
+            return await self._scanner.run(partitions, scan, slow=user is None)
+        scope = Scope(persona, user)
+        if scope in self._cache:
+            others = [partition for partition in partitions if partition != home]
+            scans = await self._scanner.run(others, scan) if others else []
+            return [*scans, await self._scan_cached(home, scope, new_scan())]
+        scans = await self._scanner.run(partitions, scan)
+        if sum(len(one.names) for one in scans) >= memory_cache.ROWS_MIN:
+            await self._service.on_replica(home, lambda replica: self._cache.track(replica, scope))
+        return scans
+
+    async def _scan_cached(self, partition: int, scope: Scope, scan: "MemoryScan") -> "MemoryScan":
+        from agent.chat.memories.text_search import PackedRows
+
+        def look_up(replica: Replica) -> tuple[CachedRows, PackedRows | None, dict[str, Row | None]]:
+            cached = self._cache.track(replica, scope)
+            return cached, cached.packed, dict(cached.changes)
+
+        cached, packed, changes = await self._service.on_replica(partition, look_up, fresh=True)
+        if packed is None:
+            (read,) = await self._scanner.run([partition], lambda reader: PackedRows(_pages(reader, *scope)))
+            await self._service.on_replica(partition, lambda _: self._cache.fill(scope, cached, read))
+            packed = read
+        return await asyncio.to_thread(scan.add_packed, packed, changes)

@@ -1,0 +1,289 @@
+"""Answers a recall. Each owner finds its best candidates in an index and scores them exactly, and the best of all are returned."""
+
+import asyncio
+import sys
+import time
+from collections.abc import Iterable
+from functools import partial
+from importlib import import_module
+from itertools import compress
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from agent.chat.memories import memory_model
+from agent.chat.memories.memory_model import Memory, StoredMemory, shared_key
+from agent.chat.memories.memory_scans import IndexScans
+from agent.chat.memories.ranking import Ranking
+from agent.chat.memories.writes import read_stored
+from agent.chat.personas.layout import ChatRequests
+from agent.chat.personas.model import COLLECTION, Filter, RecallQuery
+from agent.core.clocks.vector import merge
+from agent.core.replication.partitions import partition_of
+from agent.core.words import query_words
+from agent.documents.cache import DocumentKey
+from agent.documents.engine.jobs import Phase
+from agent.documents.forwarding.forwarder import Operation
+from agent.documents.indexes import backfill
+from agent.documents.replica import Replica
+from agent.documents.scanner import Reader, Scanner
+from agent.documents.service import Versioned
+from agent.documents.storage.database import Row
+from agent.runtime.api.errors import NO, ApiError
+
+if TYPE_CHECKING:
+    from agent.chat.memories.qdrant import QdrantIndex
+
+LORE: Final = ""
+"""Stands for the user of the memories that have none."""
+SIMILARITY_WEIGHT: Final = 0.25
+"""In a recall by both text and embedding. The rest is the text's."""
+INDEX_STEPS_MAX: Final = 8
+UNINDEXED_MAX: Final = 20_000
+"""While the index is rebuilt, a recall reads up to this many memories instead."""
+COMBINED_CANDIDATES: Final = 4
+"""Such a recall scores this many times its limit from each index."""
+
+
+class PartQuery(Struct, frozen=True, array_like=True):
+    persona: str
+    users: list[str | None]
+    """None stands for all."""
+    vector: bytes
+    limit: int
+    now: float
+    text: str | None
+    where: Filter
+    partitions: list[int] = []
+    is_for_prompt: bool = False
+    """Scores by `Scorer.for_prompt`."""
+
+
+class RecallPart(Struct, frozen=True, array_like=True):
+    memories: list[Memory]
+    version: dict[str, int]
+
+
+class Candidates(NamedTuple):
+    documents: list[str]
+    """The IDs of the documents that may hold the best memories."""
+    text_scores: dict[str, float]
+    """By `_scan_name`."""
+
+
+_RECALL: Final = Operation("memories.recall", PartQuery, RecallPart)
+
+
+async def import_scoring() -> None:
+    """NumPy must not load on the event loop."""
+    if not hasattr(sys.modules.get("agent.chat.search.relevance"), "Scorer"):
+        await asyncio.to_thread(import_module, "agent.chat.search.relevance")
+
+
+def _scan_name(stored: StoredMemory) -> str:
+    """The ID of the memory's document. One in the shared document has its own ID behind a slash, with which no document's starts."""
+    return stored.key.id if memory_model.is_memory(stored.key) else f"/{stored.memory.id}"
+
+
+def _index_row(persona: str, stored: StoredMemory) -> Row:
+    term = memory_model.text_term(persona, stored.memory)
+    return term.key, _scan_name(stored), term.data
+
+
+def _best(memories: Iterable[Memory], limit: int) -> list[Memory]:
+    return sorted(memories, key=lambda memory: (memory.score, memory.time, memory.id), reverse=True)[:limit]
+
+
+def _users_of(query: RecallQuery) -> list[str | None]:
+    if not query.lore:
+        return [query.user]
+    return [LORE] if query.user is None else [query.user, LORE]
+
+
+class Recall:
+    def __init__(self, requests: ChatRequests, scanner: Scanner, qdrant: "QdrantIndex | None") -> None:
+        self._service = requests.service
+        self._layout = requests.layout
+        self._scanner = scanner
+        self._index_scans = IndexScans(requests, scanner)
+        self._qdrant = qdrant
+        requests.forwarder.handle(_RECALL, self._part)
+
+    async def recall(self, persona: str, query: RecallQuery, deadline: float) -> Versioned[list[Memory]]:
+        users = _users_of(query)
+        whole = PartQuery(persona, users, memory_model.pack(query.embedding), query.limit, time.time(), query.query, query.where)
+        return await self._gather(whole, deadline)
+
+    async def for_prompt(self, persona: str, user: str, text: str, limit: int, deadline: float) -> list[Memory]:
+        """The user's memories and the lore that deserve a place in a prompt."""
+        if not limit:
+            return []
+        whole = PartQuery(persona, [user, LORE], b"", limit, time.time(), text, {}, is_for_prompt=True)
+        return (await self._gather(whole, deadline)).value
+
+    async def _gather(self, whole: PartQuery, deadline: float) -> Versioned[list[Memory]]:
+        persona = whole.persona
+        users = whole.users
+        partitions = None if None in users else {partition_of(user or persona) for user in users}
+        parts = await self._layout.gather(persona, partitions, _RECALL, lambda share: replace(whole, partitions=share), deadline)
+        # A memory is in two places while it moves, and after two regions have given it to different users.
+        by_time = [memory for part in parts for memory in part.memories]
+        by_time.sort(key=lambda memory: memory.time)
+        latest = {memory.id: memory for memory in by_time}
+        version = merge(*(part.version for part in parts))
+        return Versioned(_best(latest.values(), whole.limit), version)
+
+    async def _part(self, query: PartQuery, peer: str) -> RecallPart:
+        service = self._service
+        rankings = [Ranking(query.persona, user, query.now, service.config.personas.half_life) for user in query.users]
+        # The shared document is read first, so that a memory which is leaving it is found in at least one place.
+        first = [shared_key(query.persona)] if partition_of(query.persona) in query.partitions else []
+        shared = await service.inspect_each(first, read_stored)
+        shared_memories = [stored for found in shared.value for stored in found]
+        names: list[str] = []
+        text_scores: dict[str, float] = {}
+        must_scan = query.text is not None or bool(query.where)
+        is_indexed = must_scan and await self._is_indexed(query.partitions)
+        for ranking in rankings:
+            covered_shared = [stored for stored in shared_memories if ranking.covers(stored.memory)]
+            if must_scan:
+                candidates = await self._scan_candidates(ranking, query, covered_shared, is_indexed=is_indexed)
+            else:
+                candidates = await self._candidates(ranking, query)
+            names += candidates.documents
+            text_scores |= candidates.text_scores
+        keys = [DocumentKey(COLLECTION, name) for name in dict.fromkeys(names)]
+        own = await service.inspect_each(keys, read_stored)
+        found = list(shared_memories)
+        for memories in own.value:
+            found += memories
+        found.sort(key=lambda stored: stored.entry.order())
+        latest = {stored.memory.id: stored for stored in found}
+        covered = [stored for stored in latest.values() if any(ranking.covers(stored.memory) for ranking in rankings)]
+        wanted = [stored for stored in covered if stored.memory.has(query.where)]
+        if query.text is not None and not query.vector:
+            scored = _by_text(wanted, text_scores, b"")
+        elif query.text is not None:
+            scored = await asyncio.to_thread(_by_text, wanted, text_scores, query.vector)
+        elif query.vector:
+            scored = await asyncio.to_thread(_by_similarity, wanted, query.vector)
+        else:
+            scored = [replace(stored.memory, score=rankings[0].score(stored.memory)) for stored in wanted]
+        version = merge(self._heads(query.partitions), shared.version, own.version)
+        return RecallPart(_best(scored, query.limit), version)
+
+    def _heads(self, partitions: list[int]) -> dict[str, int]:
+        """A recall also depends on the memories that it does not return."""
+        state = self._service.state
+        return merge(*(state.clock(partition, COLLECTION).heads for partition in partitions))
+
+    async def _candidates(self, ranking: Ranking, query: PartQuery) -> Candidates:
+        if query.vector:
+            return Candidates(await self._nearest(ranking, query, query.limit), {})
+        by_server = await self._scanner.run(query.partitions, partial(ranking.select, count=query.limit))
+        return Candidates([rank.document for ranks in by_server for rank in ranks], {})
+
+    async def _scan_candidates(self, ranking: Ranking, query: PartQuery, shared: list[StoredMemory], *, is_indexed: bool) -> Candidates:
+        await import_scoring()
+        from agent.chat.memories.text_search import MemoryScan
+        from agent.chat.search.relevance import best_first
+
+        words = query_words(query.text or "")
+        new_scan = partial(MemoryScan, words, memory_model.filter_hashes(query.where))
+        count = query.limit * COMBINED_CANDIDATES if query.vector and words else query.limit
+
+        unindexed = shared
+        by_server = []
+        if is_indexed:
+            by_server = await self._index_scans.run(ranking.persona, ranking.user, query.partitions, new_scan)
+        else:
+            unindexed = shared + await self._read_all(ranking, query.partitions)
+        if not unindexed and not any(scan.names for scan in by_server):
+            return Candidates([], {})
+
+        def choose() -> tuple[Candidates, set[str] | None]:
+            """Also returns the documents that pass the filter, if there is one."""
+            scan = new_scan().add([[_index_row(ranking.persona, stored) for stored in unindexed]])
+            for other in by_server:
+                scan.include(other)
+            if query.text is None:
+                scores = scan.ranks(ranking)
+            else:
+                scores = scan.prompt_scores(ranking) if query.is_for_prompt else scan.search_scores()
+            passes = scan.passing()
+            best = {scan.names[row]: float(scores[row]) for row in best_first(scores * passes, count)}
+            documents = [name for name in best if not name.startswith("/")]
+            passing = set(compress(scan.names, passes)) if query.where else None
+            text_scores = dict(zip(scan.names, scores.tolist(), strict=True)) if query.vector else best
+            return Candidates(documents, text_scores), passing
+
+        candidates, passing = await asyncio.to_thread(choose)
+        if query.vector:
+            candidates.documents.extend(await self._nearest(ranking, query, count, passing))
+        return candidates
+
+    async def _is_indexed(self, partitions: list[int]) -> bool:
+        """The memories of an earlier version get their rows in the background."""
+        service = self._service
+
+        def replicas() -> list[Replica]:
+            return list(dict.fromkeys(map(service.worker.engine.store.replica, partitions)))
+
+        if not await service.worker.submit(lambda: bool(backfill.pending(replicas(), COLLECTION))):
+            return True
+        if len(service.partitions) != 1:
+            return False
+        for _ in range(INDEX_STEPS_MAX):  # in format 1, the latest writes always count as pending
+            if not await service.worker.submit(lambda: backfill.step(replicas(), COLLECTION), Phase.WRITE):
+                return True
+        return False
+
+    async def _read_all(self, ranking: Ranking, partitions: list[int]) -> list[StoredMemory]:
+        """Finds them by their ranking terms, which every version writes alike."""
+        by_server = await self._scanner.run(partitions, partial(ranking.select, count=UNINDEXED_MAX + 1))
+        keys = [DocumentKey(COLLECTION, rank.document) for ranks in by_server for rank in ranks]
+        if len(keys) > UNINDEXED_MAX:
+            raise ApiError(503, "index_building", "the index of the memories' words is still being built", NO)
+        read = await self._service.inspect_each(keys, read_stored)
+        return [stored for found in read.value for stored in found]
+
+    async def _nearest(self, ranking: Ranking, query: PartQuery, count: int, among: set[str] | None = None) -> list[str]:
+        if self._qdrant is not None and among is None:
+            found = await self._qdrant.search(ranking.persona, ranking.user, query.vector, count, query.partitions)
+            if found is not None:
+                return found
+
+        def scan(reader: Reader) -> list[str]:
+            from agent.chat.memories.similarity import nearest  # NumPy loads only if needed, and not on the event loop
+
+            return nearest(reader, ranking.persona, ranking.user, query.vector, count + max(count // 4, 8), among)
+
+        by_server = await self._scanner.run(query.partitions, scan, slow=True)
+        return [name for names in by_server for name in names]
+
+
+def _by_text(memories: list[StoredMemory], text_scores: dict[str, float], vector: bytes) -> list[Memory]:
+    """Leaves out the memories that have neither one of the words nor a comparable embedding."""
+    similarities = {}
+    weight = 0.0
+    if vector:
+        similarities = {memory.id: memory.score or 0.0 for memory in _by_similarity(memories, vector)}
+        weight = SIMILARITY_WEIGHT
+    scored = []
+    for stored in memories:
+        text_score = text_scores.get(_scan_name(stored), 0.0)
+        if text_score or stored.memory.id in similarities:
+            similarity = similarities.get(stored.memory.id, 0.0)
+            score = (1 - weight) * text_score + weight * similarity
+            scored.append(replace(stored.memory, score=score))
+    return scored
+
+
+def _by_similarity(memories: Iterable[StoredMemory], query: bytes) -> list[Memory]:
+    from agent.chat.memories.similarity import cosines
+
+    with_vectors = ((stored.memory, stored.vector()) for stored in memories)
+    comparable = [(memory, vector) for memory, vector in with_vectors if len(vector) == len(query)]
+    scores = cosines([vector for _, vector in comparable], query)
+    return [replace(memory, score=score) for (memory, _), score in zip(comparable, scores, strict=True)]

@@ -1,0 +1,40 @@
+"""Similarity recall without a further service: a scan of the index's 8-bit vectors, then exact scores for the nearest ones."""
+
+import heapq
+from collections.abc import Container
+from itertools import islice
+from typing import Any, Final
+
+from agent.chat.memories.memory_model import user_key, vectors_name
+from agent.chat.search.relevance import numpy
+from agent.documents.indexes import terms
+from agent.documents.scanner import Reader
+
+PAGE_BYTES: Final = 512 * 1024
+
+
+def _unit(vector: bytes) -> Any:
+    numbers = numpy.nan_to_num(numpy.frombuffer(vector, "<f4").astype(numpy.float64), posinf=0.0, neginf=0.0)
+    return numbers / (numpy.linalg.norm(numbers) or 1.0)
+
+
+def cosines(vectors: list[bytes], query: bytes) -> list[float]:
+    unit = _unit(query)
+    return [float(_unit(vector) @ unit) for vector in vectors]
+
+
+def nearest(reader: Reader, persona: str, user: str | None, query: bytes, count: int, among: Container[str] | None = None) -> list[str]:
+    """The documents with the most similar vectors of the query's size. Memory use does not depend on their number."""
+    unit = _unit(query).astype(numpy.float32)
+    layout = numpy.dtype([("scale", "<f4"), ("numbers", "i1", (len(unit),))])
+    page_rows = min(PAGE_BYTES // layout.itemsize, 2000)
+    name = vectors_name(persona, len(unit))
+    prefix = b"" if user is None else user_key(user)
+    best: list[tuple[float, str]] = []
+    for rows in terms.pages_with_prefix(reader, name, prefix, page_rows):
+        page = numpy.frombuffer(b"".join(row[2] for row in rows), layout)
+        scores = page["numbers"].astype(numpy.float32) @ unit * page["scale"]
+        order = (row for row in numpy.argsort(-scores) if among is None or rows[row][1] in among)
+        best += [(float(scores[row]), rows[row][1]) for row in islice(order, count)]
+        best = heapq.nlargest(count, best)
+    return [document for _, document in best]

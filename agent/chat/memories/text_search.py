@@ -1,0 +1,140 @@
+"""Recall by text and by metadata: a scan of one index row for each of the user's memories, which holds its terms.
+
+Retention bounds a user's memories, so the scan is short, and a write adds one row instead of one for each word. Where the bound is
+high, `memory_cache` keeps the rows as `PackedRows`.
+"""
+
+from collections.abc import Iterable, Mapping
+from itertools import compress
+from typing import Final
+
+from agent.chat.memories.memory_model import score
+from agent.chat.memories.ranking import Ranking
+from agent.chat.search import relevance
+from agent.chat.search.relevance import Array, Occurrences, Scorer, Texts, numpy
+from agent.core import words
+from agent.core.words import Word
+from agent.documents.storage.database import Row
+
+_KEY: Final = numpy.dtype([("user", ">u8"), ("time", ">f8"), ("importance", ">f8")])
+UNMATCHED_MAX: Final = 5
+"""A prompt also gets this many of the highest-ranked memories, whatever their words."""
+_UNMATCHED_SCORE: Final = 1e-9
+_BYTES_PER_ROW: Final = 250
+
+
+class PackedRows:
+    """Index rows, inverted so that a query finds its terms without a scan."""
+
+    def __init__(self, pages: Iterable[list[Row]]) -> None:
+        self.names: list[str] = []
+        keys: list[bytes] = []
+        data: list[bytes] = []
+        for page in pages:
+            for key, name, terms in page:
+                keys.append(key)
+                self.names.append(name)
+                data.append(terms)
+        self.rows = {name: row for row, name in enumerate(self.names)}
+        self.keys = numpy.frombuffer(b"".join(keys), _KEY)
+        self.lengths = numpy.fromiter(map(len, data), int) // 4
+        self._postings = numpy.frombuffer(b"".join(data), "<u4").astype(numpy.uint64) << numpy.uint64(32)
+        self._postings |= numpy.arange(len(data), dtype=numpy.uint64).repeat(self.lengths)
+        self._postings.sort()
+        self.size: int = self._postings.nbytes + _BYTES_PER_ROW * len(self.names)
+
+    def rows_with(self, term: int) -> Array:
+        """A row repeats if it has the term several times."""
+        bounds = numpy.array([term << 32, term << 32 | 0xFFFFFFFF], numpy.uint64)
+        start, end = self._postings.searchsorted(bounds)
+        return self._postings[start:end].astype(numpy.uint32).astype(int)
+
+
+class MemoryScan:
+    """Collects the wanted terms of index rows. Its arrays follow the order of `names`."""
+
+    def __init__(self, query: list[Word], filters: list[int]) -> None:
+        self.names: list[str] = []
+        self._query = query
+        self._filters = filters
+        self._wanted = [*words.terms_of(query), *filters, *words.TRAITS]
+        self._keys: list[bytes] = []
+        self._lengths: list[Array] = []
+        self._found: list[Array] = []
+        """Each number holds a row and one of its terms."""
+
+    def add(self, pages: Iterable[list[Row]]) -> "MemoryScan":
+        """Each row has a key, a name and the terms."""
+        for page in filter(None, pages):
+            keys, names, data = zip(*page, strict=True)
+            lengths = numpy.fromiter(map(len, data), int) // 4
+            terms = numpy.frombuffer(b"".join(data), "<u4")
+            found = relevance.find(terms, self._wanted)
+            rows = len(self.names) + lengths.cumsum().searchsorted(found, "right")
+            self._found.append(rows << 32 | terms[found])
+            self._lengths.append(lengths)
+            self._keys += keys
+            self.names += names
+        return self
+
+    def add_packed(self, packed: PackedRows, changes: Mapping[str, Row | None]) -> "MemoryScan":
+        """`changes` replace or remove rows, by name."""
+        is_kept = numpy.ones(len(packed.names), bool)
+        is_kept[[packed.rows[name] for name in changes if name in packed.rows]] = False
+        numbers = len(self.names) + is_kept.cumsum() - 1
+        for term in set(self._wanted):
+            rows = packed.rows_with(term)
+            self._found.append(numbers[rows[is_kept[rows]]] << 32 | term)
+        self._lengths.append(packed.lengths[is_kept])
+        self._keys.append(packed.keys[is_kept].tobytes())
+        self.names += compress(packed.names, is_kept.tolist())
+        return self.add([[row for row in changes.values() if row is not None]])
+
+    def include(self, other: "MemoryScan") -> None:
+        self._found += [found + (len(self.names) << 32) for found in other._found]
+        self._lengths += other._lengths
+        self._keys += other._keys
+        self.names += other.names
+
+    def passing(self) -> Array:
+        """Whether each row has all terms of the filter."""
+        passes = numpy.ones(len(self.names), bool)
+        for term in self._filters:
+            passes &= self._have(term)
+        return passes
+
+    def _have(self, term: int) -> Array:
+        found = numpy.concatenate(self._found)
+        return numpy.bincount(found[found & 0xFFFFFFFF == term] >> 32, minlength=len(self.names)) > 0
+
+    def _decoded_keys(self) -> Array:
+        return numpy.frombuffer(b"".join(self._keys), _KEY)
+
+    def ranks(self, ranking: Ranking) -> Array:
+        """By importance and recency. All are above 0."""
+        keys = self._decoded_keys()
+        ages = (ranking.now - keys["time"]).clip(min=0.0)
+        return score(keys["importance"], ages, ranking.half_life) + _UNMATCHED_SCORE
+
+    def _scorer(self) -> tuple[Scorer, Array]:
+        """Also returns each row's place in it, since it needs them by user and time."""
+        keys = self._decoded_keys()
+        order = numpy.lexsort((keys["time"], keys["user"]))
+        places = order.argsort(kind="stable")
+        _, groups = numpy.unique(keys["user"][order], return_inverse=True)
+        traits: Array = sum(self._have(trait) * relevance.trait_bit(trait) for trait in words.TRAITS)
+        lengths = numpy.concatenate(self._lengths) / 2  # most words have two terms
+        pairs, counts = numpy.unique(numpy.concatenate(self._found), return_counts=True)
+        occurrences = Occurrences(pairs & 0xFFFFFFFF, places[pairs >> 32], counts)
+        return Scorer(Texts(lengths[order], groups, traits[order]), occurrences), places
+
+    def search_scores(self) -> Array:
+        scorer, places = self._scorer()
+        return scorer.for_search([word.stems for word in self._query])[places]
+
+    def prompt_scores(self, ranking: Ranking) -> Array:
+        scorer, places = self._scorer()
+        ranks = self.ranks(ranking)
+        scores = scorer.for_prompt(self._query)[places]
+        scores[relevance.best_first(ranks, UNMATCHED_MAX)] += _UNMATCHED_SCORE
+        return scores * ranks

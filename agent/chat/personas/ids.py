@@ -1,0 +1,60 @@
+"""The IDs of a persona's documents. Clients see only public IDs:
+
+    NAME                      emotions, and in the first layout all relationships
+    NAME/conversations/ID     one conversation
+    NAME/memories/HASH        one memory
+    NAME/memories             the memories that version 0.2 can read
+    NAME/relationships/USER   one relationship
+
+Their first segment puts them all into the persona's partition. A *spread* document lies in its user's instead.
+"""
+
+from functools import lru_cache
+from typing import Final, NamedTuple
+
+from agent.chat.personas.model import COLLECTION
+from agent.core.replication.partitions import partition_of
+from agent.documents.cache import DocumentKey
+from agent.documents.spread_ids import FIRST_PUBLIC as FIRST_PUBLIC
+from agent.documents.spread_ids import PREFIXES as PREFIXES
+from agent.documents.spread_ids import is_spread as is_spread
+from agent.documents.spread_ids import public as public
+from agent.documents.spread_ids import range_below as range_below
+
+CONVERSATIONS: Final = "conversations"
+MEMORIES: Final = "memories"
+RELATIONSHIPS: Final = "relationships"
+
+
+class Parts(NamedTuple):
+    persona: str
+    section: str
+    name: str
+
+
+def spread(public_id: str, home: str) -> DocumentKey:
+    """The key of a document in the partition of `home`, which is a user or a conversation."""
+    return DocumentKey(COLLECTION, PREFIXES[partition_of(home)] + public_id)
+
+
+@lru_cache(maxsize=256)  # one write asks many times
+def parse(document_id: str) -> Parts:
+    persona, _, rest = public(document_id).partition("/")
+    section, _, name = rest.partition("/")
+    return Parts(persona, section, name)
+
+
+def conversation_name(key: DocumentKey) -> str:
+    """Empty if the document is no conversation."""
+    if key.collection != COLLECTION:
+        return ""
+    parts = parse(key.id)
+    return parts.name if parts.section == CONVERSATIONS else ""
+
+
+def conversation_id(persona: str, conversation: str) -> str:
+    return f"{persona}/{CONVERSATIONS}/{conversation}"
+
+
+def relationship_key(persona: str, user: str) -> DocumentKey:
+    return spread(f"{persona}/{RELATIONSHIPS}/{user}", user)

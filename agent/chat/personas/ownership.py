@@ -1,0 +1,116 @@
+"""Finds a subject's documents among the personas: those of the persona itself, and the conversations named `SUBJECT/…`.
+
+A spread conversation carries a marker that puts it into the index of subjects. The first layout has no such index, so a search there
+visits every persona.
+"""
+
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from msgspec import Struct
+from msgspec.json import decode
+
+from agent.chat.personas import ids
+from agent.chat.personas.model import COLLECTION
+from agent.core.crdt.editor import Editor
+from agent.core.crdt.partial import Selection
+from agent.core.replication.partitions import partition_of
+from agent.core.stored_names import (
+    FlagPrefix,
+    InternalCollection,
+    MarkerPath,
+    SubjectPrefix,
+)
+from agent.documents import id_scans
+from agent.documents.cache import DocumentKey
+from agent.documents.replica import Replica
+
+_HIDDEN_USERS: Final = "000"
+"""Version 0.4 took the markers of users whose names start with this for expired tombstones, and removed them from the index."""
+
+
+class MoveProgress(Struct, frozen=True):
+    """How far a partition's documents of the first layout have moved. Each replica keeps it in a flag."""
+
+    revision: int = 0
+    is_complete: bool = False
+    conversations_at: float = 0.0
+    """When a conversation was last seen in its former place, by `Database.now`. The change log may hold its text for a while."""
+
+
+def progress_flag(partition: int | None) -> str:
+    return f"{FlagPrefix.PERSONAS_MOVED}{partition}"
+
+
+def move_progress(flags: Mapping[str, str], partition: int | None) -> MoveProgress:
+    return decode(flags.get(progress_flag(partition), "{}"), type=MoveProgress)
+
+
+def index_subject(name: str) -> str:
+    """The marker's subject, which no client can use."""
+    return f"{SubjectPrefix.CHAT_OWNER}{name.partition('/')[0]}"
+
+
+def indexing_conversation(key: DocumentKey, edit: Callable[[Editor], object]) -> Callable[[Editor], object]:
+    """Extend an edit of a spread document, so that a conversation `USER/…` gets its marker."""
+    conversation = ids.conversation_name(key)
+    if "/" not in conversation or edit is Editor.delete:
+        return edit
+
+    def edit_and_mark(editor: Editor) -> None:
+        edit(editor)
+        add_marker(editor, conversation)
+
+    return edit_and_mark
+
+
+def add_marker(editor: Editor, conversation: str) -> None:
+    """Call after an edit of a spread conversation."""
+    if "/" in conversation and editor.document.exists and not editor.document.markers(MarkerPath.CHAT_OWNER):
+        editor.mark(MarkerPath.CHAT_OWNER, b"", index_subject(conversation))
+
+
+def restore_marker(replica: Replica, key: DocumentKey) -> None:
+    """Put a conversation that version 0.4 may have hidden from its user back into the index of subjects."""
+    if ids.is_spread(key.id) and ids.conversation_name(key).startswith(_HIDDEN_USERS):
+        replica.store.prefetch([key], Selection())
+        for marker in replica.inspect(key, lambda document: document.markers(MarkerPath.CHAT_OWNER)):
+            replica.index_subject(key, marker.id, marker.subject)
+
+
+def _is_reindexing(replica: Replica) -> bool:
+    state = replica.index_states().get(COLLECTION)
+    return state is not None and state.revision is not None
+
+
+def owns(subject: str, key: DocumentKey) -> bool:
+    """Whether the subject owns the whole document."""
+    public_key = DocumentKey(key.collection, ids.public(key.id))
+    return public_key.is_named_for(subject) or ids.conversation_name(key).startswith(f"{subject}/")
+
+
+def persona_documents(replica: Replica, subject: str) -> list[DocumentKey]:
+    """The documents that the subject owns although their stored IDs do not start with its name."""
+    if COLLECTION not in replica.clocks:
+        return []
+    names = []
+    if replica.partition is not None and InternalCollection.PERSONA_LAYOUT in replica.received:
+        name = ids.PREFIXES[replica.partition] + subject
+        names += id_scans.between(replica, COLLECTION, *ids.range_below(name))
+        if "/" in subject and id_scans.has_stored(replica, COLLECTION, name):  # it names one document
+            names.append(name)
+    if replica.partition == partition_of(subject):
+        names += id_scans.with_marker(replica, index_subject(subject))
+        if subject.startswith(_HIDDEN_USERS) and _is_reindexing(replica):
+            prefix = ids.PREFIXES[replica.partition].removesuffix("/")
+            names += id_scans.between(replica, COLLECTION, *ids.range_below(prefix))
+    if _may_have_unmoved_conversations(replica):
+        bounds = ids.range_below(ids.conversation_id("", subject))
+        names += id_scans.below_each_segment(replica, replica.database.engine, COLLECTION, *bounds)
+    keys = {DocumentKey(COLLECTION, name) for name in names}
+    return [key for key in keys if owns(subject, key)]
+
+
+def _may_have_unmoved_conversations(replica: Replica) -> bool:
+    progress = move_progress(replica.store.flags, replica.partition)
+    return not progress.is_complete or replica.database.now() < progress.conversations_at + 2 * replica.config.history

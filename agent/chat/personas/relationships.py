@@ -1,0 +1,75 @@
+"""Reads a persona's relationships. Each is a map of bounded counters at `relationships.USER`, in the document that `key` names."""
+
+from functools import partial
+from typing import Final
+
+from msgspec import Raw, Struct
+from msgspec.json import encode
+
+from agent.chat.personas import ids
+from agent.chat.personas.layout import ChatRequests
+from agent.chat.personas.model import COLLECTION
+from agent.core.clocks.vector import merge
+from agent.core.crdt.render import Renderer
+from agent.documents import id_scans
+from agent.documents.cache import DocumentKey
+from agent.documents.forwarding.forwarder import Operation
+from agent.documents.replica import Replica
+from agent.documents.scanner import Reader, Scanner
+from agent.documents.service import Versioned
+
+
+class RelationshipQuery(Struct, frozen=True, array_like=True):
+    persona: str
+    partitions: list[int]
+
+
+class RelationshipPart(Struct, frozen=True, array_like=True):
+    by_user: dict[str, bytes]
+    version: dict[str, int]
+
+
+_LIST: Final = Operation("personas.relationships", RelationshipQuery, RelationshipPart)
+
+
+def _stored_keys(reader: Reader, persona: str, partition: int) -> list[DocumentKey]:
+    bounds = ids.range_below(f"{ids.PREFIXES[partition]}{persona}/{ids.RELATIONSHIPS}")
+    return [DocumentKey(COLLECTION, name) for name in id_scans.between(reader, COLLECTION, *bounds)]
+
+
+def _read(replica: Replica, key: DocumentKey) -> dict[str, bytes]:
+    users = replica.document(key).field((ids.RELATIONSHIPS,)).children
+    return {user: encode(Renderer({}).value(field, (ids.RELATIONSHIPS, user))) for user, field in users.items()}
+
+
+class Relationships:
+    def __init__(self, requests: ChatRequests, scanner: Scanner) -> None:
+        self._service = requests.service
+        self._layout = requests.layout
+        self._scanner = scanner
+        requests.forwarder.handle(_LIST, self._part)
+
+    async def key(self, persona: str, user: str, deadline: float) -> DocumentKey:
+        """The document that holds one relationship: its own, or in the first layout the persona's."""
+        if not self._layout.is_spread:
+            return DocumentKey(COLLECTION, persona)
+        await self._layout.settle(persona, [persona], deadline, user)
+        return ids.relationship_key(persona, user)
+
+    async def of_all_users(self, persona: str, deadline: float) -> Versioned[dict[str, Raw]]:
+        """For the spread layout."""
+        await self._layout.settle(persona, [persona], deadline)
+        parts = await self._layout.gather(persona, None, _LIST, lambda share: RelationshipQuery(persona, share), deadline)
+        by_user = sorted(item for part in parts for item in part.by_user.items())
+        version = merge(*(part.version for part in parts))
+        return Versioned({user: Raw(aspects) for user, aspects in by_user}, version)
+
+    async def _part(self, query: RelationshipQuery, peer: str) -> RelationshipPart:
+        await self._service.refresh()
+        keys = []
+        for partition in query.partitions:
+            (stored,) = await self._scanner.run([partition], partial(_stored_keys, persona=query.persona, partition=partition))
+            keys += stored
+        found = await self._service.inspect_each(keys, _read)
+        by_user = {user: aspects for document in found.value for user, aspects in document.items()}
+        return RelationshipPart(by_user, found.version)

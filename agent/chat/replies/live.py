@@ -1,0 +1,454 @@
+"""Holds the replies that are being streamed, at the owner of their conversation's partition.
+
+A reply is a message, or an alternative, with the status `streaming`. Its tokens stay in memory, where readers wait for them. Every few
+seconds a checkpoint stores the text so far and extends the reply's lease, `streaming_until`. If the writer falls silent, the owner stores
+the reply as interrupted. If the owner dies too, the lease runs out, and readers report the same without a write.
+
+The stored message decides when a reply ends, so a stop, an edit, a deletion or an erasure in any region reaches the writer by replication.
+The owner in another replica keeps a copy while it has readers: it asks for tokens by broadcast, each second and from the length that it
+has, so a lost broadcast only delays them.
+
+Tokens need no storage, so they flow during an outage. They pause only while a reply's end is being stored, which must include all that
+readers have received, and between a commit that may have deleted the reply and the read that finds out.
+"""
+
+import asyncio
+import time
+import traceback
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from copy import copy
+from functools import partial
+from typing import Final, NamedTuple
+
+import msgspec
+from msgspec import Raw, Struct
+
+from agent.chat.conversations import conversation_model as conversation
+from agent.chat.conversations.conversation_model import MESSAGES
+from agent.chat.conversations.stored_message import CHECKPOINT_S, SILENCE_S, STREAMING, Alternative, merge_versions
+from agent.chat.personas.model import COLLECTION, CONTENT_LENGTH_MAX, Part, ReplyTokens
+from agent.chat.replies import reply_model
+from agent.chat.replies.reply_model import Output
+from agent.core.crdt.document import Document
+from agent.core.crdt.editor import Editor
+from agent.core.crdt.partial import Selection
+from agent.core.replication.partitions import partition_of
+from agent.documents.cache import DocumentKey
+from agent.documents.changes.broadcasts import Broadcasts
+from agent.documents.changes.edits import Edit
+from agent.documents.engine.jobs import State
+from agent.documents.replica import Write
+from agent.documents.service import DocumentService, Versioned
+from agent.documents.store import Changed, NotOwnerError
+from agent.runtime.api.errors import NO, UNKNOWN, ApiError
+
+TICK_S: Final = 1.0
+INTEREST_S: Final = 5.0
+"""How long a reader, or another replica's request for tokens, counts as present."""
+OUTAGE_S: Final = 600.0
+"""How long after its writer's last request a reply waits in memory for storage to return."""
+Change = Callable[..., Alternative]
+"""Makes the next stored version from the current one and the `output`."""
+
+
+class ReplyKey(NamedTuple):
+    document: DocumentKey
+    message: str
+    alternative: str
+    """The message's own ID for its first version."""
+
+    @property
+    def topic(self) -> str:
+        """It lies in the document's partition, but concerns none of the document's watchers."""
+        return f"{self.document.id}/\x00{self.message}/\x00{self.alternative}"
+
+    def selection(self) -> Selection:
+        return Selection().add(MESSAGES, keys=[self.message], newest=1)
+
+
+class Stored(NamedTuple):
+    """A reply as the conversation holds it."""
+
+    author: str
+    version: Alternative
+    message: Raw
+    is_selected: bool
+
+
+class Tokens(Struct, frozen=True, array_like=True):
+    """A broadcast. Without text, it asks the writer's replica for what follows the offset."""
+
+    offset: int
+    text: str | None = None
+    parts_offset: int = 0
+    parts: bytes = b"[]"
+    """Pieces, as JSON."""
+    run: int = 0
+
+
+_decode_tokens = msgspec.msgpack.Decoder(Tokens).decode
+
+
+def _find(document: Document, key: ReplyKey) -> Stored | None:
+    entries = document.find_event(MESSAGES, key.message)
+    if not entries:
+        return None
+    message = merge_versions(entries)
+    version = message.version(key.alternative or message.selected_id)
+    if version is None:
+        return None
+    return Stored(message.author, version, conversation.render(entries), is_selected=version.id == message.selected_id)
+
+
+class Reply:
+    """Times are those of the event loop."""
+
+    def __init__(self, key: ReplyKey, stored: Stored) -> None:
+        self.key = key
+        self.output = Output.of(stored.version)
+        self.ends_in_flight = 0
+        self.unstored_end: Change | None = None
+        """An end whose write has failed, but may have been committed. The reply's task repeats it."""
+        self.stored = stored
+        self.is_in_doubt = False
+        """A commit may have deleted it or changed the selection, and it has not been read since."""
+        self.is_deleted = False
+        self.has_moved = False
+        """This agent no longer keeps it up to date, usually because the partition has another owner."""
+        self.written_at: float | None = None
+        """None while the writer has not used this agent."""
+        self.checkpoint_at = 0.0
+        self.alive_until = 0.0
+        """Until then an expired lease means nothing: tokens arrive from another replica, or an outage may have kept the writer out."""
+        self.readers: set[Callable[[], None]] = set()
+        """Each is called when the output has grown, or the reply may have ended. It must only schedule its work."""
+        self.read_until = 0.0
+        self.broadcast_until = 0.0
+
+    @property
+    def is_streaming(self) -> bool:
+        return self.stored.version.status == STREAMING and not self.is_deleted
+
+    @property
+    def is_abandoned(self) -> bool:
+        """Whether the writer is elsewhere, and its lease has run out."""
+        if self.written_at is not None or not self.stored.version.has_expired(time.time()):
+            return False
+        return asyncio.get_running_loop().time() >= self.alive_until
+
+    @property
+    def is_ending(self) -> bool:
+        """Whether its end is being stored. It takes no tokens meanwhile, since readers would get more than the end has."""
+        return self.is_streaming and (self.ends_in_flight > 0 or self.unstored_end is not None)
+
+    @property
+    def run(self) -> int:
+        return self.stored.version.run_number
+
+    def extend(self, offset: int, text: str, parts_offset: int, pieces: list[Part]) -> bool:
+        """Returns whether any of it was new."""
+        before = self.output.lengths
+        self.output.extend_text(offset, text)
+        self.output.extend_parts(parts_offset, pieces)
+        has_grown = self.output.lengths != before
+        if has_grown:
+            self.wake()
+        return has_grown
+
+    def on_stored(self, stored: Stored | None) -> None:
+        if stored is None or stored.version.time != self.stored.version.time:
+            self.is_deleted = True
+            self.output = Output("", [])
+            self.wake()
+            return
+        version = stored.version
+        if version.run_number != self.run:
+            self.output = Output.of(version)
+            self.written_at = self.unstored_end = None
+        self.stored = stored
+        if not self.is_streaming:
+            self.wake()
+        elif self.extend(0, str(version.content), 0, version.parts or []):
+            self.written_at = None  # the writer uses another replica, so its silence here means nothing
+
+    def is_unaffected_by(self, edits: list[Edit] | None) -> bool:
+        """Whether these edits of its conversation certainly neither delete, select nor deselect it."""
+        if edits is None or any(self.key.message in edit.removed_events for edit in edits):
+            return False
+        for entry in (entry for edit in edits for entry in edit.added if entry.key == self.key.message):
+            message = merge_versions([entry])
+            version = message.version(self.key.alternative)
+            if version is None or version.time != self.stored.version.time:
+                return False
+            if self.stored.is_selected != (message.selected_id == version.id):
+                return False
+        return True
+
+    @contextmanager
+    def ending(self, change: Change) -> Iterator[None]:
+        """Surrounds the write of an end and the read of its result. Unless the write is refused, the reply takes no more tokens."""
+        run = self.run
+        is_settled = False
+        self.ends_in_flight += 1
+        try:
+            yield
+            is_settled = True
+        except ApiError as error:
+            is_settled = error.status < 429
+            if not is_settled:
+                error.applied = UNKNOWN
+            raise
+        finally:
+            self.ends_in_flight -= 1
+            if not is_settled and run == self.run:
+                self.unstored_end = self.unstored_end or change
+            elif self.unstored_end is change:
+                self.unstored_end = None
+            self.wake()
+
+    def edit(self, change: Change) -> Callable[[Editor], None]:
+        """An edit that applies `change` to the stored version and the output so far."""
+        with_output = partial(change, output=copy(self.output))
+        return partial(reply_model.update, message_id=self.key.message, written=self.stored.version, change=with_output, now=time.time())
+
+    def wake(self) -> None:
+        for reader in self.readers:
+            reader()
+
+
+class Replies:
+    def __init__(self, service: DocumentService, broadcasts: Broadcasts) -> None:
+        self._service = service
+        self._broadcasts = broadcasts
+        self._loop = asyncio.get_running_loop()
+        self._replies: dict[DocumentKey, dict[ReplyKey, Reply]] = {}
+        self._tasks: set[asyncio.Task[None]] = set()
+        service.change_listeners.append(self._on_commit)
+
+    def get(self, key: ReplyKey) -> Reply | None:
+        """The reply, if it can be served without a read. An empty `alternative` stands for the selected one."""
+        replies = self._replies.get(key.document)
+        if replies is None:
+            return None
+        if key.alternative:
+            reply = replies.get(key)
+        else:
+            reply = next((one for one in replies.values() if one.key.message == key.message and one.stored.is_selected), None)
+        return None if reply is None or reply.is_in_doubt else reply
+
+    async def load(self, key: ReplyKey) -> Versioned[Stored | None]:
+        """An empty `alternative` stands for the selected one."""
+        return await self._service.inspect(key.document, partial(_find, key=key), key.selection())
+
+    def open(self, key: ReplyKey, stored: Stored) -> Reply:
+        """The reply in memory. One that is streaming stays there while it has a writer or readers."""
+        key = key._replace(alternative=stored.version.id)
+        reply = self._replies.get(key.document, {}).get(key)
+        if reply is not None and reply.stored.version.time == stored.version.time:
+            if stored.version.run_number > reply.run:
+                reply.on_stored(stored)
+            return reply
+        reply = Reply(key, stored)
+        if reply.is_streaming:
+            reply.read_until = self._loop.time() + INTEREST_S
+            self._allow_for_outage(reply)
+            self._replies.setdefault(key.document, {})[key] = reply
+            task = self._loop.create_task(self._run(reply))
+            self._tasks.add(task)
+            task.add_done_callback(self._tasks.discard)
+        return reply
+
+    async def expect_tokens(self, key: ReplyKey) -> Stored | None:
+        """The writer's silence counts from now, so the reply also ends if no token ever comes."""
+        stored = (await self.load(key)).value
+        if stored is not None:
+            self.write(self.open(key, stored), ReplyTokens(0))
+        return stored
+
+    def write(self, reply: Reply, tokens: ReplyTokens) -> None:
+        """Take tokens from the writer."""
+        now = self._loop.time()
+        lengths = reply.output.lengths if now < reply.broadcast_until else None
+        if reply.written_at is None:
+            lease_left = reply.stored.version.lease_left(time.time())
+            reply.checkpoint_at = now + min(CHECKPOINT_S, lease_left - SILENCE_S)
+        reply.written_at = now
+        has_grown = reply.extend(tokens.offset, tokens.text, tokens.parts_offset, tokens.parts)
+        if lengths is None:
+            return
+        if has_grown:
+            self._send_from(reply, *lengths)
+        else:
+            self._send(reply, Tokens(0, "", run=reply.run))  # the heartbeat, for which checkpoints cannot stand in an outage
+
+    async def wait(self, reply: Reply, offset: int, parts_offset: int | None, timeout_s: float) -> None:
+        """Until the text or the parts are longer than their offsets, or the reply has ended. Raises NotOwnerError."""
+
+        def has_news() -> bool:
+            return len(reply.output.text) > offset or (parts_offset is not None and reply.output.parts_length > parts_offset)
+
+        await self._wait_until(reply, lambda: has_news() or not reply.is_streaming or reply.is_abandoned, timeout_s)
+
+    async def wait_for_end(self, reply: Reply, timeout_s: float) -> None:
+        """Until the end that is being stored has been stored or refused. Raises ApiError or NotOwnerError."""
+        await self._wait_until(reply, lambda: not reply.is_ending, timeout_s)
+        if reply.is_ending:
+            raise ApiError(503, "storage_unavailable", "the reply has ended, but document storage has not taken its end yet", NO)
+
+    async def _wait_until(self, reply: Reply, condition: Callable[[], bool], timeout_s: float) -> None:
+        changed = asyncio.Event()
+        with self.reading(reply, changed.set), suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                while not condition():
+                    if reply.has_moved:
+                        raise NotOwnerError
+                    changed.clear()
+                    await changed.wait()
+
+    @contextmanager
+    def reading(self, reply: Reply, on_change: Callable[[], None]) -> Iterator[None]:
+        """Keeps the reply in memory for a reader."""
+        reply.readers.add(on_change)
+        try:
+            yield
+        finally:
+            reply.readers.discard(on_change)
+            reply.read_until = self._loop.time() + INTEREST_S
+
+    def stop(self) -> None:
+        for task in self._tasks:
+            task.cancel()
+
+    def _on_commit(self, changed: Changed | None, before: State) -> None:
+        if changed is None:
+            state = self._service.state
+            if state is before or state.down:  # only a failure has reopened the store
+                return
+            changed = dict.fromkeys(self._replies)
+        for document in changed.keys() & self._replies.keys():
+            for reply in self._replies[document].values():
+                if not reply.is_unaffected_by(changed[document]):
+                    reply.is_in_doubt = True
+
+    # -- one reply's task
+
+    async def _run(self, reply: Reply) -> None:
+        task = asyncio.current_task()
+        assert task is not None
+        timer: asyncio.Handle
+
+        def tick() -> None:
+            """A timer, because the task may be waiting for a database that hangs."""
+            nonlocal timer
+            if self._is_needed(reply):
+                timer = self._loop.call_later(TICK_S, tick)
+                self._follow_writer(reply)
+            else:
+                task.cancel()
+
+        timer = self._loop.call_soon(tick)
+        unsubscribe = self._broadcasts.subscribe(COLLECTION, reply.key.topic, partial(self._on_broadcast, reply))
+        try:
+            while self._is_needed(reply):
+                try:
+                    await self._tend_until_changed(reply)
+                except ApiError:  # tokens keep flowing while storage fails
+                    reply.alive_until = self._loop.time() + SILENCE_S
+                    await asyncio.sleep(TICK_S)
+        except NotOwnerError:
+            pass
+        except Exception:
+            self._service.log.error("documents_request_failed", text=traceback.format_exc())
+        finally:
+            timer.cancel()
+            unsubscribe()
+            self._forget(reply)
+
+    def _forget(self, reply: Reply) -> None:
+        replies = self._replies.get(reply.key.document, {})
+        if replies.get(reply.key) is reply:
+            del replies[reply.key]
+            if not replies:
+                del self._replies[reply.key.document]
+        reply.has_moved = True
+        reply.wake()
+
+    def _is_needed(self, reply: Reply) -> bool:
+        now = self._loop.time()
+        has_writer = reply.written_at is not None and now < reply.written_at + OUTAGE_S
+        has_readers = bool(reply.readers) or now < reply.read_until
+        is_owned = self._service.serves(partition_of(reply.key.document.id))
+        return reply.is_streaming and is_owned and (has_writer or has_readers)
+
+    async def _tend_until_changed(self, reply: Reply) -> None:
+        with self._service.watching(reply.key.document) as changed:
+            reply.on_stored((await self.load(reply.key)).value)
+            if not changed.is_set():
+                reply.is_in_doubt = False
+            while self._is_needed(reply) and not changed.is_set():
+                await self._tend(reply)
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(TICK_S):
+                        await changed.wait()
+
+    async def _tend(self, reply: Reply) -> None:
+        now = self._loop.time()
+        if reply.unstored_end is not None:
+            await self._store_end(reply, reply.unstored_end)
+        elif reply.written_at is not None and now >= reply.checkpoint_at:
+            reply.checkpoint_at = now + CHECKPOINT_S
+            is_silent = now > max(reply.written_at + SILENCE_S, reply.alive_until)
+            change = partial(reply_model.checkpoint, now=time.time(), is_silent=is_silent)
+            store = self._store_end if is_silent else self._store
+            await store(reply, change)
+
+    async def _store(self, reply: Reply, change: Change) -> None:
+        await self._service.write(reply.key.document, Write(reply.edit(change), selection=reply.key.selection(), unlimited=True))
+
+    async def _store_end(self, reply: Reply, change: Change) -> None:
+        with reply.ending(change):
+            await self._store(reply, change)
+            reply.on_stored((await self.load(reply.key)).value)
+
+    def _allow_for_outage(self, reply: Reply) -> None:
+        """The writer gets time to find this agent, and its checkpoints to arrive."""
+        if self._service.health.has_failed_within(SILENCE_S):
+            reply.alive_until = self._loop.time() + SILENCE_S
+
+    # -- other replicas
+
+    def _follow_writer(self, reply: Reply) -> None:
+        """Ask for tokens, if the writer uses another replica."""
+        if reply.written_at is not None:
+            return
+        if not self._service.health.works:
+            self._allow_for_outage(reply)
+        self._send(reply, Tokens(len(reply.output.text), parts_offset=reply.output.parts_length, run=reply.run))
+        if reply.is_abandoned:
+            reply.wake()
+
+    def _send(self, reply: Reply, tokens: Tokens) -> None:
+        self._broadcasts.send(COLLECTION, reply.key.topic, msgspec.msgpack.encode(tokens))
+
+    def _send_from(self, reply: Reply, offset: int, parts_offset: int) -> None:
+        """Parts that exceed a broadcast arrive with the next checkpoint."""
+        text = reply.output.text
+        for start in range(offset, len(text), CONTENT_LENGTH_MAX):
+            self._send(reply, Tokens(start, text[start : start + CONTENT_LENGTH_MAX], run=reply.run))
+        if pieces := reply.output.pieces_after(parts_offset):
+            encoded = msgspec.json.encode(pieces)
+            if len(encoded) <= CONTENT_LENGTH_MAX:
+                self._send(reply, Tokens(0, "", parts_offset, encoded, reply.run))
+
+    def _on_broadcast(self, reply: Reply, payload: bytes) -> None:
+        tokens = _decode_tokens(payload)
+        if not reply.is_streaming or tokens.run != reply.run:
+            return
+        if tokens.text is not None:
+            reply.alive_until = self._loop.time() + SILENCE_S
+            if not (reply.is_ending or reply.is_in_doubt):
+                reply.extend(tokens.offset, tokens.text, tokens.parts_offset, msgspec.json.decode(tokens.parts))
+        elif reply.written_at is not None:
+            reply.broadcast_until = self._loop.time() + INTEREST_S
+            self._send_from(reply, tokens.offset, tokens.parts_offset)

@@ -1,0 +1,112 @@
+"""Takes the tokens of many replies in one request, and passes them on in one call to each owner.
+
+It accepts only what extends a reply in memory. The writer sends anything else to the reply's own route, which reports why.
+"""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import partial
+from typing import Annotated, Final
+
+from msgspec import Meta, Struct
+from msgspec.json import Decoder, encode
+
+from agent.chat.personas.model import ReplyTokens
+from agent.chat.replies.live import Replies
+from agent.chat.replies.reply_tokens import is_plain_addition, spread_key
+from agent.core.access import RequiredGrant
+from agent.core.replication.partitions import partition_of
+from agent.documents.forwarding.forwarder import Forwarder, Operation
+from agent.runtime.api.bodies import Body
+from agent.runtime.api.call import Call
+from agent.runtime.api.declaration import Endpoint
+from agent.runtime.api.errors import ApiError
+from agent.runtime.api.typed import typed_api
+
+OWNER_WAIT_S: Final = 0.25
+"""An owner that hangs delays the other owners' replies once, by this long."""
+
+
+class AddressedTokens(Body):
+    persona: Annotated[str, Meta(pattern="^[^/]+$")]
+    conversation: str
+    id: str
+    alternative: str
+    tokens: ReplyTokens
+
+
+class TokenBatch(Body):
+    replies: Annotated[list[AddressedTokens], Meta(max_length=256)]
+
+
+class TokensAccepted(Struct, frozen=True):
+    """In the order of the request. Where it is false, send the same tokens to `POST personas/{name}/stream`."""
+
+    accepted: list[bool]
+
+
+_BATCH: Final = Decoder(TokenBatch)
+_WRITE: Final = Operation("reply.write", bytes, list[bool])
+"""A batch as JSON, since parts may hold numbers that MessagePack cannot."""
+
+
+async def _write(forwarder: Forwarder, call: Call, batch: TokenBatch) -> TokensAccepted:
+    accepted = [False] * len(batch.replies)
+    deadline = asyncio.get_running_loop().time() + OWNER_WAIT_S
+    by_partition: dict[int, list[int]] = defaultdict(list)
+    for index, reply in enumerate(batch.replies):
+        by_partition[partition_of(reply.conversation)].append(index)
+
+    async def write_share(partitions: list[int]) -> None:
+        indexes = [index for partition in partitions for index in by_partition[partition]]
+        share = encode(TokenBatch(replies=[batch.replies[index] for index in indexes]))
+        with suppress(ApiError):
+            outcomes = await forwarder.call(partitions[0], _WRITE, share, deadline)
+            for index, outcome in zip(indexes, outcomes, strict=True):
+                accepted[index] = outcome
+
+    with suppress(TimeoutError):
+        async with asyncio.timeout_at(deadline):
+            await asyncio.gather(*map(write_share, forwarder.shares(by_partition).values()))
+    return TokensAccepted(accepted)
+
+
+def serve_batches(forwarder: Forwarder, replies: Replies) -> None:
+    forwarder.handle(_WRITE, partial(_write_here, forwarder, replies))
+
+
+async def _write_here(forwarder: Forwarder, replies: Replies, share: bytes, peer: str) -> list[bool]:
+    items = _BATCH.decode(share).replies
+    served = set(filter(forwarder.serves, {partition_of(item.conversation) for item in items}))
+
+    def accept(item: AddressedTokens) -> bool:
+        reply = replies.get(spread_key(item.persona, item.conversation, item.id, item.alternative))
+        if reply is None or partition_of(item.conversation) not in served or not is_plain_addition(item.tokens, reply):
+            return False
+        replies.write(reply, item.tokens)
+        return True
+
+    return [accept(item) for item in items]
+
+
+def _write_personas(call: Call) -> Iterator[RequiredGrant]:
+    yield RequiredGrant("documents")
+    for persona in {reply.persona for reply in call.read_body(_BATCH).replies}:
+        yield RequiredGrant("documents", "write", f"personas/{persona}/".encode())
+
+
+API: Final = typed_api(
+    Endpoint(
+        "POST",
+        "reply-tokens",
+        _write,
+        summary="Add tokens to several streaming messages",
+        body=TokenBatch,
+        response=TokensAccepted,
+        access=_write_personas,
+        operation_id="write_reply_tokens",
+    )
+)
+"""Its owner is the forwarder."""

@@ -1,0 +1,52 @@
+"""The request and response of `POST /v1/personas/NAME/context`."""
+
+from typing import Annotated, Final
+
+from msgspec import Meta, Struct
+
+from agent.chat.personas.model import Content, Name
+
+TRANSCRIPT_MESSAGES_MAX: Final = 20_000
+ALIGNED_MESSAGES: Final = 100
+"""Only this many of a transcript's latest messages are compared with the stored chat."""
+
+
+class ContextQuery(Struct, frozen=True, forbid_unknown_fields=True):
+    user: Name
+    query: Content = ""
+    bytes: Annotated[int, Meta(ge=0, le=128_000)] = 0
+    """About how much text to return of each kind."""
+    fingerprints: Annotated[list[Annotated[int, Meta(ge=0, lt=2**32)]], Meta(max_length=TRANSCRIPT_MESSAGES_MAX)] = []
+    """Of the messages that the prompt already has; see `fingerprints.py`."""
+    conversation: Annotated[str, Meta(max_length=200, pattern=r"^[^\x00]*$")] = ""
+    """The only one that `chats` may name."""
+
+
+class Fact(Struct, frozen=True):
+    id: str
+    content: str
+
+
+class Passage(Struct, frozen=True):
+    conversation: str
+    id: str
+    author: str
+    content: str
+    time: float
+    order: int
+    """Sorts like its conversation."""
+
+
+class SimilarChat(Struct, frozen=True):
+    conversation: str
+    depth: int
+    """About how many of its latest messages include all that match a fingerprint."""
+
+
+class Context(Struct, frozen=True):
+    """Each list has its best first."""
+
+    lore: list[Fact] = []
+    memories: list[Fact] = []
+    passages: list[Passage] = []
+    chats: list[SimilarChat] = []

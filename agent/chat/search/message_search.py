@@ -1,0 +1,207 @@
+"""Searches conversations through their `message_index`, with the words and scores of recall by text.
+
+Each match is read from its conversation, so a message that was replaced during the search, or is on another branch, is left out.
+"""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import partial
+from itertools import islice
+from typing import TYPE_CHECKING, Final
+
+from msgspec import Raw, Struct
+
+from agent.chat.conversations import branches
+from agent.chat.conversations import conversation_model as conversation
+from agent.chat.conversations.conversation_model import MESSAGES
+from agent.chat.index import PersonaIndex
+from agent.chat.memories.recall import import_scoring
+from agent.chat.personas import ids
+from agent.chat.personas.model import COLLECTION
+from agent.core.clocks.vector import merge
+from agent.core.crdt.document import Document
+from agent.core.crdt.entries import Entry, EntryId
+from agent.core.crdt.partial import Selection
+from agent.core.replication.partitions import partition_of
+from agent.core.words import query_words
+from agent.documents.cache import DocumentKey
+from agent.documents.engine.jobs import Phase
+from agent.documents.queries import PREFETCH_DOCUMENTS
+from agent.documents.replica import Replica
+from agent.documents.scanner import Scanner
+from agent.documents.service import DocumentService, Versioned
+from agent.documents.store import Need, NotOwnerError
+from agent.runtime.api.errors import ApiError
+
+if TYPE_CHECKING:
+    from agent.chat.search.message_indexer import Indexer
+    from agent.chat.search.postings import Hit, Searched
+
+HITS_PER_READ_MAX: Final = 100
+REBUILD_INTERVAL_S: Final = 2.0
+PREFIX_WEIGHT: Final = 0.5
+"""The start of a word counts this share of a whole one."""
+
+
+class Match(Struct, frozen=True, array_like=True):
+    document: str
+    score: float
+    message: bytes
+
+    def response(self) -> dict[str, object]:
+        persona, _, name = ids.parse(self.document)
+        return {"persona": persona, "conversation": name, "score": self.score, "message": Raw(self.message)}
+
+
+def _version_and_count(replica: Replica, key: DocumentKey) -> tuple[dict[str, int], int]:
+    return replica.version(key), replica.inspect(key, lambda document: document.event_counts.get(MESSAGES, 0))
+
+
+def _shown(document: Document, entry_ids: list[EntryId]) -> dict[EntryId, list[Entry]]:
+    """The messages of those entries that the selected branch still has."""
+    path = branches.selected_path(document)
+    shown = {}
+    for entry_id in entry_ids:
+        if (entry := document.entries.get(entry_id)) is not None:
+            versions = document.find_event(MESSAGES, entry.key)
+            if versions and branches.is_on(path, versions):
+                shown[entry_id] = versions
+    return shown
+
+
+def _store(replica: Replica, indexers: "list[Indexer]") -> None:
+    replica.begin()
+    for indexer in indexers:
+        indexer.store(replica)
+
+
+class MessageSearch:
+    def __init__(self, service: DocumentService, scanner: Scanner) -> None:
+        self._service = service
+        self._scanner = scanner
+        self._indexing: dict[DocumentKey, asyncio.Task[None]] = {}
+
+    async def run(self, keys: list[DocumentKey], text: str, limit: int) -> Versioned[list[Match]]:
+        """The keys must be in partitions that this agent serves. The last word may be unfinished."""
+        words = query_words(text)
+        if not words:
+            return Versioned([], {})
+        stems = [term for word in words for term in word.stems]
+        prefixes = words[-1].prefixes[-1:]
+        searched, version, _ = await self.segments(keys, stems, list(prefixes))
+        if not searched:
+            return Versioned([], version)
+        from agent.chat.search import postings, relevance
+
+        def rank() -> "Iterator[Hit]":
+            corpus = postings.Corpus(searched)
+            scorer = corpus.scorer(postings.Wanted(stems, list(prefixes)))
+            spellings = [word.stems for word in words]
+            scores = (1 - PREFIX_WEIGHT) * scorer.for_search(spellings)
+            scores += PREFIX_WEIGHT * scorer.for_search([*spellings[:-1], spellings[-1] + prefixes])
+            return (corpus.hit(number, scores[number]) for number in relevance.best_first(scores))
+
+        return Versioned(await self._best_matches(await asyncio.to_thread(rank), limit), version)
+
+    async def rebuild(self) -> None:
+        """Replace the indexes of an earlier version, one at a time. Runs forever. One that it misses is built by its next search."""
+        while True:
+            await asyncio.sleep(REBUILD_INTERVAL_S)
+            index = self._service.worker.engine.store.indexes.get(COLLECTION) if self._service.has_joined else None
+            while isinstance(index, PersonaIndex) and index.awaiting_rebuild:
+                with suppress(ApiError, NotOwnerError):
+                    await self.segments([index.awaiting_rebuild.popleft()], [], [])
+
+    async def segments(self, keys: list[DocumentKey], terms: list[int], prefixes: list[int]) -> "Versioned[list[Searched]]":
+        """The current segments that have messages, with the pages of these terms."""
+        by_partition = defaultdict(list)
+        for key in keys:
+            by_partition[partition_of(key.id)].append(key)
+        parts = [await self._current_segments(partition, some, terms, prefixes) for partition, some in by_partition.items()]
+        searched = [one for part in parts for one in part.value if one.segment.messages]
+        return Versioned(searched, merge(*(part.version for part in parts)))
+
+    async def _current_segments(
+        self, partition: int, keys: list[DocumentKey], terms: list[int], prefixes: list[int]
+    ) -> "Versioned[list[Searched]]":
+        """Indexing goes on if the search times out, and the next search of these conversations waits for it."""
+        await import_scoring()
+        from agent.chat.search import message_indexer, postings
+
+        while earlier := {self._indexing[key] for key in keys if key in self._indexing}:
+            await asyncio.wait(earlier)
+        wanted = postings.Wanted(terms, prefixes)
+        (loaded,) = await self._scanner.run([partition], partial(message_indexer.load, keys=keys, wanted=wanted))
+        read = await self._service.inspect_each(list(loaded.outdated), _version_and_count, Selection())
+        indexers = [
+            message_indexer.Indexer(message_indexer.Conversation(key, version, count), manifest, loaded.pages, wanted)
+            for (key, manifest), (version, count) in zip(loaded.outdated.items(), read.value, strict=True)
+            if count
+        ]
+        if indexers:
+            task = asyncio.create_task(self._catch_up(partition, indexers))
+            self._indexing |= dict.fromkeys(loaded.outdated, task)
+            task.add_done_callback(partial(self._on_indexed, list(loaded.outdated)))
+            await asyncio.shield(task)
+        searched = loaded.current + [one for indexer in indexers for one in indexer.searched()]
+        return Versioned(searched, merge(loaded.version, read.version))
+
+    def _on_indexed(self, keys: list[DocumentKey], task: asyncio.Task[None]) -> None:
+        for key in keys:
+            if self._indexing.get(key) is task:
+                del self._indexing[key]
+        if not task.cancelled():
+            task.exception()  # the next search meets the same failure, and reports it
+
+    async def _catch_up(self, partition: int, indexers: "list[Indexer]") -> None:
+        from agent.chat.search import message_indexer
+
+        while indexers := [indexer for indexer in indexers if not indexer.is_current]:
+            (advanced,) = await self._scanner.run([partition], partial(message_indexer.step, indexers=indexers), slow=True)
+            try:
+                await self._service.on_replica(partition, partial(_store, indexers=advanced), Phase.WRITE)
+                for indexer in advanced:
+                    while indexer.remaining_pages:
+                        await self._service.on_replica(partition, indexer.store_more, Phase.WRITE)
+                is_committed = True
+            except ApiError:
+                is_committed = False
+            for indexer in advanced:
+                indexer.end_step(is_committed=is_committed)
+
+    async def _best_matches(self, hits: "Iterator[Hit]", limit: int) -> list[Match]:
+        matches: dict[tuple[str, bytes], Match] = {}  # concurrent versions of a message are separate hits
+        count = limit
+        while len(matches) < limit and (batch := list(islice(hits, count))):
+            for hit, versions in await self.read_shown(batch):
+                match = Match(hit.key.id, hit.score, bytes(conversation.render(versions)))
+                matches.setdefault((match.document, match.message), match)
+            count = min(2 * count, HITS_PER_READ_MAX)
+        return list(matches.values())[:limit]
+
+    async def read_shown(self, hits: "list[Hit]") -> "list[tuple[Hit, list[Entry]]]":
+        """The hits that their conversations still show, with the versions of their messages."""
+        entry_ids = defaultdict(list)
+        for hit in hits:
+            entry_ids[hit.key].append(hit.entry)
+        keys = list(entry_ids)
+        shown: dict[DocumentKey, dict[EntryId, list[Entry]]] = {}
+        for start in range(0, len(keys), PREFETCH_DOCUMENTS):
+            shown |= await self._read_entries({key: entry_ids[key] for key in keys[start : start + PREFETCH_DOCUMENTS]})
+        return [(hit, shown[hit.key][hit.entry]) for hit in hits if hit.entry in shown[hit.key]]
+
+    async def _read_entries(self, entry_ids: dict[DocumentKey, list[EntryId]]) -> dict[DocumentKey, dict[EntryId, list[Entry]]]:
+        """One job, so that the conversations load in one batch."""
+        needs = []
+        for key, wanted in entry_ids.items():
+            selection = Selection()
+            selection.ids.update(wanted)
+            needs.append(Need(key, selection))
+
+        def read(first: Replica) -> dict[DocumentKey, dict[EntryId, list[Entry]]]:
+            replicas = {key: first.store.replica(partition_of(key.id)) for key in entry_ids}
+            return {key: replicas[key].inspect(key, partial(_shown, entry_ids=wanted)) for key, wanted in entry_ids.items()}
+
+        return await self._service.on_replica(partition_of(needs[0].key.id), read, need=needs)

@@ -1,0 +1,173 @@
+"""The contents of a segment of `message_index`: a directory of its messages, and one posting for each different term of each message.
+
+A term selects its posting's page, and each page is one index row. A search therefore reads a segment's directory, and one row for each
+word. Prefixes have pages of their own, which are compressed: they are many, and only one is ever read.
+"""
+
+import zlib
+from bisect import bisect_right
+from collections import defaultdict
+from collections.abc import Iterable
+from itertools import chain
+from typing import Final, NamedTuple
+
+from agent.chat.conversations.conversation_model import MESSAGES
+from agent.chat.conversations.stored_message import merge_versions
+from agent.chat.search import relevance
+from agent.chat.search.fingerprints import fingerprint
+from agent.chat.search.message_index import Segment
+from agent.chat.search.relevance import Array, Occurrences, Scorer, Texts, numpy
+from agent.core import words
+from agent.core.crdt.entries import Entry, EntryId, Kind
+from agent.core.stored_names import IndexName
+from agent.documents.cache import DocumentKey
+from agent.documents.indexes import terms
+from agent.documents.indexes.terms import Rows
+from agent.documents.storage.batches import Term, name_hash
+
+PAGE_POSTINGS: Final = 256
+"""Pages of words hold up to this many on average."""
+PAGES_MIN: Final = 16
+"""A segment that would have fewer has one, since a query would read most of them."""
+PAUSE_S: Final = 6 * 3600
+_POSTING: Final = numpy.dtype([("term", "<u4"), ("position", "<u2"), ("count", "<u2")])
+"""`position` numbers the segment's messages."""
+_MESSAGE: Final = numpy.dtype(
+    [("sequence", "<u8"), ("item", "<u4"), ("words", "<u4"), ("bytes", "<u4"), ("fingerprint", "<u4"), ("traits", "u1"), ("time", "<f4")]
+)
+DIRECTORY: Final = b"d"
+_WORDS: Final = b"w"
+_PREFIXES: Final = b"p"
+Pages = dict[bytes, bytes]
+"""Some rows of one segment, by key."""
+
+
+class Wanted(NamedTuple):
+    terms: list[int]
+    prefixes: list[int]
+
+    def page_keys(self, page_count: int) -> list[bytes]:
+        keys = {_page_key(_WORDS, term % page_count) for term in self.terms}
+        keys |= {_page_key(_PREFIXES, term % page_count) for term in self.prefixes}
+        return [DIRECTORY, *keys]
+
+
+class Hit(NamedTuple):
+    key: DocumentKey
+    entry: EntryId
+    score: float
+
+
+class Searched(NamedTuple):
+    key: DocumentKey
+    segment: Segment
+    pages: Pages
+
+
+def _page_key(kind: bytes, number: int) -> bytes:
+    return kind + number.to_bytes(4)
+
+
+def build(key: DocumentKey, entries: list[Entry], *, is_full: bool) -> tuple[Segment, list[Term]]:
+    """The segment and its rows for consecutive entries of one origin."""
+    directory = []
+    word_terms = []
+    prefix_terms = []
+    for entry in entries:
+        if entry.kind == Kind.LOG and entry.path == MESSAGES:
+            message = merge_versions([entry])
+            text = message.content if isinstance(message.content, str) else ""
+            analysis = words.analyze(text)
+            traits = sum(map(relevance.trait_bit, analysis.traits))
+            directory.append((*entry.id[1:], len(analysis.words), len(text.encode()), fingerprint(text), traits, message.time))
+            word_terms.append(words.terms_of(analysis.words))
+            prefix_terms.append([term for word in analysis.words for term in word.prefixes])
+    postings = _count(word_terms)
+    page_count = 1 << (len(postings) // PAGE_POSTINGS).bit_length()
+    if page_count < PAGES_MIN:
+        page_count = 1
+    messages = numpy.array(directory, _MESSAGE)
+    word_count = int(messages["words"].sum())
+    pages = {DIRECTORY: messages.tobytes(), **_paginate(_WORDS, postings, page_count)}
+    for page_key, data in _paginate(_PREFIXES, _count(prefix_terms), page_count).items():
+        pages[page_key] = zlib.compress(data, 1)
+    first, last = entries[0].id, entries[-1].id
+    name = name_hash(IndexName.MESSAGE_POSTINGS, words.VERSION, key.id, first, last, len(entries))
+    segment = Segment(name, first, last, len(entries), len(directory), word_count, page_count, is_full)
+    return segment, [Term(name, page_key, data) for page_key, data in pages.items()]
+
+
+def _count(terms_by_message: list[list[int]]) -> Array:
+    positions = numpy.repeat(numpy.arange(len(terms_by_message)), list(map(len, terms_by_message)))
+    flat = numpy.fromiter(chain.from_iterable(terms_by_message), numpy.int64)
+    pairs, counts = numpy.unique(flat << 16 | positions, return_counts=True)
+    postings = numpy.empty(len(pairs), _POSTING)
+    postings["term"] = pairs >> 16
+    postings["position"] = pairs & 0xFFFF
+    postings["count"] = counts.clip(max=0xFFFF)
+    return postings
+
+
+def _paginate(kind: bytes, postings: Array, page_count: int) -> Pages:
+    numbers = postings["term"] % page_count
+    ends = numpy.bincount(numbers, minlength=page_count).cumsum()
+    pages = numpy.split(postings[numbers.argsort(kind="stable")], ends[:-1])
+    return {_page_key(kind, number): page.tobytes() for number, page in enumerate(pages)}
+
+
+def select(segment: Segment, rows: list[Term], wanted: Wanted) -> Pages:
+    """What `read` would return of a segment's rows."""
+    keys = set(wanted.page_keys(segment.pages))
+    return {row.key: row.data or b"" for row in rows if row.key in keys}
+
+
+def read(rows: Rows, segments: Iterable[Segment], wanted: Wanted) -> dict[int, Pages]:
+    """By the segment's name. Leaves out the segments that have been removed meanwhile, or lack their directory, which is stored last."""
+    names_by_pages = defaultdict(list)
+    for segment in segments:
+        names_by_pages[segment.pages].append(segment.name)
+    found: dict[int, Pages] = defaultdict(dict)
+    for page_count, names in names_by_pages.items():
+        for name, key, data in terms.read(rows, names, wanted.page_keys(page_count)):
+            found[name][key] = data or b""
+    return {name: pages for name, pages in found.items() if DIRECTORY in pages}
+
+
+class Corpus:
+    """The messages of some segments, numbered in order. There must be one, and a conversation's segments must be adjacent."""
+
+    def __init__(self, searched: list[Searched]) -> None:
+        self._searched = searched
+        self.messages = numpy.frombuffer(b"".join([one.pages[DIRECTORY] for one in searched]), _MESSAGE)
+        sizes = numpy.array([one.segment.messages for one in searched])
+        self._starts = sizes.cumsum() - sizes
+        self._start_list: list[int] = self._starts.tolist()
+        numbers: dict[DocumentKey, int] = {}
+        self.conversations = numpy.repeat([numbers.setdefault(one.key, len(numbers)) for one in searched], sizes)
+        """For each message, an index into `keys`."""
+        self.keys = list(numbers)
+
+    def scorer(self, wanted: Wanted) -> Scorer:
+        pages = []
+        sources = []
+        for index, one in enumerate(self._searched):
+            for key, data in one.pages.items():
+                if key != DIRECTORY:
+                    pages.append(zlib.decompress(data) if key.startswith(_PREFIXES) else data)
+                    sources.append(index)
+        postings = numpy.frombuffer(b"".join(pages), _POSTING)
+        rows = relevance.find(postings["term"], wanted.terms + wanted.prefixes)
+        page_ends = numpy.fromiter(map(len, pages), int).cumsum() // _POSTING.itemsize
+        starts = self._starts[sources][page_ends.searchsorted(rows, "right")]
+        occurrences = Occurrences(postings["term"][rows], starts + postings["position"][rows], postings["count"][rows])
+        return Scorer(Texts(self.messages["words"], self._sittings(), self.messages["traits"]), occurrences)
+
+    def _sittings(self) -> Array:
+        """Numbers the runs of messages that belong together. A long pause ends one."""
+        is_new = (numpy.diff(self.conversations) != 0) | (numpy.diff(self.messages["time"]) > PAUSE_S)
+        return numpy.concatenate([[0], is_new.cumsum()])
+
+    def hit(self, number: int, score: float) -> Hit:
+        source = self._searched[bisect_right(self._start_list, number) - 1]
+        sequence, item, *_ = self.messages.item(number)
+        return Hit(source.key, (source.segment.origin, sequence, item), float(score))

@@ -1,0 +1,35 @@
+"""Finds the chats that a transcript may continue, by the fingerprints in a user's index."""
+
+from typing import Final
+
+from agent.chat.personas import ids
+from agent.chat.search import relevance
+from agent.chat.search.context_model import ALIGNED_MESSAGES, ContextQuery, SimilarChat
+from agent.chat.search.postings import Corpus
+from agent.chat.search.relevance import numpy
+
+SIMILAR_CHATS_MAX: Final = 3
+
+
+def find(corpus: Corpus, query: ContextQuery) -> list[SimilarChat]:
+    """Those that have most of the transcript's latest texts. Of equal ones, those that end soonest after them, and then the newest."""
+    numbers = relevance.find(corpus.messages["fingerprint"], query.fingerprints[-ALIGNED_MESSAGES:])
+    fingerprints = corpus.messages["fingerprint"][numbers].tolist()
+    places: dict[int, dict[int, int]] = {}
+    for conversation, fingerprint, number in zip(corpus.conversations[numbers].tolist(), fingerprints, numbers.tolist(), strict=True):
+        places.setdefault(conversation, {})[fingerprint] = number
+    ends = numpy.bincount(corpus.conversations).cumsum().tolist()
+    sequences = corpus.messages["sequence"]
+
+    def likelihood(conversation: int) -> tuple[int, int, int]:
+        end = ends[conversation]
+        return len(places[conversation]), max(places[conversation].values()) - end, int(sequences[end - 1])
+
+    most = max(map(len, places.values()), default=0)
+    chats = []
+    for conversation in sorted(places, key=likelihood, reverse=True):
+        name = ids.conversation_name(corpus.keys[conversation])
+        is_wanted = name == query.conversation if query.conversation else 2 * len(places[conversation]) >= most
+        if is_wanted:
+            chats.append(SimilarChat(name, ends[conversation] - min(places[conversation].values())))
+    return chats[:SIMILAR_CHATS_MAX]
