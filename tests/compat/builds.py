@@ -53,6 +53,12 @@ def each_release(since="0.1.0", before="1000"):
     return pytest.mark.parametrize("release", release_builds(since, before), ids=lambda build: build.version)
 
 
+def oldest_and_newest_release(since="0.1.0"):
+    """For a protocol that the releases in between share with one of these two. Stored data and SDKs need `each_release`."""
+    oldest, *later = release_builds(since)
+    return pytest.mark.parametrize("release", [oldest, *later[-1:]], ids=lambda build: build.version)
+
+
 class Agent(AgentProcess):
     def __init__(self, build, config, command="agent"):
         super().__init__(config)

@@ -7,6 +7,7 @@ import ast
 import json
 import re
 import subprocess
+import sysconfig
 import tempfile
 from collections import defaultdict
 from functools import cache, reduce
@@ -133,7 +134,8 @@ def routes(build):
 
 def collect(build, exports, typescript=True):
     """`typescript` needs Node and the compiler."""
-    names = json.loads(build.run(Path(__file__).with_name("introspect.py"), stdin=json.dumps(exports)))
+    script = Path(__file__).with_name("introspect.py")
+    names = json.loads(build.run(script, sysconfig.get_path("purelib"), stdin=json.dumps(exports)))
     found = defaultdict(set, {owner: set(members) for owner, members in names.items()})
     values = yaml.safe_load((build.directory / "charts/pilotfish/values.yaml").read_text())
     for owner, member in (*chart_values(values), *compose_volumes(build), *routes(build), *(typescript_names(build) if typescript else ())):

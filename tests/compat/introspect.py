@@ -106,6 +106,7 @@ def python_names(exports):
 
 
 if __name__ == "__main__":
+    sys.path += sys.argv[1:]  # the frameworks that the adapters import, which a release does not install
     found = defaultdict(list)
     for owner, member in (*commands(), *config_keys(), *metrics(), *python_names(json.load(sys.stdin))):
         found[owner].append(member)

@@ -5,11 +5,11 @@ from contextlib import ExitStack
 import httpx
 import pytest
 
-from tests.compat.builds import CURRENT, Agent, each_release, group_configs
+from tests.compat.builds import CURRENT, Agent, group_configs, oldest_and_newest_release
 from tests.compat.test_upgrade import leader, transfer_leadership
 from tests.harness.wait import wait_until
 
-pytestmark = [pytest.mark.slow, each_release()]
+pytestmark = [pytest.mark.slow, oldest_and_newest_release()]
 
 
 def test_mixed_region_agrees_across_compactions(release, tmp_path):

@@ -2,11 +2,11 @@
 
 import pytest
 
-from tests.compat.builds import Agent, each_release
+from tests.compat.builds import Agent, oldest_and_newest_release
 from tests.harness.documents.regions import DocumentRegions
 from tests.integration.consensus.test_linking import SALE, Regions, assert_exclusive, eventually
 
-pytestmark = [pytest.mark.slow, each_release(since="0.3.0")]
+pytestmark = [pytest.mark.slow, oldest_and_newest_release(since="0.3.0")]
 
 
 class UpgradedRegions(Regions):

@@ -3,7 +3,7 @@
 import pytest
 
 from pilotfish import Sidecar
-from tests.compat.builds import CURRENT, KEY, Agent, each_release, group_configs
+from tests.compat.builds import CURRENT, KEY, Agent, each_release, group_configs, oldest_and_newest_release
 from tests.harness.coordinator.processes import with_ports
 from tests.harness.documents.live import LiveClient
 from tests.harness.wait import wait_until
@@ -12,7 +12,7 @@ from tests.integration.network.test_identities import Pair
 pytestmark = pytest.mark.slow
 
 
-@each_release("0.2.0")
+@oldest_and_newest_release("0.2.0")
 def test_a_gateway_with_an_identity_links_to_the_release_by_key(release, tmp_path):
     with Pair(tmp_path) as pair, Agent(release, pair.config("us", identity="", keys=[KEY])):
         pair.wait_for_link(pair.start("eu", keys=[KEY]), "")

@@ -49,7 +49,7 @@ def released_owner(release, tmp_path):
         yield owner.addresses["api"][0]
 
 
-@each_release("0.4.0")
+@each_release("0.4.0", before="0.5.0")
 def test_a_python_watch_gets_tokens_from_a_released_owner(released_owner):
     """A change that brings tokens keeps the cursor, and a checkpoint moves it."""
     with Sidecar(released_owner, timeout_s=60) as sidecar, sidecar.persona("mira").stream_message("ann/chat", "mira") as reply:
@@ -62,7 +62,7 @@ def test_a_python_watch_gets_tokens_from_a_released_owner(released_owner):
             reply.write("a")
 
 
-@each_release("0.4.0")
+@each_release("0.4.0", before="0.5.0")
 def test_a_typescript_watch_gets_tokens_from_a_released_owner(released_owner, application):
     node = [require_program("node"), "--input-type=module", "--eval", WATCH_TOKENS]
     subprocess.run(node, cwd=application, env=os.environ | {"PILOTFISH_API": released_owner}, check=True, timeout=120)

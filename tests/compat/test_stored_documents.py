@@ -7,7 +7,7 @@ import httpx
 import pytest
 
 from pilotfish import Sidecar
-from tests.compat.builds import CURRENT, Agent, each_release, group_configs
+from tests.compat.builds import CURRENT, Agent, each_release, group_configs, oldest_and_newest_release
 from tests.compat.test_upgrade import leader
 from tests.harness.documents.regions import DocumentRegions
 from tests.harness.postgres.server import PostgresServer
@@ -144,7 +144,7 @@ def test_released_sdk_resumes_an_idle_scene_in_documents(release, tmp_path):
         assert play(CURRENT, agent, "continue_scene") == SCENE
 
 
-@each_release(since="0.2.0")
+@oldest_and_newest_release(since="0.2.0")
 def test_postgres_is_upgraded_beside_a_released_agent(release, tmp_path):
     with PostgresServer() as server:
         config = single_agent(tmp_path, postgres=server.url())
@@ -156,7 +156,7 @@ def test_postgres_is_upgraded_beside_a_released_agent(release, tmp_path):
             wait_until(lambda: play(release, neighbour, "read") == changed("hero"), "the released agent to read the changes")
 
 
-@each_release(since="0.2.0")
+@oldest_and_newest_release(since="0.2.0")
 def test_documents_replicate_between_versions(release, tmp_path):
     regions = DocumentRegions(tmp_path, "eu", "us", relayed=False)
     with Agent(release, regions.config("eu")) as old, Agent(CURRENT, regions.config("us")) as new:

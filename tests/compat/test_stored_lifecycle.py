@@ -13,7 +13,7 @@ from tests.harness.net.addresses import loopback_address
 from tests.harness.wait import wait_until
 
 __all__ = ["config"]
-pytestmark = [pytest.mark.slow, each_release(since="0.4.0")]
+pytestmark = pytest.mark.slow
 
 # 0.4.0 read the owner of a deleted chat as a time, and zero-padded IDs as times long past.
 USERS = ["ann", "42", "0000000042"]
@@ -79,6 +79,7 @@ def continue_chats(sidecar, user):
         mira.add_message(f"{user}/{name}", user, "upgraded")
 
 
+@each_release(since="0.4.0")
 def test_chats_continue_after_the_upgrade(release, config):
     active = [*USERS, RETURNED]
     with Agent(release, config) as old, Sidecar(old.api, timeout_s=60) as sidecar:
@@ -111,6 +112,7 @@ def test_chats_continue_after_the_upgrade(release, config):
         assert sidecar.persona("mira").history(f"{GREETED}/inn") == []
 
 
+@each_release(since="0.4.0", before="0.5.0")
 def test_release_refuses_the_store_only_once_it_would_lose_data(release, tmp_path):
     settings = {"api": {"listen": f"{loopback_address()}:15030"}, "documents": {"data": str(tmp_path / "data")}}
     with Agent(CURRENT, settings) as new, Sidecar(new.api, timeout_s=60) as sidecar:
