@@ -66,6 +66,7 @@ class Message(TypedDict):
     parts: NotRequired[list[dict[str, Any]]]
     run: NotRequired[int]
     branching: NotRequired[bool]
+    withdrawn: NotRequired[str]
     branch: NotRequired[str]
 
 

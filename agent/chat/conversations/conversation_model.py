@@ -194,14 +194,15 @@ def _add_again(editor: Editor, persona: str, message_id: str, new: NewMessage, s
         raise EditError("conflict", f"message {stored[0].key} exists with another author or reply_to; only its content can change")
     if new.streaming and (new.alternative_to is None or old.version(message_id) is not None):
         raise EditError("conflict", f"{message_id} exists; stream into a new message or a new alternative")
-    changed = _with_alternative(old, message_id, now) if new.alternative_to else old
+    changed = _with_alternative(old, message_id, now) if new.alternative_to else _reinstated(old, now)
     changed = _written_as(changed, new, now).with_selected_updated()
     if new.streaming and (regenerated := changed.version(message_id)) is not None:
         changed = changed.with_version(replace(regenerated, replaces=old.selected_id))
     subject = min(stored, key=Entry.order).subject
     has_user = subject not in ("", persona)
     is_question = has_user and subject == old.author
-    changed = branches.follow_selection(editor, stored, old, changed, starts=new.branch, awaits_answer=is_question)
+    if new.alternative_to:
+        changed = branches.follow_selection(editor, stored, old, changed, starts=new.branch, awaits_answer=is_question)
     if new.metadata is not None:
         changed = replace(changed, metadata=checked_metadata(new.metadata))
     _replace(editor, stored, old, changed, now, None if has_user else new.user)
@@ -213,18 +214,36 @@ def _with_alternative(message: StoredMessage, alternative_id: str, now: float) -
         if len(alternatives) >= ALTERNATIVES_MAX:
             raise EditError("too_large", f"a message has at most {ALTERNATIVES_MAX} alternatives")
         alternatives = sorted([*alternatives, Alternative(alternative_id, time=now)], key=lambda one: one.time)
-    return replace(message, alternatives=alternatives, selected=alternative_id, metadata={}, run=UNSET)
+    return replace(message, alternatives=alternatives, selected=alternative_id, metadata={}, run=UNSET, withdrawn=UNSET)
+
+
+def _reinstated(message: StoredMessage, now: float) -> StoredMessage:
+    """Bring back a withdrawn regeneration as a copy of the selected version, for an edit that may be meant for either.
+
+    A backend that writes a notice into its failed regeneration would otherwise overwrite the earlier reply. The copy takes over the
+    later messages, so that the history reads as after an edit in place.
+    """
+    earlier = message.version(message.selected_id)
+    if message.withdrawn is UNSET or earlier is None:
+        return message
+    copy = replace(earlier, id=message.withdrawn, time=now)
+    changed = _with_alternative(message, copy.id, now).with_version(copy)
+    return changed.with_version(replace(earlier, continuation=UNSET))
 
 
 def edit(editor: Editor, message_id: str, change: MessageEdit, now: float) -> None:
     if not (stored := editor.document.find_event(MESSAGES, message_id)):
         raise EditError("message_not_found", f"message {message_id} is not in this conversation, or has not arrived here yet")
     changed = old = merge_versions(stored)
-    if change.selected is not UNSET and change.selected != old.selected_id:
+    if old.withdrawn is not UNSET and _may_mean_withdrawn(old, change):
+        changed = _reinstated(old, now)
+    elif change.selected is not UNSET and change.selected != old.selected_id:
         chosen = old.version(change.selected)
         if chosen is None:
             raise EditError("message_not_found", f"selected: message {message_id} has no alternative {change.selected}")
         changed = branches.follow_selection(editor, stored, old, old.selecting(chosen), starts=change.branch)
+    if change.selected is not UNSET:
+        changed = replace(changed, withdrawn=UNSET)
     content = None if change.content is UNSET else change.content
     payload = None if change.payload is UNSET else change.payload
     if content is not None or payload is not None:
@@ -232,6 +251,14 @@ def edit(editor: Editor, message_id: str, change: MessageEdit, now: float) -> No
     if change.metadata is not UNSET:
         changed = replace(changed, metadata=checked_metadata(change.metadata))
     _replace(editor, stored, old, changed, now)
+
+
+def _may_mean_withdrawn(message: StoredMessage, change: MessageEdit) -> bool:
+    """An edit that names no version counts only if it would remove something from the selected one."""
+    if change.selected is not UNSET:
+        return change.selected == message.withdrawn
+    drops_metadata = change.metadata is not UNSET and not message.shown().metadata.items() <= change.metadata.items()
+    return change.content is not UNSET or change.payload is not UNSET or drops_metadata
 
 
 def _replace(editor: Editor, stored: list[Entry], old: StoredMessage, changed: StoredMessage, now: float, user: str | None = None) -> None:
@@ -260,11 +287,16 @@ def remove(editor: Editor, message_id: str) -> None:
 
 
 def delete_alternative(editor: Editor, message_id: str, alternative_id: str, now: float, successor: str = "") -> None:
-    """Delete a version and its branch. If it was selected, `successor` takes its place, or else the previous one, or else the next."""
+    """Delete a version and its branch. If it was selected, the previous one takes its place, or else the next.
+
+    With `successor`, the version is a failed regeneration that is withdrawn in favour of that one.
+    """
     if not (stored := editor.document.find_event(MESSAGES, message_id)):
         return
     changed = old = merge_versions(stored)
     ids = [one.id for one in old.versions()]
+    if alternative_id == old.withdrawn:
+        _replace(editor, stored, old, replace(old, withdrawn=UNSET), now)
     if alternative_id not in ids:
         return
     if len(ids) == 1:
@@ -274,6 +306,7 @@ def delete_alternative(editor: Editor, message_id: str, alternative_id: str, now
         neighbour = old.versions()[index - 1 if index else 1]
         changed = old.selecting(old.version(successor) or neighbour)
         changed = branches.follow_selection(editor, stored, old, changed, starts=bool(old.branching))
+        changed = replace(changed, withdrawn=alternative_id if successor else UNSET)
     kept = list(changed.versions())
     deleted = kept.pop(index)
     deleted_branches.record(editor, min(stored, key=Entry.order), [deleted], kept)

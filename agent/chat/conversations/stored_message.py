@@ -77,6 +77,8 @@ class StoredMessage(Struct, frozen=True):
     run: int | UnsetType = UNSET
     branching: bool | UnsetType = UNSET
     """The later messages belong to the selected version, although no other has a branch yet."""
+    withdrawn: str | UnsetType = UNSET
+    """The ID of a regeneration that failed at once and was removed, until a version is selected. See `conversation_model._reinstated`."""
 
     @property
     def is_streaming(self) -> bool:

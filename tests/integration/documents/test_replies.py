@@ -213,6 +213,56 @@ def test_an_abandoned_regeneration_restores_the_former_version(mira):
         assert mira.history("ann/chat") == before
 
 
+def fail_regeneration(mira, message, **options):
+    with mira.stream_message("ann/chat", "mira", alternative_to=message, **options) as reply:
+        reply.interrupt()
+    return reply.alternative
+
+
+def versions(mira, message):
+    return [(one.content, one.metadata) for one in mira.message("ann/chat", message).alternatives]
+
+
+@pytest.mark.parametrize("way", ["edit", "edit by version", "payload", "add again", "metadata"])
+def test_a_notice_in_a_failed_regeneration_spares_the_earlier_reply(mira, way):
+    first = mira.add_message("ann/chat", "mira", "One", metadata={"model": "a"})
+    failed = fail_regeneration(mira, first)
+    if way == "add again":
+        mira.add_message("ann/chat", "mira", "Busy", id=first)
+    else:
+        edits = {"edit by version": {"selected": failed, "content": "Busy"}, "payload": {"payload": {"content": "Busy"}}}
+        edits |= {"edit": {"content": "Busy"}, "metadata": {"metadata": {"error": "busy"}}}
+        mira.edit_message("ann/chat", first, **edits[way])
+    notice = ("One", {"error": "busy"}) if way == "metadata" else ("Busy", {"model": "a"})
+    assert versions(mira, first) == [("One", {"model": "a"}), notice]
+    mira.edit_message("ann/chat", first, content="Fallback")
+    message = mira.message("ann/chat", first)
+    assert (message.selected, [one.content for one in message.alternatives]) == (failed, ["One", "Fallback"])
+
+
+def test_an_edit_after_a_failed_regeneration_keeps_the_later_messages(mira):
+    first = mira.add_message("ann/chat", "mira", "One")
+    mira.add_message("ann/chat", "ann", "After one")
+    second = mira.add_alternative("ann/chat", first, "mira", "Two", branch=True)
+    mira.add_message("ann/chat", "ann", "After two")
+    failed = fail_regeneration(mira, first, branch=True)
+    mira.edit_message("ann/chat", first, content="Edited")
+    assert [one.content for one in mira.history("ann/chat")] == ["Edited", "After two"]
+    for selected, texts in ((first, ["One", "After one"]), (second, ["Two"]), (failed, ["Edited", "After two"])):
+        mira.edit_message("ann/chat", first, selected=selected)
+        assert [one.content for one in mira.history("ann/chat")] == texts
+
+
+def test_edits_that_cannot_mean_a_failed_regeneration_stay_in_place(mira):
+    first = mira.add_message("ann/chat", "mira", "One")
+    fail_regeneration(mira, first)
+    mira.edit_message("ann/chat", first, metadata={"stars": 5})
+    mira.edit_message("ann/chat", first, selected=first, content="Named")
+    mira.delete_alternative("ann/chat", first, fail_regeneration(mira, first))
+    mira.edit_message("ann/chat", first, content="Tidied")
+    assert versions(mira, first) == [("Tidied", {"stars": 5})]
+
+
 @pytest.mark.slow
 def test_replies_keep_their_text_through_a_database_outage(tmp_path):
     with PostgresServer() as server, DocumentRegions(tmp_path, "eu", "eu-client", postgres={"eu": server.url()}) as regions:
