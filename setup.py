@@ -110,7 +110,7 @@ DOCUMENTS = (
     *(f"agent/core/replication/{name}.py" for name in ("inbox", "partitions", "region_view")),
     # Not encoding.py: compiled loops keep the interpreter lock, so a thread that parses a large value would stop the event loop.
     *(f"agent/core/yjs/{name}.py" for name in ("blocks", "ranges", "replica", "runs", "update")),
-    *(f"agent/documents/{name}.py" for name in ("cache", "replica", "store")),
+    *(f"agent/documents/{name}.py" for name in ("cache", "keys", "replica", "store")),
     *(f"agent/documents/partitions/{name}.py" for name in ("partition", "server", "store")),
     *(f"agent/documents/replication/{name}.py" for name in ("sender", "streams")),
 )

@@ -15,7 +15,7 @@ from agent.browser.routes import OpenRoute, open_routes
 from agent.browser.server_errors import conceal
 from agent.browser.tokens import expired, verify
 from agent.core.http.head import RequestHead
-from agent.documents.erasure.erased_users import ErasedUsers
+from agent.documents.subjects.erased_users import ErasedUsers
 from agent.runtime.api import live, wire
 from agent.runtime.api.call import Call
 from agent.runtime.api.connection import ApiConnection

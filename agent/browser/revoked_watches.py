@@ -11,8 +11,8 @@ from typing import Final
 import msgspec
 from msgspec import Raw, Struct
 
-from agent.documents.erasure.erased_users import ErasedUsers
-from agent.documents.erasure.revocation import REVOKED_DETAIL, TOKEN_REVOKED
+from agent.documents.subjects.erased_users import ErasedUsers
+from agent.documents.subjects.revocation import REVOKED_DETAIL, TOKEN_REVOKED
 from agent.runtime.api import wire
 from agent.runtime.api.call import Call, RelayWriter
 from agent.runtime.api.errors import NO, ApiError

@@ -21,11 +21,10 @@ from agent.core.clocks.vector import merge
 from agent.core.crdt.document import Document
 from agent.core.crdt.editor import Editor
 from agent.core.crdt.render import Renderer
-from agent.documents.api.requests import Response, envelope, write_of
-from agent.documents.cache import DocumentKey
-from agent.documents.consistency.levels import ReadResult
-from agent.documents.erasure.revocation import token_user
-from agent.documents.service import Versioned, check_name
+from agent.documents.interface.routes import ReadResult, Response, envelope, write_of
+from agent.documents.interface.service import Versioned
+from agent.documents.interface.subjects import token_user
+from agent.documents.keys import DocumentKey, check_name
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import NO, ApiError
 

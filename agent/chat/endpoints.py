@@ -7,9 +7,8 @@ from agent.chat import responses, rules
 from agent.chat.personas import model, routing
 from agent.chat.search.context_model import Context, ContextQuery
 from agent.core.access import RequiredGrant
-from agent.documents.api.endpoints import AFTER, CONSISTENCY, ID, LIMIT, PREFIX, WAIT, DocumentEndpoint
-from agent.documents.api.endpoints import API as DOCUMENT_API
-from agent.documents.api.responses import DocumentWritten
+from agent.documents.interface.routes import AFTER, CONSISTENCY, ID, LIMIT, PREFIX, WAIT, DocumentEndpoint, DocumentWritten
+from agent.documents.interface.routes import API as DOCUMENT_API
 from agent.runtime.api.declaration import Parameter, for_browsers, needs, required
 
 AFTER_MESSAGE: Final = Parameter("after", "Only messages after the one with this ID or position, from the oldest")

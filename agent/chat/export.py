@@ -8,8 +8,8 @@ from msgspec.json import Decoder, encode
 from agent.chat.memories.memory_model import is_memory, shared_key
 from agent.chat.personas import ids
 from agent.chat.personas.model import COLLECTION
-from agent.documents.cache import DocumentKey
-from agent.documents.queries import Rendered
+from agent.documents.interface.service import Rendered
+from agent.documents.keys import DocumentKey
 
 _decode_sections = Decoder(dict[str, dict[str, Raw]]).decode
 

@@ -15,9 +15,9 @@ from agent.chat.search import message_index
 from agent.chat.watchers import ConversationWatcher, PersonaWatcher
 from agent.core.crdt.document import Document
 from agent.core.crdt.entries import Entry
-from agent.documents.cache import DocumentKey
-from agent.documents.extension import Extension
-from agent.documents.replica import Replica
+from agent.documents.interface.jobs import Replica
+from agent.documents.interface.routes import Extension
+from agent.documents.keys import DocumentKey
 
 FORMER_MESSAGES_MAX: Final = 1000
 

@@ -12,11 +12,9 @@ from agent.chat.search import message_index
 from agent.core import words
 from agent.core.crdt.document import Document
 from agent.core.crdt.entries import Change, Entry, EntryId
-from agent.documents.cache import DocumentKey
-from agent.documents.engine.jobs import UnfinishedError
-from agent.documents.indexes.definitions import CollectionIndex
-from agent.documents.replica import Replica
-from agent.documents.storage.batches import Term
+from agent.documents.interface.jobs import Replica, UnfinishedError
+from agent.documents.interface.terms import CollectionIndex, Term
+from agent.documents.keys import DocumentKey
 
 
 class PersonaIndex(CollectionIndex[Replica]):

@@ -3,7 +3,7 @@
 from typing import Any, Literal, NotRequired, TypedDict
 
 from agent.core.units import Count
-from agent.documents.api.responses import Page, Served
+from agent.documents.interface.routes import Page, Served
 
 
 class Memory(TypedDict):

@@ -7,10 +7,9 @@ from agent.chat.personas import ids
 from agent.chat.personas.model import COLLECTION
 from agent.core.clocks.session_token import decode_token, encode_token
 from agent.core.replication.partitions import PARTITIONS, partition_of
-from agent.documents.api.requests import path_name
-from agent.documents.cache import DocumentKey
-from agent.documents.changes.subscriptions import Topic
-from agent.documents.changes.watches import Watcher
+from agent.documents.interface.changes import Topic
+from agent.documents.interface.routes import Watcher, path_name
+from agent.documents.keys import DocumentKey
 from agent.runtime.api import wire
 from agent.runtime.api.call import Call
 from agent.runtime.api.live import Position

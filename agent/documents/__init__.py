@@ -1,14 +1,18 @@
-"""A replicated store of documents. Its applications (`chat`, `rooms`, `scenes`, `events`) lie above it, and register an `extension`.
+"""A replicated store of documents. Its applications (`chat`, `rooms`, `scenes`, `events`) lie above it, and use it through `interface`.
 
-A request enters at `api`, on any agent. `forwarding` takes it to the agent that owns the document's partition. There a handler turns it
-into an edit, `consistency` waits for whatever its level needs, and `service` queues it for the storage thread.
+Each layer imports only those below it, which `.importlinter` enforces:
 
-That thread (`engine`) runs all waiting jobs as one batch: one statement loads what they need, and one commits what they changed.
-`replica` applies an edit with the CRDTs of `agent.core.crdt`, and logs it as a change. `partitions` holds the current format, `legacy`
-the first one, and `storage` the SQL of both engines. Everything that the storage thread calls may block.
+| Layer | Job | Runs on |
+|---|---|---|
+| `api` | Takes a request on any agent, and turns it into an edit or a read at the owner | The event loop |
+| `consistency`, `changes`, `subjects`, `upkeep` | Wait for a level; notify watchers; spread erasures; renew leases | The event loop |
+| `forwarding` | Takes an operation to the agent that owns the document's partition | The event loop |
+| `service`, `scanner` | Queue jobs for the storage thread, and long reads beside it | The event loop |
+| `engine` | Runs all waiting jobs as one batch: one statement loads what they need, and one commits | The storage thread |
+| `legacy`, `replication` | Hold the first storage format; stream the logs to other regions | The storage thread |
+| `partitions`, `erasure` | Hold the current format; remove a subject's data | The storage thread |
+| `replica`, `store` | Apply an edit with the CRDTs of `agent.core.crdt`, and log it as a change | The storage thread |
+| `storage` | The SQL of both engines | Any thread but the event loop's |
 
-After the commit, the change goes two ways. `replication` streams the log to other regions, and `changes` pushes it to the agents whose
-clients watch that document.
-
-`docs/internals/document-replication.md` explains the protocols.
+Everything that the storage thread calls may block. `docs/internals/document-replication.md` explains the protocols.
 """

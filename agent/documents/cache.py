@@ -1,25 +1,11 @@
 """A least-recently-used cache of documents, bounded in bytes."""
 
 from collections import OrderedDict
-from typing import Generic, NamedTuple, TypeVar
+from typing import Generic, TypeVar
 
-from agent.documents.spread_ids import public
+from agent.documents.keys import DocumentKey
 
 T = TypeVar("T")
-
-
-class DocumentKey(NamedTuple):
-    collection: str
-    id: str
-
-    @property
-    def label(self) -> str:
-        """As a client would name it."""
-        return f"{self.collection}/{public(self.id)}"
-
-    def is_named_for(self, subject: str) -> bool:
-        """Whether the ID is the subject's name or lies below it, so that the subject owns the whole document."""
-        return self.id == subject or self.id.startswith(f"{subject}/")
 
 
 class DocumentCache(Generic[T]):

@@ -12,7 +12,7 @@ from msgspec import DecodeError
 
 from agent.core.crdt.document import Document
 from agent.core.crdt.entries import Change, Entry, EntryId
-from agent.documents.cache import DocumentKey
+from agent.documents.keys import DocumentKey
 from agent.documents.replica import Replica, decode_entry
 
 DAMAGE: Final = (DecodeError, UnicodeDecodeError)

@@ -7,8 +7,8 @@ from typing import Generic
 from agent.core.crdt.document import Document
 from agent.core.crdt.editor import Editor
 from agent.core.crdt.entries import Entry
-from agent.documents.cache import DocumentKey
 from agent.documents.indexes.definitions import CollectionIndex, ReplicaT
+from agent.documents.keys import DocumentKey
 
 
 class StorageHooks(Generic[ReplicaT]):

@@ -2,7 +2,7 @@
 
 from typing import Final, Protocol
 
-from agent.documents.spread_ids import FIRST_PUBLIC
+from agent.documents.keys import FIRST_PUBLIC
 from agent.documents.storage.database import Row
 
 _LOWEST: Final = chr(1)

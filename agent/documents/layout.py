@@ -1,6 +1,6 @@
-"""Where the owner of a partition stores documents. An application that spreads its own provides a subclass. See `spread_ids`."""
+"""Where the owner of a partition stores documents. An application that spreads its own provides a subclass. See `keys`."""
 
-from agent.documents.cache import DocumentKey
+from agent.documents.keys import DocumentKey
 from agent.documents.replica import Write
 from agent.runtime.api.errors import NO, ApiError
 

@@ -9,9 +9,8 @@ from msgspec.json import encode
 from agent.core.crdt.conditions import etag
 from agent.core.crdt.document import Document
 from agent.core.crdt.render import Renderer
-from agent.documents.cache import DocumentKey
+from agent.documents.keys import DocumentKey, public
 from agent.documents.replica import Replica
-from agent.documents.spread_ids import public
 
 PAGE_BYTES: Final = 4 * 1024 * 1024
 PREFETCH_DOCUMENTS: Final = 32

@@ -21,8 +21,9 @@ from agent.core.replication.messages import DocumentState, SnapshotEnd
 from agent.core.replication.partitions import PARTITIONS
 from agent.core.replication.positions import Clocks, Cut, IndexState
 from agent.core.stored_names import InternalCollection, MarkerPath, RequestPrefix, SubjectPrefix
-from agent.documents.cache import DocumentCache, DocumentKey
-from agent.documents.changes.edits import edit_of
+from agent.documents.cache import DocumentCache
+from agent.documents.edits import edit_of
+from agent.documents.keys import DocumentKey
 from agent.documents.storage.batches import Term
 from agent.documents.storage.database import Database, Row, StorageError
 from agent.documents.storage.format_number import RELEASE

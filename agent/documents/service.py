@@ -1,7 +1,6 @@
 """The event loop's interface to the local store. Failures raise ApiError, or NotOwnerError for another agent's partition."""
 
 import asyncio
-import re
 import time
 from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
@@ -13,14 +12,12 @@ from agent.core.clocks.vector import Vector, merge
 from agent.core.crdt.document import Document
 from agent.core.crdt.editor import EditError, Editor
 from agent.core.crdt.entries import Change
-from agent.core.crdt.operations import NAME_LENGTH_MAX
 from agent.core.crdt.partial import Selection
 from agent.core.replication.messages import Owners, PartitionMessages
 from agent.core.replication.partitions import PARTITIONS, REPLICA_ID_LENGTH, partition_of, partition_of_origin, unapplied
 from agent.core.replication.roster import KnownReplica
 from agent.documents import queries
-from agent.documents.cache import DocumentCache, DocumentKey
-from agent.documents.changes.watchers import Watchers
+from agent.documents.cache import DocumentCache
 from agent.documents.config import COLLECTION_NAME, COLLECTION_NAME_RULE, DocumentsConfig
 from agent.documents.engine.health import StorageHealth
 from agent.documents.engine.jobs import Outcome, Phase, State
@@ -28,12 +25,14 @@ from agent.documents.engine.worker import STREAMED_BYTES_MAX, StorageWorker
 from agent.documents.erasure import deletion
 from agent.documents.erasure.scrubbing import scrub_document
 from agent.documents.hooks import StorageHooks
+from agent.documents.keys import DocumentKey, check_name
 from agent.documents.replica import Replica, Write
 from agent.documents.replication.network import Network
 from agent.documents.replication.partitioned import split_by_size
 from agent.documents.stats import DocumentStats
 from agent.documents.storage.database import Database
 from agent.documents.store import JOINING, Changed, Environment, Need, NotOwnerError
+from agent.documents.watchers import Watchers
 from agent.runtime.api.errors import NO, ApiError, bad
 from agent.runtime.log import Logger
 
@@ -44,7 +43,6 @@ VERIFY_ID_S: Final = 2.0
 DELETION_POLL_S: Final = 0.05
 DELETION_WAIT_S: Final = 60.0
 _BEING_DELETED: Final = "being_deleted"
-_CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
 
 
 class Versioned(NamedTuple, Generic[T]):
@@ -52,12 +50,6 @@ class Versioned(NamedTuple, Generic[T]):
     version: dict[str, int]
     is_new: bool = False
     """The version is a change that was just made, so it implies everything that this agent had applied before."""
-
-
-def check_name(what: str, name: str) -> str:
-    if not 0 < len(name) <= NAME_LENGTH_MAX or _CONTROL.search(name):
-        raise bad(what, name, f"1 to {NAME_LENGTH_MAX} characters, without control characters")
-    return name
 
 
 def check_collection(config: DocumentsConfig, region: str, collection: str) -> str:

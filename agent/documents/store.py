@@ -14,12 +14,12 @@ from agent.core.crdt.partial import Selection
 from agent.core.replication.partitions import partition_of
 from agent.core.replication.positions import Clocks
 from agent.core.stored_names import FlagPrefix
-from agent.documents.cache import DocumentKey
-from agent.documents.changes.edits import Edit
+from agent.documents.background import Background
 from agent.documents.config import DocumentsConfig
-from agent.documents.engine.background import Background
+from agent.documents.edits import Edit
 from agent.documents.hooks import StorageHooks
 from agent.documents.indexes.definitions import indexes_of
+from agent.documents.keys import DocumentKey
 from agent.documents.resolvers import load_resolver
 from agent.documents.stats import DocumentStats
 from agent.documents.storage import formats

@@ -12,8 +12,8 @@ from agent.core.crdt.document import Document
 from agent.core.crdt.entries import Entry, is_covered
 from agent.core.crdt.partial import Selection
 from agent.core.replication.partitions import partition_of
-from agent.documents.cache import DocumentKey
 from agent.documents.erasure.deletion import events_per_step
+from agent.documents.keys import DocumentKey
 from agent.documents.replica import Replica
 from agent.documents.service import DocumentService, Versioned
 from agent.documents.store import Need

@@ -8,7 +8,7 @@ from http import HTTPStatus
 from typing import Final
 
 from agent.core.backoff import Backoff
-from agent.documents.cache import DocumentKey
+from agent.documents.keys import DocumentKey
 from agent.documents.store import NotOwnerError
 from agent.events.events import Event, Events, digest_of
 from agent.events.indexing import index_update

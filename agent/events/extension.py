@@ -6,7 +6,7 @@ from typing import Final, TypedDict
 from agent.core.units import Count
 from agent.documents.api.endpoints import API as DOCUMENT_API
 from agent.documents.api.endpoints import DocumentEndpoint
-from agent.documents.extension import Extension
+from agent.documents.api.extension import Extension
 
 
 class ResendProgress(TypedDict):

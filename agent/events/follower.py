@@ -15,9 +15,9 @@ from typing import Final, NamedTuple
 from agent.core.clocks.vector import descends, merge
 from agent.core.crdt.entries import Change
 from agent.core.replication.partitions import partition_of
-from agent.documents.cache import DocumentKey
 from agent.documents.changes import progress
 from agent.documents.changes.progress import Progress
+from agent.documents.keys import DocumentKey
 from agent.documents.replica import Replica, Write, decode_version
 from agent.documents.service import DocumentService
 from agent.documents.store import Need, NotOwnerError

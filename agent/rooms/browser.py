@@ -5,7 +5,7 @@ from functools import partial
 from typing import Final
 
 from agent.core.http.head import RequestHead
-from agent.documents.erasure.erased_users import ErasedUsers
+from agent.documents.interface.subjects import ErasedUsers
 from agent.rooms.api import requested_room
 from agent.rooms.config import RoomsBrowserConfig
 from agent.rooms.connection import RoomConnection

@@ -14,9 +14,8 @@ from msgspec.json import encode
 
 from agent.core.machine import commands as c
 from agent.core.replication.partitions import partition_of
-from agent.documents.changes.streams import ChangeStreams, OwnerTooOldError
-from agent.documents.changes.subscriptions import Notice, Topic
-from agent.documents.forwarding.forwarder import Forwarder
+from agent.documents.interface.changes import ChangeStreams, Notice, OwnerTooOldError, Topic
+from agent.documents.interface.owners import Forwarder
 from agent.runtime.api.errors import NO, UNKNOWN, ApiError
 from agent.scenes.interfaces import View
 from agent.scenes.model import Change, ChangeKind, SceneEvent, SceneState

@@ -21,9 +21,8 @@ from agent.core.clocks.hybrid import physical_ms
 from agent.core.crdt.document import Document
 from agent.core.crdt.editor import Editor
 from agent.core.crdt.entries import Entry, Kind
-from agent.documents.cache import DocumentKey
-from agent.documents.replica import Replica, Write
-from agent.documents.service import check_name
+from agent.documents.interface.jobs import Replica, Write
+from agent.documents.keys import DocumentKey, check_name
 from agent.runtime.api.errors import ApiError
 from agent.scenes.model import EMPTY, NULL, Change, SceneEvent, SceneState, erased_event
 from agent.scenes.ordering import Pointer

@@ -10,15 +10,11 @@ from msgspec.json import Decoder
 
 from agent.core.clocks.session_token import decode_token
 from agent.core.replication.partitions import partition_of
-from agent.documents.api.requests import Requests
-from agent.documents.cache import DocumentKey
-from agent.documents.consistency.levels import Requirement
-from agent.documents.engine.jobs import Phase
-from agent.documents.forwarding.forwarder import Forwarder, Operation
-from agent.documents.replica import Replica
-from agent.documents.service import Versioned
-from agent.documents.status import DISCOVERING
-from agent.documents.store import Need
+from agent.documents.interface.jobs import Need, Phase, Replica
+from agent.documents.interface.owners import Forwarder, Operation
+from agent.documents.interface.routes import Requests, Requirement
+from agent.documents.interface.service import DISCOVERING, Versioned
+from agent.documents.keys import DocumentKey
 from agent.runtime.api.errors import NO, ApiError
 from agent.scenes import records
 from agent.scenes.model import SceneEvent, SceneState

@@ -9,8 +9,8 @@ from urllib.parse import unquote
 from msgspec.json import encode
 
 from agent.core.machine import commands as c
-from agent.documents.erasure.external import Due, ExternalStore, ExternalStores, Report
-from agent.documents.queries import Rendered
+from agent.documents.interface.service import Rendered
+from agent.documents.interface.subjects import Due, ExternalStore, ExternalStores, Report
 from agent.runtime.api.errors import ApiError
 from agent.scenes.inline import decode_event
 from agent.scenes.model import SceneEvent, erased_event

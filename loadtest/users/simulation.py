@@ -22,13 +22,12 @@ from msgspec.msgpack import decode
 
 from agent.core.crdt.editor import Editor
 from agent.core.replication.partitions import PARTITIONS, partition_of
-from agent.documents.cache import DocumentKey
 from agent.documents.changes.streams import ChangeStream, ChangeStreams
 from agent.documents.changes.subscriptions import FOLLOW, HOLD_S, NEWS, Notice, Subscriptions, Topic
 from agent.documents.config import DocumentsConfig
-from agent.documents.engine.upkeep import Upkeep
 from agent.documents.forwarding.forwarder import Forwarder, Operation
 from agent.documents.forwarding.rpc import Part
+from agent.documents.keys import DocumentKey
 from agent.documents.partitions.leases import Candidate, Leases
 from agent.documents.replica import Write
 from agent.documents.replication.network import Advertisement, GossipedAgent, Network
@@ -38,6 +37,7 @@ from agent.documents.stats import DocumentStats
 from agent.documents.status import Status
 from agent.documents.storage.database import PARTITIONED
 from agent.documents.storage.postgres import PostgresDatabase
+from agent.documents.upkeep.periodic import Upkeep
 from agent.features.documents.extensions import EXTENSIONS
 from agent.runtime.api.errors import ApiError
 from agent.runtime.log import Logger
@@ -267,7 +267,7 @@ async def report_writes(title: str, simulation: Simulation, users: int, fault: C
 
 async def simulate(url: str, options: argparse.Namespace) -> None:
     leases = SimulatedLeases()
-    with patch.multiple("agent.documents.engine.upkeep", LeaseKeeper=lambda *_: leases, HEARTBEAT_S=UPKEEP_S, RENEW_S=UPKEEP_S):
+    with patch.multiple("agent.documents.upkeep.periodic", LeaseKeeper=lambda *_: leases, HEARTBEAT_S=UPKEEP_S, RENEW_S=UPKEEP_S):
         async with asyncio.TaskGroup() as tasks:
             await measure(Simulation(tasks, leases), url, options)
             for task in asyncio.all_tasks() - {asyncio.current_task()}:

@@ -5,13 +5,14 @@ import re
 from tests.harness.agent import ROOT
 
 STORE = ROOT / "agent" / "documents"
+FIRST_FORMAT = (STORE / "replication" / "legacy_wire.py", STORE / "upkeep" / "format_choice.py")
 FORMAT_NAME = re.compile(r"\b(UN)?PARTITIONED(_SCHEMA)?\b")
 COMPARISON_WITH_NUMBER = re.compile(r"""(state|store)(\.format|\[["']format["']\]) *([=!<>]=|[<>]) *\d""")
 
 
 def lines_outside_legacy_and_storage(pattern):
     files = (ROOT / "agent").rglob("*.py")
-    others = [file for file in files if file.parent not in (STORE / "legacy", STORE / "storage")]
+    others = [file for file in files if file.parent not in (STORE / "legacy", STORE / "storage") and file not in FIRST_FORMAT]
     return [(file, line.strip()) for file in others for line in file.read_text().splitlines() if pattern.search(line)]
 
 

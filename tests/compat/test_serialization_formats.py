@@ -111,15 +111,14 @@ RENAMED: dict[str, str] = {
 }
 """A struct's dotted name in the old vectors -> its name today. Add an entry when a struct moves; never regenerate old vectors."""
 MOVED = {
-    "agent.documents.edits": "agent.documents.changes.edits",
-    "agent.documents.external": "agent.documents.erasure.external",
+    "agent.documents.external": "agent.documents.subjects.external",
     "agent.documents.feed": "agent.documents.changes.feed",
     "agent.documents.forwarding": "agent.documents.forwarding.forwarder",
     "agent.documents.personas": "agent.chat",
-    "agent.documents.revocation": "agent.documents.erasure.revocation",
+    "agent.documents.revocation": "agent.documents.subjects.revocation",
     "agent.documents.routes": "agent.documents.api.routes",
     "agent.documents.rpc": "agent.documents.forwarding.rpc",
-    "agent.documents.subjects": "agent.documents.erasure.api",
+    "agent.documents.subjects": "agent.documents.api.subjects",
     "agent.documents.subscriptions": "agent.documents.changes.subscriptions",
     "agent.documents.webhooks": "agent.events",
     "agent.documents.yjs": "agent.rooms.storage.documents",

@@ -25,11 +25,11 @@ AREAS = {
         ["unit/database/test_commit.py", "unit/database/test_commit_interleavings.py"],
     ),
     "replication": Area(
-        ["core/clocks/session_token.py", "core/replication/*.py", "documents/replication/*.py"],
+        ["core/clocks/session_token.py", "core/replication/*.py", "documents/replication/*.py", "documents/partitions/snapshots.py"],
         ["unit/replication", "unit/documents", "sim/documents"],
     ),
     "erasure": Area(
-        ["documents/erasure/*.py", "chat/personas/ownership.py"],
+        ["documents/erasure/*.py", "documents/subjects/*.py", "documents/api/subject*.py", "chat/personas/ownership.py"],
         [
             "unit/erasure",
             "sim/documents/test_failing_jobs.py",

@@ -19,7 +19,7 @@ from agent.chat.completions.endpoints import API
 from agent.chat.completions.local_documents import LocalDocuments
 from agent.chat.completions.transcript import parse_request
 from agent.chat.completions.turn import BACKGROUND, Turn
-from agent.documents.api.requests import path_name
+from agent.documents.interface.routes import path_name
 from agent.runtime.api.call import Call
 from agent.runtime.api.declaration import Endpoint
 from agent.runtime.api.errors import NO, ApiError, bad

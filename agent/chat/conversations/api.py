@@ -28,13 +28,11 @@ from agent.core.crdt.editor import EditError, Editor
 from agent.core.crdt.entries import Entry
 from agent.core.crdt.partial import Selection
 from agent.core.replication.partitions import partition_of
-from agent.documents.api.requests import Response, envelope, wait_time
-from agent.documents.cache import DocumentKey
-from agent.documents.consistency.levels import ReadResult
-from agent.documents.replica import Replica
-from agent.documents.scanner import Scanner
-from agent.documents.service import Versioned, check_name
-from agent.documents.store import Need
+from agent.documents.interface.jobs import Need, Replica
+from agent.documents.interface.routes import ReadResult, Response, envelope, wait_time
+from agent.documents.interface.scans import Scanner
+from agent.documents.interface.service import Versioned
+from agent.documents.keys import DocumentKey, check_name
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError, bad
 

@@ -8,9 +8,8 @@ from typing import Final
 
 from agent.chat.conversations import branches
 from agent.core.crdt.entries import Entry
-from agent.documents.cache import DocumentKey
-from agent.documents.engine.jobs import UnfinishedError
-from agent.documents.replica import Replica
+from agent.documents.interface.jobs import Replica, UnfinishedError
+from agent.documents.keys import DocumentKey
 
 GAPS_MAX: Final = 64
 """For each conversation."""

@@ -22,13 +22,11 @@ from agent.core.crdt.document import Document
 from agent.core.crdt.entries import Entry, Kind
 from agent.core.crdt.partial import Selection
 from agent.core.replication.partitions import partition_of
-from agent.documents.cache import DocumentKey
-from agent.documents.consistency.levels import ReadResult
-from agent.documents.replica import Replica
-from agent.documents.scanner import Reader, Scanner
-from agent.documents.scans import changes_between
-from agent.documents.service import DocumentService, Versioned
-from agent.documents.store import Need
+from agent.documents.interface.jobs import Need, Replica
+from agent.documents.interface.routes import ReadResult
+from agent.documents.interface.scans import Reader, Scanner, changes_between
+from agent.documents.interface.service import DocumentService, Versioned
+from agent.documents.keys import DocumentKey
 from agent.runtime.api.errors import bad
 
 TOUCHED_MAX: Final = 256

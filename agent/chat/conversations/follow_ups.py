@@ -14,10 +14,9 @@ from agent.chat.search import message_index
 from agent.core.crdt.entries import EntryId
 from agent.core.crdt.partial import Selection
 from agent.core.replication.partitions import partition_of
-from agent.documents.cache import DocumentKey
-from agent.documents.engine.jobs import Phase, State
-from agent.documents.service import DocumentService
-from agent.documents.store import Changed, Need, NotOwnerError
+from agent.documents.interface.jobs import Need, Phase
+from agent.documents.interface.service import Changed, DocumentService, NotOwnerError, State
+from agent.documents.keys import DocumentKey
 from agent.runtime.api.errors import ApiError
 
 

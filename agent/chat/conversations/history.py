@@ -11,8 +11,8 @@ from agent.chat.conversations.conversation_model import MESSAGES
 from agent.chat.conversations.stored_message import merge_versions
 from agent.core.crdt.document import Document
 from agent.core.crdt.entries import FOREVER, Entry, Kind
-from agent.documents.cache import DocumentKey
-from agent.documents.replica import Replica
+from agent.documents.interface.jobs import Replica
+from agent.documents.keys import DocumentKey
 
 
 def just_before(stamp: int) -> Entry:

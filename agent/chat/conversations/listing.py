@@ -19,13 +19,12 @@ from agent.core.clocks.vector import merge
 from agent.core.crdt.document import Document
 from agent.core.crdt.partial import Selection
 from agent.core.replication.partitions import partition_of
-from agent.documents.api.requests import Response
-from agent.documents.cache import DocumentKey
-from agent.documents.forwarding.forwarder import Operation
-from agent.documents.replica import Replica
-from agent.documents.scanner import Reader, Scanner
-from agent.documents.scans import documents_of_subject, first_ids
-from agent.documents.service import Versioned
+from agent.documents.interface.jobs import Replica
+from agent.documents.interface.owners import Operation
+from agent.documents.interface.routes import Response
+from agent.documents.interface.scans import Reader, Scanner, documents_of_subject, first_ids
+from agent.documents.interface.service import Versioned
+from agent.documents.keys import DocumentKey
 
 PAGE_MAX: Final = 200
 

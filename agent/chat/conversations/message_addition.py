@@ -18,14 +18,10 @@ from agent.chat.personas.routing import user_in
 from agent.chat.replies.live import Replies, ReplyKey
 from agent.core.crdt.editor import EditError, Editor
 from agent.core.crdt.partial import Selection
-from agent.documents.api.record_writer import PlannedWrite
-from agent.documents.api.records import WriteRecord
-from agent.documents.api.requests import Response, fingerprint_of
-from agent.documents.cache import DocumentKey
-from agent.documents.engine.jobs import UnfinishedError
-from agent.documents.erasure.revocation import Issued, parse_issued
-from agent.documents.replica import Replica, Write
-from agent.documents.service import check_name
+from agent.documents.interface.jobs import Replica, UnfinishedError, Write
+from agent.documents.interface.routes import PlannedWrite, Response, WriteRecord, fingerprint_of
+from agent.documents.interface.subjects import Issued, parse_issued
+from agent.documents.keys import DocumentKey, check_name
 
 NEW_MESSAGE: Final = Decoder(model.NewMessage)
 

@@ -18,10 +18,9 @@ from agent.chat.conversations.stored_message import merge_versions
 from agent.core.crdt.editor import Editor
 from agent.core.crdt.entries import Entry
 from agent.core.crdt.partial import Selection
-from agent.documents.cache import DocumentKey
-from agent.documents.replica import Replica, Write
-from agent.documents.service import DocumentService
-from agent.documents.store import NotOwnerError
+from agent.documents.interface.jobs import Replica, Write
+from agent.documents.interface.service import DocumentService, NotOwnerError
+from agent.documents.keys import DocumentKey
 from agent.runtime.api.errors import ApiError
 
 T = TypeVar("T")

@@ -8,8 +8,8 @@ from agent.chat.personas.model import COLLECTION
 from agent.core.clocks.session_token import decode_token, encode_token
 from agent.core.clocks.vector import descends, merge
 from agent.core.crdt.entries import Entry
-from agent.documents.changes.edits import Edit
-from agent.documents.changes.subscriptions import Notice
+from agent.documents.interface.changes import Notice
+from agent.documents.interface.service import Edit
 
 SESSION_ENTRIES_MAX: Final = 16
 """The owner shortens a longer session token."""

@@ -15,9 +15,9 @@ from agent.chat.personas.routing import user_in
 from agent.core.clocks.hybrid import physical_ms
 from agent.core.crdt.document import Document
 from agent.core.crdt.entries import Change, Entry, EntryId
-from agent.documents.cache import DocumentKey
-from agent.documents.indexes import ranked
-from agent.documents.replica import Replica
+from agent.documents.interface import ranked
+from agent.documents.interface.jobs import Replica
+from agent.documents.keys import DocumentKey
 
 _INVERTED: Final = bytes(range(255, -1, -1))
 

@@ -14,12 +14,13 @@ from agent.chat.personas.layout import describe_layout
 from agent.chat.personas.model import COLLECTION
 from agent.core.clocks.vector import merge
 from agent.core.crdt.partial import Selection
-from agent.documents.cache import DocumentCache, DocumentKey
-from agent.documents.indexes import backfill, ranked
-from agent.documents.indexes.ranked import Ranked
-from agent.documents.replica import Replica
-from agent.documents.scanner import Reader, Scanner
-from agent.documents.service import DocumentService, Versioned
+from agent.documents.interface import ranked
+from agent.documents.interface.jobs import DocumentCache, Replica
+from agent.documents.interface.ranked import Ranked
+from agent.documents.interface.scans import Reader, Scanner
+from agent.documents.interface.service import DocumentService, Versioned
+from agent.documents.interface.terms import backfill
+from agent.documents.keys import DocumentKey
 
 SUMMARY_OVERHEAD_BYTES: Final = 800
 Place = tuple[float, str]

@@ -19,12 +19,11 @@ from agent.chat.search.message_search import Match, MessageSearch
 from agent.core.clocks.vector import merge
 from agent.core.crdt.partial import Selection
 from agent.core.replication.partitions import partition_of
-from agent.documents.api.requests import Response, envelope, path_name
-from agent.documents.cache import DocumentKey
-from agent.documents.forwarding.forwarder import Operation
-from agent.documents.scanner import Reader, Scanner
-from agent.documents.scans import documents_of_subject
-from agent.documents.service import Versioned, check_name
+from agent.documents.interface.owners import Operation
+from agent.documents.interface.routes import Response, envelope, path_name
+from agent.documents.interface.scans import Reader, Scanner, documents_of_subject
+from agent.documents.interface.service import Versioned
+from agent.documents.keys import DocumentKey, check_name
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import bad
 

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from agent.chat.memories import memory_model
 from agent.chat.personas import ids
 from agent.core.crdt.document import Document
-from agent.documents.cache import DocumentKey
-from agent.documents.replica import Replica
-from agent.documents.storage.database import Row
+from agent.documents.interface.jobs import Replica
+from agent.documents.interface.scans import Row
+from agent.documents.keys import DocumentKey
 
 if TYPE_CHECKING:
     from agent.chat.memories.text_search import PackedRows

@@ -20,8 +20,8 @@ from agent.core.crdt.editor import Editor
 from agent.core.crdt.entries import Entry, Kind
 from agent.core.stored_names import IndexName
 from agent.core.words import analyze, terms_of
-from agent.documents.cache import DocumentKey
-from agent.documents.storage.batches import Term, name_hash
+from agent.documents.interface.terms import Term, name_hash
+from agent.documents.keys import DocumentKey
 
 Order = Literal["importance", "time"]
 PAIR: Final = struct.Struct(">dd")

@@ -10,10 +10,9 @@ from agent.chat.memories.memory_cache import CachedRows, MemoryCache, Scope
 from agent.chat.personas.layout import ChatRequests
 from agent.chat.personas.model import COLLECTION
 from agent.core.replication.partitions import partition_of
-from agent.documents.indexes import terms
-from agent.documents.replica import Replica
-from agent.documents.scanner import Reader, Scanner
-from agent.documents.storage.database import Row
+from agent.documents.interface import terms
+from agent.documents.interface.jobs import Replica
+from agent.documents.interface.scans import Reader, Row, Scanner
 
 if TYPE_CHECKING:
     from agent.chat.memories.text_search import MemoryScan

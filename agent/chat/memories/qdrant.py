@@ -28,11 +28,10 @@ from agent.chat.memories.memory_model import StoredMemory
 from agent.chat.personas import ids
 from agent.chat.personas.model import COLLECTION
 from agent.core.replication.partitions import partition_of
-from agent.documents import id_scans
-from agent.documents.cache import DocumentKey
-from agent.documents.replica import Replica
-from agent.documents.service import DocumentService
-from agent.documents.store import NotOwnerError
+from agent.documents.interface.jobs import Replica
+from agent.documents.interface.scans import id_scans
+from agent.documents.interface.service import DocumentService, NotOwnerError
+from agent.documents.keys import DocumentKey
 from agent.runtime.api.errors import NO, ApiError
 from agent.runtime.outbound_http import route_httpx_request
 

@@ -10,8 +10,8 @@ from math import inf
 from typing import NamedTuple
 
 from agent.chat.memories.memory_model import PAIR, Memory, ranking_name, score
-from agent.documents.indexes import terms
-from agent.documents.scanner import Reader
+from agent.documents.interface import terms
+from agent.documents.interface.scans import Reader
 
 
 class Rank(NamedTuple):

@@ -22,14 +22,12 @@ from agent.chat.personas.model import COLLECTION, Filter, RecallQuery
 from agent.core.clocks.vector import merge
 from agent.core.replication.partitions import partition_of
 from agent.core.words import query_words
-from agent.documents.cache import DocumentKey
-from agent.documents.engine.jobs import Phase
-from agent.documents.forwarding.forwarder import Operation
-from agent.documents.indexes import backfill
-from agent.documents.replica import Replica
-from agent.documents.scanner import Reader, Scanner
-from agent.documents.service import Versioned
-from agent.documents.storage.database import Row
+from agent.documents.interface.jobs import Phase, Replica
+from agent.documents.interface.owners import Operation
+from agent.documents.interface.scans import Reader, Row, Scanner
+from agent.documents.interface.service import Versioned
+from agent.documents.interface.terms import backfill
+from agent.documents.keys import DocumentKey
 from agent.runtime.api.errors import NO, ApiError
 
 if TYPE_CHECKING:

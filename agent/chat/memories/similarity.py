@@ -7,8 +7,8 @@ from typing import Any, Final
 
 from agent.chat.memories.memory_model import user_key, vectors_name
 from agent.chat.search.relevance import numpy
-from agent.documents.indexes import terms
-from agent.documents.scanner import Reader
+from agent.documents.interface import terms
+from agent.documents.interface.scans import Reader
 
 PAGE_BYTES: Final = 512 * 1024
 

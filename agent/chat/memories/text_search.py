@@ -14,7 +14,7 @@ from agent.chat.search import relevance
 from agent.chat.search.relevance import Array, Occurrences, Scorer, Texts, numpy
 from agent.core import words
 from agent.core.words import Word
-from agent.documents.storage.database import Row
+from agent.documents.interface.scans import Row
 
 _KEY: Final = numpy.dtype([("user", ">u8"), ("time", ">f8"), ("importance", ">f8")])
 UNMATCHED_MAX: Final = 5

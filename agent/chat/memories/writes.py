@@ -30,12 +30,11 @@ from agent.core.clocks.vector import merge
 from agent.core.crdt.editor import EditError, Editor
 from agent.core.crdt.entries import Change
 from agent.core.replication.partitions import partition_of
-from agent.documents.cache import DocumentKey
-from agent.documents.forwarding.forwarder import Operation
-from agent.documents.replica import Replica, Write
-from agent.documents.scanner import Reader, Scanner
-from agent.documents.service import Versioned
-from agent.documents.store import Need, NotOwnerError
+from agent.documents.interface.jobs import Need, Replica, Write
+from agent.documents.interface.owners import Operation
+from agent.documents.interface.scans import Reader, Scanner
+from agent.documents.interface.service import NotOwnerError, Versioned
+from agent.documents.keys import DocumentKey
 from agent.runtime.api.errors import ApiError
 
 MOVES_PER_WRITE: Final = 250

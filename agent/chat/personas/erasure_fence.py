@@ -11,12 +11,10 @@ from typing import Final, TypeVar
 
 from agent.chat.personas.model import COLLECTION
 from agent.core.crdt.editor import EditError
-from agent.documents.api.requests import Requests
-from agent.documents.cache import DocumentKey
-from agent.documents.erasure.api import HAS_WRITTEN, WrittenQuery
-from agent.documents.erasure.recent import erased_since
-from agent.documents.erasure.revocation import token_user
-from agent.documents.replica import Replica
+from agent.documents.interface.jobs import Replica
+from agent.documents.interface.routes import Requests
+from agent.documents.interface.subjects import HAS_WRITTEN, WrittenQuery, erased_since, token_user
+from agent.documents.keys import DocumentKey
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError
 

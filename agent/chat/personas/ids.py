@@ -14,12 +14,12 @@ from typing import Final, NamedTuple
 
 from agent.chat.personas.model import COLLECTION
 from agent.core.replication.partitions import partition_of
-from agent.documents.cache import DocumentKey
-from agent.documents.spread_ids import FIRST_PUBLIC as FIRST_PUBLIC
-from agent.documents.spread_ids import PREFIXES as PREFIXES
-from agent.documents.spread_ids import is_spread as is_spread
-from agent.documents.spread_ids import public as public
-from agent.documents.spread_ids import range_below as range_below
+from agent.documents.keys import FIRST_PUBLIC as FIRST_PUBLIC
+from agent.documents.keys import PREFIXES as PREFIXES
+from agent.documents.keys import DocumentKey
+from agent.documents.keys import is_spread as is_spread
+from agent.documents.keys import public as public
+from agent.documents.keys import range_below as range_below
 
 CONVERSATIONS: Final = "conversations"
 MEMORIES: Final = "memories"

@@ -16,17 +16,11 @@ from agent.chat.personas.model import COLLECTION
 from agent.chat.personas.ownership import indexing_conversation, move_progress
 from agent.core.replication.partitions import PARTITIONS, partition_of
 from agent.core.stored_names import InternalCollection
-from agent.documents.api.requests import Requests
-from agent.documents.cache import DocumentKey
-from agent.documents.consistency.levels import Consistency
-from agent.documents.engine.jobs import State
-from agent.documents.forwarding.forwarder import Forwarder, Operation
-from agent.documents.layout import Layout
-from agent.documents.replica import Replica, Write
-from agent.documents.service import DocumentService
-from agent.documents.stats import ReplicaStatus
-from agent.documents.status import Status, outdated_agents
-from agent.documents.store import NotOwnerError
+from agent.documents.interface.jobs import Replica, Write
+from agent.documents.interface.owners import Forwarder, Operation
+from agent.documents.interface.routes import Consistency, Layout, Requests
+from agent.documents.interface.service import DocumentService, NotOwnerError, ReplicaStatus, State, Status, outdated_agents
+from agent.documents.keys import DocumentKey
 from agent.runtime.api.errors import NO, ApiError
 
 Q = TypeVar("Q")

@@ -21,9 +21,9 @@ from agent.core.stored_names import (
     MarkerPath,
     SubjectPrefix,
 )
-from agent.documents import id_scans
-from agent.documents.cache import DocumentKey
-from agent.documents.replica import Replica
+from agent.documents.interface.jobs import Replica
+from agent.documents.interface.scans import id_scans
+from agent.documents.keys import DocumentKey
 
 _HIDDEN_USERS: Final = "000"
 """Version 0.4 took the markers of users whose names start with this for expired tombstones, and removed them from the index."""

@@ -11,12 +11,11 @@ from agent.chat.personas.layout import ChatRequests
 from agent.chat.personas.model import COLLECTION
 from agent.core.clocks.vector import merge
 from agent.core.crdt.render import Renderer
-from agent.documents import id_scans
-from agent.documents.cache import DocumentKey
-from agent.documents.forwarding.forwarder import Operation
-from agent.documents.replica import Replica
-from agent.documents.scanner import Reader, Scanner
-from agent.documents.service import Versioned
+from agent.documents.interface.jobs import Replica
+from agent.documents.interface.owners import Operation
+from agent.documents.interface.scans import Reader, Scanner, id_scans
+from agent.documents.interface.service import Versioned
+from agent.documents.keys import DocumentKey
 
 
 class RelationshipQuery(Struct, frozen=True, array_like=True):

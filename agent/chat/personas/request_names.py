@@ -2,8 +2,8 @@
 
 import secrets
 
-from agent.documents.api.requests import path_name
-from agent.documents.service import check_name
+from agent.documents.interface.routes import path_name
+from agent.documents.keys import check_name
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import bad
 

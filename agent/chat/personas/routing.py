@@ -7,8 +7,8 @@ from msgspec import Struct
 
 from agent.chat.personas import ids
 from agent.chat.personas.model import COLLECTION
-from agent.documents.api.endpoints import DocumentEndpoint
-from agent.documents.cache import DocumentKey
+from agent.documents.interface.routes import DocumentEndpoint
+from agent.documents.keys import DocumentKey
 from agent.runtime.api.call import Call
 
 _RAW_PATH: Final = COLLECTION.encode()

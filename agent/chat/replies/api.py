@@ -17,8 +17,8 @@ from agent.chat.replies import reply_model
 from agent.chat.replies.live import Change, Replies, Reply, ReplyKey, Stored
 from agent.chat.replies.reply_model import PARTS_BYTES_MAX, Output
 from agent.chat.replies.reply_tokens import check_values, page_of, parse_cursor, spread_key, within_limits
-from agent.documents.api.requests import Response, wait_time
-from agent.documents.erasure.revocation import token_user
+from agent.documents.interface.routes import Response, wait_time
+from agent.documents.interface.subjects import token_user
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import NO, UNKNOWN, ApiError
 from agent.runtime.api.user_request import forbidden

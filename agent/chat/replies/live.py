@@ -34,13 +34,10 @@ from agent.core.crdt.document import Document
 from agent.core.crdt.editor import Editor
 from agent.core.crdt.partial import Selection
 from agent.core.replication.partitions import partition_of
-from agent.documents.cache import DocumentKey
-from agent.documents.changes.broadcasts import Broadcasts
-from agent.documents.changes.edits import Edit
-from agent.documents.engine.jobs import State
-from agent.documents.replica import Write
-from agent.documents.service import DocumentService, Versioned
-from agent.documents.store import Changed, NotOwnerError
+from agent.documents.interface.changes import Broadcasts
+from agent.documents.interface.jobs import Write
+from agent.documents.interface.service import Changed, DocumentService, Edit, NotOwnerError, State, Versioned
+from agent.documents.keys import DocumentKey
 from agent.runtime.api.errors import NO, UNKNOWN, ApiError
 
 TICK_S: Final = 1.0

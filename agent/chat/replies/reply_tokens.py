@@ -12,7 +12,7 @@ from agent.chat.personas import ids, model
 from agent.chat.replies.live import Reply, ReplyKey
 from agent.chat.replies.reply_model import Output
 from agent.core.crdt.editor import EditError, encode_value
-from agent.documents.api.requests import Response
+from agent.documents.interface.routes import Response
 from agent.runtime.api.errors import NO, ApiError, bad
 
 _CURSOR: Final = re.compile(r"([0-9]{1,18})(?:\.([0-9]{1,18}))?")

@@ -18,7 +18,7 @@ from agent.chat.replies.live import Replies
 from agent.chat.replies.reply_tokens import is_plain_addition, spread_key
 from agent.core.access import RequiredGrant
 from agent.core.replication.partitions import partition_of
-from agent.documents.forwarding.forwarder import Forwarder, Operation
+from agent.documents.interface.owners import Forwarder, Operation
 from agent.runtime.api.bodies import Body
 from agent.runtime.api.call import Call
 from agent.runtime.api.declaration import Endpoint

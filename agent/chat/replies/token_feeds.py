@@ -19,8 +19,8 @@ from agent.chat.personas.request_names import persona_name
 from agent.chat.replies.live import ReplyKey
 from agent.chat.replies.reply_tokens import parse_cursor, spread_key
 from agent.core.replication.partitions import partition_of
-from agent.documents.api.requests import wait_time
-from agent.documents.forwarding.forwarder import Forwarder, Notification, Operation
+from agent.documents.interface.owners import Forwarder, Notification, Operation
+from agent.documents.interface.routes import wait_time
 from agent.runtime.api import wire
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError

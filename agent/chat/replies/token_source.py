@@ -13,7 +13,7 @@ from agent.chat.replies.live import Replies, Reply
 from agent.chat.replies.reply_tokens import page_of, parse_cursor
 from agent.chat.replies.token_feeds import FOLLOW, PAGES, UNSENT_BYTES_MAX, FeedQuery, TokenPage
 from agent.core.replication.partitions import partition_of
-from agent.documents.forwarding.forwarder import Forwarder
+from agent.documents.interface.owners import Forwarder
 from agent.runtime.api import wire
 
 

@@ -20,13 +20,13 @@ from agent.chat.search.message_search import MessageSearch
 from agent.chat.search.speech import passage_of
 from agent.core.replication.partitions import partition_of
 from agent.core.words import Word, query_words, terms_of
-from agent.documents.api.requests import Response
-from agent.documents.cache import DocumentKey
-from agent.documents.erasure.revocation import guard_of
-from agent.documents.forwarding.forwarder import Operation
-from agent.documents.indexes import terms
-from agent.documents.scanner import Scanner
-from agent.documents.service import Versioned, check_name
+from agent.documents.interface import terms
+from agent.documents.interface.owners import Operation
+from agent.documents.interface.routes import Response
+from agent.documents.interface.scans import Scanner
+from agent.documents.interface.service import Versioned
+from agent.documents.interface.subjects import guard_of
+from agent.documents.keys import DocumentKey, check_name
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import bad
 

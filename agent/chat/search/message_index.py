@@ -18,11 +18,10 @@ from agent.core import words
 from agent.core.crdt.document import Document
 from agent.core.crdt.entries import Change, EntryId, Kind
 from agent.core.stored_names import IndexName
-from agent.documents.cache import DocumentKey
-from agent.documents.indexes import terms
-from agent.documents.indexes.terms import Rows
-from agent.documents.replica import Replica
-from agent.documents.storage.batches import Term, name_hash
+from agent.documents.interface import terms
+from agent.documents.interface.jobs import Replica
+from agent.documents.interface.terms import Rows, Term, name_hash
+from agent.documents.keys import DocumentKey
 
 CHECKED_ENTRIES_MAX: Final = 8192
 """One job checks the validity of segments with up to this many entries."""

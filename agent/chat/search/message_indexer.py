@@ -7,14 +7,13 @@ from agent.chat.search.message_index import Manifest, Segment
 from agent.chat.search.postings import Pages, Searched, Wanted
 from agent.core.clocks.vector import merge
 from agent.core.crdt.entries import Entry, EntryId
-from agent.documents.cache import DocumentKey
-from agent.documents.indexes import terms
-from agent.documents.indexes.terms import Rows
-from agent.documents.replica import decode_entry
-from agent.documents.storage.batches import Term
+from agent.documents.interface import terms
+from agent.documents.interface.jobs import decode_entry
+from agent.documents.interface.terms import Rows, Term
+from agent.documents.keys import DocumentKey
 
 if TYPE_CHECKING:
-    from agent.documents.replica import Replica
+    from agent.documents.interface.jobs import Replica
 
 SEGMENT_ENTRIES_MAX: Final = 2048
 SEGMENT_BYTES_MAX: Final = 512 * 1024

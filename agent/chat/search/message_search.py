@@ -26,13 +26,10 @@ from agent.core.crdt.entries import Entry, EntryId
 from agent.core.crdt.partial import Selection
 from agent.core.replication.partitions import partition_of
 from agent.core.words import query_words
-from agent.documents.cache import DocumentKey
-from agent.documents.engine.jobs import Phase
-from agent.documents.queries import PREFETCH_DOCUMENTS
-from agent.documents.replica import Replica
-from agent.documents.scanner import Scanner
-from agent.documents.service import DocumentService, Versioned
-from agent.documents.store import Need, NotOwnerError
+from agent.documents.interface.jobs import PREFETCH_DOCUMENTS, Need, Phase, Replica
+from agent.documents.interface.scans import Scanner
+from agent.documents.interface.service import DocumentService, NotOwnerError, Versioned
+from agent.documents.keys import DocumentKey
 from agent.runtime.api.errors import ApiError
 
 if TYPE_CHECKING:

@@ -20,10 +20,9 @@ from agent.chat.search.relevance import Array, Occurrences, Scorer, Texts, numpy
 from agent.core import words
 from agent.core.crdt.entries import Entry, EntryId, Kind
 from agent.core.stored_names import IndexName
-from agent.documents.cache import DocumentKey
-from agent.documents.indexes import terms
-from agent.documents.indexes.terms import Rows
-from agent.documents.storage.batches import Term, name_hash
+from agent.documents.interface import terms
+from agent.documents.interface.terms import Rows, Term, name_hash
+from agent.documents.keys import DocumentKey
 
 PAGE_POSTINGS: Final = 256
 """Pages of words hold up to this many on average."""

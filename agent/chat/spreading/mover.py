@@ -21,14 +21,11 @@ from agent.chat.personas.ownership import MoveProgress, move_progress, progress_
 from agent.chat.spreading import parcels
 from agent.chat.spreading.parcels import Parcel
 from agent.core.replication.partitions import partition_of
-from agent.documents import id_scans
-from agent.documents.cache import DocumentKey
-from agent.documents.engine.jobs import Phase, State
-from agent.documents.forwarding.forwarder import Operation
-from agent.documents.queries import PREFETCH_DOCUMENTS
-from agent.documents.replica import Replica
-from agent.documents.scanner import Reader, Scanner
-from agent.documents.store import Changed, Need, NotOwnerError
+from agent.documents.interface.jobs import PREFETCH_DOCUMENTS, Need, Phase, Replica
+from agent.documents.interface.owners import Operation
+from agent.documents.interface.scans import Reader, Scanner, id_scans
+from agent.documents.interface.service import Changed, NotOwnerError, State
+from agent.documents.keys import DocumentKey
 from agent.runtime.api.errors import ApiError
 from agent.runtime.ticks import next_tick
 

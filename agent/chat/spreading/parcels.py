@@ -26,11 +26,11 @@ from agent.core.crdt.entries import Change, Entry, EntryId, Kind
 from agent.core.replication.partitions import REPLICA_ID_LENGTH
 from agent.core.replication.roster import KnownReplica
 from agent.core.stored_names import MarkerPath
-from agent.documents.cache import DocumentKey
-from agent.documents.changes.progress import delivered_entries
-from agent.documents.erasure.records import erasure_state
-from agent.documents.replica import Replica, Write
-from agent.documents.store import NotOwnerError
+from agent.documents.interface.changes import delivered_entries
+from agent.documents.interface.jobs import Replica, Write
+from agent.documents.interface.service import NotOwnerError
+from agent.documents.interface.subjects import erasure_state
+from agent.documents.keys import DocumentKey
 
 ROUND_ENTRIES: Final = 500
 ROUND_BYTES: Final = 1024 * 1024

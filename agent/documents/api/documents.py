@@ -14,12 +14,11 @@ from agent.core.crdt.partial import Selection
 from agent.core.crdt.render import Resolvers
 from agent.documents.api.endpoints import FormatUpgrade
 from agent.documents.api.requests import Requests, Response, envelope, path_name, wait_time
-from agent.documents.cache import DocumentKey
 from agent.documents.changes.feed import FeedQuery
 from agent.documents.changes.listing import Listing
 from agent.documents.engine.jobs import EDIT_STATUS, Phase
-from agent.documents.engine.upkeep import Upkeep
-from agent.documents.service import check_name
+from agent.documents.keys import DocumentKey, check_name
+from agent.documents.upkeep.periodic import Upkeep
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import NO, ApiError, bad
 

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from agent.core.clocks.session_token import decode_token, encode_token
 from agent.documents.api.records import Answer, Declined, WriteRecord
 from agent.documents.api.requests import Response
-from agent.documents.cache import DocumentKey
+from agent.documents.keys import DocumentKey
 from agent.documents.replica import Write
 from agent.documents.service import DocumentService, Versioned
 from agent.documents.store import NotOwnerError

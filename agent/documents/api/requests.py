@@ -13,15 +13,15 @@ from agent.core.crdt.conditions import Conditions, etag
 from agent.core.crdt.editor import EditError, Editor
 from agent.core.crdt.partial import Selection
 from agent.core.replication.partitions import partition_of
-from agent.documents.cache import DocumentKey
 from agent.documents.config import LEVELS, Level
 from agent.documents.consistency.levels import Consistency, ReadResult, Requirement
-from agent.documents.erasure.revocation import guard_of
 from agent.documents.forwarding.forwarder import Forwarder, Operation
+from agent.documents.keys import DocumentKey, check_name
 from agent.documents.layout import Layout
 from agent.documents.replica import Replica, Write
-from agent.documents.service import DocumentService, check_name
+from agent.documents.service import DocumentService
 from agent.documents.status import Status
+from agent.documents.subjects.revocation import guard_of
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import bad
 from agent.runtime.api.plan import TIMEOUT_S_MAX, CallPlan

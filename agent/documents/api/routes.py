@@ -15,18 +15,19 @@ from agent.core.crdt.conditions import Conditions
 from agent.core.http.head import RequestHead, parse_request_head
 from agent.core.replication.partitions import partition_of
 from agent.documents.api.endpoints import API, DocumentEndpoint
+from agent.documents.api.extension import Extension
 from agent.documents.api.record_writer import RecordRoute, RecordWriter
 from agent.documents.api.records import WRITE_RECORDS, Declined, RecordSender
 from agent.documents.api.requests import Response, conditions_of, path_name, wait_time
+from agent.documents.api.watches import Watches
 from agent.documents.changes.streams import ChangeStreams
-from agent.documents.changes.watches import Watches
-from agent.documents.erasure.external import ExternalStores
-from agent.documents.extension import Extension
 from agent.documents.forwarding.forwarder import Forwarder, Operation
 from agent.documents.forwarding.timeouts import serve_causes, timeout_error
+from agent.documents.keys import check_name
 from agent.documents.layout import Layout
-from agent.documents.service import DocumentService, check_name
+from agent.documents.service import DocumentService
 from agent.documents.store import NotOwnerError
+from agent.documents.subjects.external import ExternalStores
 from agent.runtime.api import wire
 from agent.runtime.api.call import BufferedCall, Call
 from agent.runtime.api.errors import NO, UNKNOWN, ApiError

@@ -7,12 +7,12 @@ from random import getrandbits
 from typing import Final
 
 from agent.core.replication.partitions import partition_of
-from agent.documents.cache import DocumentKey
 from agent.documents.changes.subscriptions import Subscriptions
-from agent.documents.changes.watchers import Subscribers
 from agent.documents.forwarding.forwarder import Forwarder
+from agent.documents.keys import DocumentKey
 from agent.documents.replication.network import Broadcast, Network
 from agent.documents.service import DocumentService
+from agent.documents.watchers import Subscribers
 from agent.runtime.api.errors import NO, ApiError
 
 BROADCAST_BYTES_MAX: Final = 2 * 1024 * 1024

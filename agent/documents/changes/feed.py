@@ -8,7 +8,8 @@ from typing import Final, NamedTuple
 from msgspec import Struct
 
 from agent.core.clocks.vector import merge
-from agent.documents.cache import DocumentCache, DocumentKey
+from agent.documents.cache import DocumentCache
+from agent.documents.keys import DocumentKey
 from agent.documents.queries import PAGE_BYTES, PREFETCH_DOCUMENTS, Rendered, render
 from agent.documents.replica import Replica
 from agent.documents.storage.database import Row

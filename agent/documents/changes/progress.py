@@ -14,7 +14,7 @@ from agent.core.crdt.editor import Editor
 from agent.core.crdt.entries import Entry, EntryId, Kind
 from agent.core.replication.partitions import partition_of
 from agent.core.stored_names import DocumentPrefix, InternalCollection
-from agent.documents.cache import DocumentKey
+from agent.documents.keys import DocumentKey
 from agent.documents.replica import Replica
 
 COLLECTION: Final = InternalCollection.WEBHOOKS

@@ -16,15 +16,14 @@ from msgspec import Struct
 
 from agent.core.clocks.vector import descends
 from agent.core.replication.partitions import partition_of
-from agent.documents.cache import DocumentKey
-from agent.documents.changes.edits import Edit
-from agent.documents.changes.watchers import Watchers
+from agent.documents.edits import Edit
 from agent.documents.engine.jobs import State
 from agent.documents.forwarding.forwarder import Forwarder, Notification, Operation
+from agent.documents.keys import DocumentKey, public
 from agent.documents.scanner import Reader, Scanner
 from agent.documents.service import DocumentService
-from agent.documents.spread_ids import public
 from agent.documents.store import Changed, NotOwnerError
+from agent.documents.watchers import Watchers
 
 HOLD_S: Final = 20.0
 """How long an owner holds a call. The response shows the agent that the stream is alive."""

@@ -12,10 +12,10 @@ from agent.core.crdt.editor import EditError
 from agent.core.replication.clock import EMPTY
 from agent.core.replication.partitions import unapplied
 from agent.core.replication.positions import combine
-from agent.documents.cache import DocumentKey
 from agent.documents.consistency.claims import FenceUnsupportedError
 from agent.documents.consistency.registers import LevelUnavailable
 from agent.documents.forwarding.forwarder import Forwarder, Operation
+from agent.documents.keys import DocumentKey
 from agent.documents.replica import FENCES, Replica, Write
 from agent.documents.service import DocumentService
 from agent.runtime.api.errors import ApiError

@@ -17,15 +17,14 @@ from agent.core.clocks.vector import descends, merge
 from agent.core.replication.clock import EMPTY
 from agent.core.replication.partitions import REPLICA_ID_LENGTH, partition_of, unapplied
 from agent.core.replication.roster import KnownReplica
-from agent.documents.cache import DocumentKey
 from agent.documents.config import LEVELS, Level
 from agent.documents.consistency.claims import Claim, Claims
 from agent.documents.consistency.fences import REVOKED, FenceGuard, Fences
 from agent.documents.consistency.registers import LastingOutage, LevelUnavailable, Registers, Takeover, within
 from agent.documents.forwarding.forwarder import Forwarder
+from agent.documents.keys import DocumentKey, public
 from agent.documents.replica import Replica, Write
 from agent.documents.service import DocumentService, Versioned
-from agent.documents.spread_ids import public
 from agent.documents.status import Status
 from agent.runtime.api.errors import NO, UNKNOWN, ApiError
 

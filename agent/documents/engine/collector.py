@@ -7,7 +7,7 @@ from agent.core.crdt import expiry
 from agent.core.replication.partitions import partition_of
 from agent.core.replication.stability import Stability
 from agent.core.stored_names import FORMER_EPHEMERAL_PREFIX
-from agent.documents.cache import DocumentKey
+from agent.documents.keys import DocumentKey
 from agent.documents.partitions.partition import Partition
 from agent.documents.partitions.store import PartitionedStore
 from agent.documents.replication.partitioned import PartitionedReplicator

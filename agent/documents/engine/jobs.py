@@ -13,8 +13,8 @@ from agent.core.replication.clock import EMPTY, CausalClock
 from agent.core.replication.messages import Owners
 from agent.core.replication.positions import Clocks, Position
 from agent.core.replication.roster import KnownReplica
-from agent.documents.cache import DocumentKey
 from agent.documents.engine.collector import Collector
+from agent.documents.keys import DocumentKey
 from agent.documents.legacy import upgrade
 from agent.documents.legacy.replicator import UnpartitionedReplicator
 from agent.documents.legacy.store import UnpartitionedStore

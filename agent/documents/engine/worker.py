@@ -11,11 +11,11 @@ from functools import partial
 from queue import Empty, SimpleQueue
 from typing import Final, Protocol, TypeVar
 
-from agent.documents.cache import DocumentKey
-from agent.documents.engine.background import BackgroundThread
+from agent.documents.background import BackgroundThread
 from agent.documents.engine.health import StorageHealth
 from agent.documents.engine.jobs import Engine, Job, Outcome, Phase, UnfinishedError
 from agent.documents.engine.pacing import Pacer
+from agent.documents.keys import DocumentKey
 from agent.documents.store import Environment, Need, NotOwnerError
 from agent.runtime.api.errors import NO, ApiError
 

@@ -1,1 +1,1 @@
-"""Export and erasure of a subject's data."""
+"""Removes a subject's data from one partition, and records that it is gone. Runs on the storage thread."""

@@ -16,7 +16,7 @@ from agent.core.crdt.entries import Change, Entry, Kind
 from agent.core.crdt.partial import Selection
 from agent.core.stored_names import MarkerPath, SubjectPrefix
 from agent.documents import damage
-from agent.documents.cache import DocumentKey
+from agent.documents.keys import DocumentKey
 from agent.documents.replica import Replica, Write
 
 STEP_EVENTS: Final = 128

@@ -5,9 +5,8 @@ from agent.core.crdt.document import EMPTY_MARKER
 from agent.core.crdt.entries import Entry, Kind
 from agent.core.replication.partitions import partition_of
 from agent.documents import id_scans
-from agent.documents.cache import DocumentKey
+from agent.documents.keys import DocumentKey, range_below
 from agent.documents.replica import ERASURES, Replica
-from agent.documents.spread_ids import range_below
 
 
 def owns(replica: Replica, subject: str, key: DocumentKey) -> bool:

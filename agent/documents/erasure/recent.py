@@ -3,8 +3,8 @@
 from typing import Final, NamedTuple
 
 from agent.core.replication.clock import CausalClock
-from agent.documents.cache import DocumentKey
 from agent.documents.erasure.records import erasure_state
+from agent.documents.keys import DocumentKey
 from agent.documents.replica import ERASURES, Replica
 
 SUBJECTS_MAX: Final = 256

@@ -16,7 +16,7 @@ from agent.core.crdt.document import Document, Field
 from agent.core.crdt.entries import Entry
 from agent.core.replication.messages import Progress
 from agent.core.replication.roster import KnownReplica
-from agent.documents.cache import DocumentKey
+from agent.documents.keys import DocumentKey
 from agent.documents.replica import ERASURES, Replica, Write
 
 

@@ -20,11 +20,11 @@ from agent.core.crdt.entries import Entry, EntryId, Kind, is_covered
 from agent.core.crdt.partial import Selection
 from agent.core.stored_names import IndexName
 from agent.documents import damage
-from agent.documents.cache import DocumentKey
 from agent.documents.erasure.deletion import STEP_EVENTS, drop_derived, events_per_step, needs_steps
 from agent.documents.erasure.ownership import is_content, owned_documents, owns
 from agent.documents.erasure.records import requests_of
 from agent.documents.erasure.scrubbing import scrub_subject
+from agent.documents.keys import DocumentKey
 from agent.documents.replica import ERASURES, Replica, Write
 from agent.documents.storage.batches import name_hash
 from agent.documents.storage.database import Row

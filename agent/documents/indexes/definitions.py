@@ -8,8 +8,8 @@ from agent.core.crdt.entries import Change, Entry, EntryId, FieldPath
 from agent.core.crdt.index_keys import encode_key
 from agent.core.crdt.render import MISSING, Resolvers, value_at
 from agent.core.stored_names import IndexName
-from agent.documents.cache import DocumentKey
 from agent.documents.config import DocumentsConfig
+from agent.documents.keys import DocumentKey
 from agent.documents.storage.batches import Term, name_hash
 
 ReplicaT = TypeVar("ReplicaT")

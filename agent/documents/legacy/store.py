@@ -13,10 +13,11 @@ from agent.core.replication.clock import CausalClock
 from agent.core.replication.messages import SnapshotEnd
 from agent.core.replication.positions import Clocks, Cut, IndexState
 from agent.core.stored_names import FlagPrefix
-from agent.documents.cache import DocumentCache, DocumentKey
+from agent.documents.cache import DocumentCache
 from agent.documents.erasure import removal
+from agent.documents.keys import DocumentKey
+from agent.documents.partitions.snapshots import install
 from agent.documents.replica import ERASURES, Replica, decode_entry, memory_size
-from agent.documents.replication.snapshots import install
 from agent.documents.storage.batches import Term
 from agent.documents.storage.database import UNPARTITIONED, Database, Row
 from agent.documents.store import EXPIRY_BATCH, TRACKED_MAX, Environment, Need, Store

@@ -13,7 +13,7 @@ from agent.core.crdt.document import Document
 from agent.core.replication.partitions import PARTITIONS, partition_of
 from agent.core.replication.positions import Position
 from agent.core.stored_names import FlagPrefix
-from agent.documents.cache import DocumentKey
+from agent.documents.keys import DocumentKey
 from agent.documents.legacy.store import INDEX_FLAG, UnpartitionedStore
 from agent.documents.partitions.server import PENDING_BYTES_MAX, Server
 from agent.documents.replica import ERASURES, decode_change, decode_entry

@@ -17,10 +17,10 @@ from agent.core.replication.messages import SnapshotEnd
 from agent.core.replication.partitions import origin_of, qualify
 from agent.core.replication.positions import Clocks, Cut, IndexState, Position, StagedSnapshot
 from agent.documents import damage
-from agent.documents.cache import DocumentKey
 from agent.documents.erasure import removal
+from agent.documents.keys import DocumentKey
+from agent.documents.partitions.snapshots import install
 from agent.documents.replica import ERASURES, Replica, decode_change, decode_entry, memory_size
-from agent.documents.replication.snapshots import install
 from agent.documents.storage.batches import Term, name_hash
 from agent.documents.storage.database import Database, FencedError, ReopenError, Row, StorageError
 

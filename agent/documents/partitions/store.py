@@ -16,8 +16,9 @@ from agent.core.replication.partitions import PARTITIONS, partition_of, qualify
 from agent.core.replication.positions import Clocks, Position
 from agent.core.replication.region_view import RegionView
 from agent.core.stored_names import DocumentPrefix, FlagPrefix
-from agent.documents.cache import DocumentCache, DocumentKey
-from agent.documents.changes import former_ids
+from agent.documents.cache import DocumentCache
+from agent.documents.keys import DocumentKey
+from agent.documents.partitions import former_ids
 from agent.documents.partitions.partition import Loaded, Partition, decode_position
 from agent.documents.partitions.server import Server
 from agent.documents.replica import ERASURES, Replica, decode_change, decode_entry, decode_version, may_repeat

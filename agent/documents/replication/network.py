@@ -13,7 +13,7 @@ from agent.core.replication.messages import PartitionMessages, Report
 from agent.core.replication.roster import RegionState
 from agent.core.swim.messages import Place
 from agent.documents.config import DocumentsConfig
-from agent.documents.legacy import wire as legacy_wire
+from agent.documents.replication import legacy_wire
 from agent.documents.replication.streams import peer_name, region_of
 from agent.documents.storage.formats import has_partitions, has_single_log
 from agent.runtime.log import Logger

@@ -12,7 +12,7 @@ from msgspec.msgpack import encode
 from agent.core.crdt.document import Document
 from agent.core.crdt.entries import Entry, EntryId, Kind
 from agent.core.crdt.partial import Selection, summarize
-from agent.documents.cache import DocumentKey
+from agent.documents.keys import DocumentKey
 
 PREFETCH_BYTES_MAX: Final = 256 * 1024
 """A batch leaves out larger documents, unless it needs only some of their events. They load one at a time, which bounds memory."""

@@ -153,7 +153,7 @@ async def _send_coordinator(store: Store, send: Send) -> None:
 
 
 async def _send_documents(service: "DocumentService", send: Send) -> None:
-    from agent.documents.backup import freeze
+    from agent.documents.upkeep.backup import freeze
 
     freezing = asyncio.create_task(freeze(service))
     try:

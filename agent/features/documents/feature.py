@@ -105,8 +105,8 @@ class DocumentsFeature(Feature):
     async def _start_store(self, service: DocumentService, scanner: Scanner) -> dict[str, object]:
         from agent.chat.search.message_search import MessageSearch
         from agent.chat.spreading.mover import Mover
-        from agent.documents.engine.upkeep import Upkeep
-        from agent.documents.erasure.api import SubjectApi
+        from agent.documents.api.subjects import SubjectApi
+        from agent.documents.upkeep.periodic import Upkeep
         from agent.features.documents.store_apis import document_apis
 
         agent, config, index = self.agent, service.config, None

@@ -7,9 +7,9 @@ from agent.framework.spec import FeatureSpec, PeerPort, ServiceKey
 if TYPE_CHECKING:
     from agent.documents.api.requests import Requests
     from agent.documents.changes.streams import ChangeStreams
-    from agent.documents.erasure.external import ExternalStores
     from agent.documents.forwarding.forwarder import Forwarder
     from agent.documents.service import DocumentService
+    from agent.documents.subjects.external import ExternalStores
     from agent.rooms.storage.documents import YjsDocuments
 
 DOCUMENTS: "ServiceKey[DocumentService]" = ServiceKey("documents")

@@ -14,9 +14,9 @@ from agent.chat.replies.live import Replies
 from agent.chat.search.context_api import ContextApi
 from agent.chat.search.message_search import MessageSearch
 from agent.documents.api.documents import DocumentApi
-from agent.documents.engine.upkeep import Upkeep
-from agent.documents.indexes.api import QueryApi
+from agent.documents.api.queries import QueryApi
 from agent.documents.scanner import Scanner
+from agent.documents.upkeep.periodic import Upkeep
 from agent.events.resend import ResendApi
 
 if TYPE_CHECKING:

@@ -5,7 +5,7 @@ import asyncio
 from agent.browser import api as user_tokens
 from agent.browser.gateway import UserGateway
 from agent.core.control.components import RoomsReport
-from agent.documents.erasure.erased_users import ErasedUsers
+from agent.documents.subjects.erased_users import ErasedUsers
 from agent.features.access.spec import USER_AUDIT
 from agent.features.api.spec import API
 from agent.features.control.spec import CONTROL

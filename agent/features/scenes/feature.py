@@ -28,7 +28,7 @@ class ScenesFeature(Feature):
         self._routes: list[TypedRoutes | KeyRequests] = []
         check_token = None
         if (forwarder := agent.get(DOCUMENT_FORWARDER)) is not None:
-            from agent.documents.erasure.revocation import refuse_revoked
+            from agent.documents.subjects.revocation import refuse_revoked
 
             check_token = partial(refuse_revoked, forwarder)
         for scope, ordering in groups.items():
@@ -57,7 +57,7 @@ class ScenesFeature(Feature):
         external = self.agent.get(EXTERNAL_STORES)
         if external is None:
             return
-        from agent.documents.erasure.external import ExternalStore
+        from agent.documents.subjects.external import ExternalStore
         from agent.scenes.subjects import InlineSubjects, LocalInlineSubjects
 
         def identity(region: str) -> ExternalStore:

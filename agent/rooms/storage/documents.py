@@ -16,17 +16,11 @@ from agent.core.crdt.editor import EditError
 from agent.core.crdt.entries import Change, is_covered
 from agent.core.replication.partitions import partition_of
 from agent.core.yjs.admission import Admission
-from agent.documents.cache import DocumentKey
-from agent.documents.changes.broadcasts import Broadcasts
-from agent.documents.changes.edits import Edit
-from agent.documents.changes.streams import ChangeStream, ChangeStreams, OwnerTooOldError
-from agent.documents.changes.subscriptions import Notice, Topic
-from agent.documents.config import DocumentsConfig
-from agent.documents.forwarding.forwarder import Forwarder, Operation, Q, R
-from agent.documents.forwarding.timeouts import timeout_error
-from agent.documents.replica import Replica, Write
-from agent.documents.service import DocumentService, check_collection, check_name
-from agent.documents.store import Need
+from agent.documents.interface.changes import Broadcasts, ChangeStream, ChangeStreams, Notice, OwnerTooOldError, Topic
+from agent.documents.interface.jobs import Need, Replica, Write
+from agent.documents.interface.owners import Forwarder, Operation, Q, R, timeout_error
+from agent.documents.interface.service import DocumentsConfig, DocumentService, Edit, check_collection
+from agent.documents.keys import DocumentKey, check_name
 from agent.rooms.storage.entries import (
     FIELD,
     Stored,

@@ -28,8 +28,8 @@ from agent.core.stored_names import MarkerPath
 from agent.core.yjs.admission import Admission
 from agent.core.yjs.encoding import MalformedError
 from agent.core.yjs.update import merge, parse
-from agent.documents.cache import DocumentKey
-from agent.documents.replica import Replica, Write
+from agent.documents.interface.jobs import Replica, Write
+from agent.documents.keys import DocumentKey
 
 FIELD: Final = ("yjs",)
 PARTS: Final = ("yjs_parts",)

@@ -6,9 +6,9 @@ from agent.core.crdt.editor import Editor
 from agent.core.crdt.entries import Entry
 from agent.core.yjs.encoding import MalformedError
 from agent.core.yjs.versions import SUFFIX as VERSIONS_SUFFIX
-from agent.documents.cache import DocumentKey
-from agent.documents.extension import Extension
-from agent.documents.queries import Rendered
+from agent.documents.interface.routes import Extension
+from agent.documents.interface.service import Rendered
+from agent.documents.keys import DocumentKey
 from agent.rooms.storage.entries import mark_erased, stored_updates
 
 

@@ -17,12 +17,10 @@ from agent.core.crdt.editor import EditError, Editor
 from agent.core.crdt.entries import Change, Entry, Kind
 from agent.core.replication.partitions import partition_of
 from agent.core.yjs.versions import SUFFIX, RoomVersion
-from agent.documents.cache import DocumentKey
-from agent.documents.forwarding.forwarder import Forwarder, Operation, R
-from agent.documents.replica import Replica, Write
-from agent.documents.service import DocumentService
-from agent.documents.status import outdated_agents
-from agent.documents.store import Need
+from agent.documents.interface.jobs import Need, Replica, Write
+from agent.documents.interface.owners import Forwarder, Operation, R
+from agent.documents.interface.service import DocumentService, outdated_agents
+from agent.documents.keys import DocumentKey
 from agent.rooms.storage import entries as yjs_entries
 
 JOIN_S: Final = 10.0

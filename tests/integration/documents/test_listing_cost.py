@@ -4,11 +4,11 @@ import asyncio
 from contextlib import asynccontextmanager
 from unittest.mock import Mock
 
-from agent.documents.cache import DocumentKey
 from agent.documents.changes import feed
 from agent.documents.changes.feed import FeedQuery
 from agent.documents.changes.listing import Listing
 from agent.documents.forwarding.forwarder import Forwarder
+from agent.documents.keys import DocumentKey
 from agent.documents.replica import Write
 from agent.documents.storage.sqlite import SqliteDatabase
 from tests.integration.documents.test_service import running

@@ -31,13 +31,13 @@ from agent.chat.spreading.mover import Mover
 from agent.core import words
 from agent.core.crdt.editor import EditError
 from agent.core.replication.partitions import partition_of
+from agent.documents.api.subjects import SubjectApi
 from agent.documents.config import PersonasConfig
 from agent.documents.consistency.levels import Consistency
+from agent.documents.engine import backfill
 from agent.documents.engine.jobs import Phase
 from agent.documents.erasure import records, sweeper
-from agent.documents.erasure.api import SubjectApi
 from agent.documents.forwarding.forwarder import Forwarder
-from agent.documents.indexes import backfill
 from agent.documents.partitions.store import PartitionedStore
 from agent.documents.replica import Write
 from agent.documents.scanner import Scanner

@@ -16,9 +16,9 @@ from agent.chat.personas.relationships import Relationships
 from agent.chat.replies.live import Replies
 from agent.chat.spreading.mover import Mover
 from agent.documents.api.routes import _NO_HEADERS
+from agent.documents.api.subjects import SubjectApi
 from agent.documents.consistency.levels import Consistency
 from agent.documents.erasure import removal
-from agent.documents.erasure.api import SubjectApi
 from agent.documents.forwarding.forwarder import Forwarder
 from agent.documents.scanner import Scanner
 from agent.documents.status import Status

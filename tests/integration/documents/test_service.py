@@ -11,19 +11,19 @@ from pycrdt import Doc, Text
 from agent.chat.memories import memory_model
 from agent.core.crdt.editor import Editor
 from agent.core.replication.partitions import partition_of
-from agent.documents.cache import DocumentKey
 from agent.documents.changes.broadcasts import Broadcasts
 from agent.documents.changes.streams import ChangeStreams
 from agent.documents.changes.subscriptions import Subscriptions
 from agent.documents.config import DocumentsConfig, PersonasConfig
-from agent.documents.engine.upkeep import Upkeep
 from agent.documents.forwarding.forwarder import Forwarder
+from agent.documents.keys import DocumentKey
 from agent.documents.replica import Write
 from agent.documents.scanner import Scanner
 from agent.documents.service import DocumentService
 from agent.documents.status import Status
 from agent.documents.storage.postgres import PostgresDatabase
 from agent.documents.storage.sqlite import SqliteDatabase
+from agent.documents.upkeep.periodic import Upkeep
 from agent.features.documents.extensions import EXTENSIONS
 from agent.rooms.storage import documents as yjs
 from agent.rooms.storage.documents import YjsDocuments

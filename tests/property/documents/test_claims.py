@@ -14,18 +14,18 @@ from agent.core.crdt.editor import EditError
 from agent.core.replication.messages import PartitionMessages, Report
 from agent.core.replication.partitions import partition_of
 from agent.core.replication.roster import RegionState
-from agent.documents.cache import DocumentKey
 from agent.documents.config import DocumentsConfig
 from agent.documents.consistency import claims
 from agent.documents.consistency.fences import FenceGuard
 from agent.documents.consistency.levels import Consistency, Requirement, _register_name
-from agent.documents.engine import upkeep
-from agent.documents.engine.upkeep import Upkeep
 from agent.documents.forwarding.forwarder import Forwarder
+from agent.documents.keys import DocumentKey
 from agent.documents.replica import Write
 from agent.documents.service import DocumentService
 from agent.documents.status import Status
 from agent.documents.storage.sqlite import SqliteDatabase
+from agent.documents.upkeep import periodic as upkeep
+from agent.documents.upkeep.periodic import Upkeep
 from agent.runtime.api.errors import ApiError
 from tests.harness.wait import until
 

@@ -10,8 +10,8 @@ from agent.core.crdt.document import Document
 from agent.core.crdt.editor import EditError, Editor
 from agent.core.crdt.entries import Entry
 from agent.core.crdt.partial import Selection
-from agent.documents.cache import DocumentKey
 from agent.documents.engine.jobs import Job, Phase
+from agent.documents.keys import DocumentKey
 from agent.documents.replica import Write
 from agent.documents.storage.database import PARTITIONED
 from agent.documents.store import Need

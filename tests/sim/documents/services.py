@@ -13,12 +13,12 @@ from agent.core.replication.messages import PartitionMessages
 from agent.documents.config import DocumentsConfig
 from agent.documents.consistency.levels import Consistency
 from agent.documents.engine.jobs import Engine, Job, Phase
-from agent.documents.engine.upkeep import Upkeep
 from agent.documents.forwarding.forwarder import Forwarder
 from agent.documents.service import DocumentService
 from agent.documents.status import Status
 from agent.documents.storage.database import PARTITIONED
 from agent.documents.storage.sqlite import SqliteDatabase
+from agent.documents.upkeep.periodic import Upkeep
 from agent.tools.sim.delays import straggler_delay_s
 from tests.sim.documents.world import DECODERS
 

@@ -5,7 +5,7 @@ import pytest
 from agent.core.crdt import expiry
 from agent.core.crdt.editor import Editor
 from agent.core.stored_names import FORMER_EPHEMERAL_PREFIX
-from agent.documents.cache import DocumentKey
+from agent.documents.keys import DocumentKey
 from agent.documents.storage.database import PARTITIONED
 from pilotfish import Update
 from tests.harness.documents.edits import edit_of

@@ -6,7 +6,7 @@ from msgspec.msgpack import encode
 
 from agent.core.replication.messages import PartitionMessages
 from agent.core.replication.partitions import partition_of
-from agent.documents.cache import DocumentKey
+from agent.documents.keys import DocumentKey
 from agent.documents.partitions.partition import INBOX_BYTES_WANTED
 from agent.documents.storage.database import PARTITIONED
 from agent.documents.store import JOINING

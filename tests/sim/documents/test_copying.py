@@ -3,8 +3,8 @@
 import pytest
 
 from agent.core.crdt.editor import Editor
-from agent.documents.cache import DocumentKey
 from agent.documents.erasure.records import request_erasure
+from agent.documents.keys import DocumentKey
 from agent.documents.partitions import store
 from agent.documents.replication import snapshot_reader
 from agent.documents.storage.database import PARTITIONED

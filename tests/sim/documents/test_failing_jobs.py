@@ -3,10 +3,10 @@
 import pytest
 
 from agent.core.crdt.editor import Editor
-from agent.documents.cache import DocumentKey
 from agent.documents.config import DocumentCollection
 from agent.documents.engine.jobs import Job, Phase
 from agent.documents.erasure import deletion, records
+from agent.documents.keys import DocumentKey
 from agent.documents.partitions.partition import RETRY_FAILED_S, Partition
 from agent.documents.replica import Write
 from agent.documents.storage.database import PARTITIONED, UNPARTITIONED

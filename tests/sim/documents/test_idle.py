@@ -4,8 +4,8 @@ import asyncio
 from itertools import pairwise
 from unittest.mock import Mock
 
-from agent.documents.engine.upkeep import LONE_TICK_S
 from agent.documents.replication.replicator import HEARTBEAT_S
+from agent.documents.upkeep.periodic import LONE_TICK_S
 from agent.runtime.ticks import IDLE_TICK_S
 from tests.sim.documents.services import Simulation
 from tests.sim.loop import SimulatedLoop

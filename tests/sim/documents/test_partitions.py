@@ -5,8 +5,8 @@ import sqlite3
 import pytest
 
 from agent.core.replication.partitions import PARTITIONS, assign, partition_of, place
-from agent.documents.cache import DocumentKey
 from agent.documents.engine.jobs import Phase
+from agent.documents.keys import DocumentKey
 from agent.documents.legacy import upgrade
 from agent.documents.storage.database import PARTITIONED
 from pilotfish import Update

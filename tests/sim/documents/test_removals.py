@@ -6,8 +6,8 @@ import pytest
 
 from agent.core.crdt.editor import Editor
 from agent.core.crdt.partial import Selection
-from agent.documents.cache import DocumentKey
 from agent.documents.erasure import deletion, recent, records, scrubbing, sweeper
+from agent.documents.keys import DocumentKey
 from agent.documents.replica import Write
 from agent.documents.storage.database import PARTITIONED
 from pilotfish import Update

@@ -5,9 +5,9 @@ import shutil
 import pytest
 
 from agent.core.crdt.editor import Editor
-from agent.documents.cache import DocumentKey
 from agent.documents.config import DocumentCollection
 from agent.documents.erasure import records as erasure
+from agent.documents.keys import DocumentKey
 from agent.documents.replica import ERASURES
 from agent.documents.replication import sender
 from agent.documents.storage import sqlite

@@ -8,7 +8,7 @@ from agent.chat.conversations import conversation_model, recency
 from agent.chat.conversations.conversation_model import MESSAGES
 from agent.chat.personas import ids, model
 from agent.documents.engine.jobs import Job, Phase
-from agent.documents.indexes import ranked
+from agent.documents.interface import ranked
 from agent.documents.replica import Write
 from agent.documents.scanner import Reader
 from agent.documents.storage.database import PARTITIONED

@@ -8,10 +8,10 @@ import pytest
 
 from agent.core.crdt.editor import EditError
 from agent.core.replication.partitions import partition_of
-from agent.documents.cache import DocumentKey
 from agent.documents.consistency.claims import FenceUnsupportedError
 from agent.documents.consistency.fences import Fences
 from agent.documents.consistency.levels import Requirement
+from agent.documents.keys import DocumentKey
 from agent.documents.replica import Write
 from agent.runtime.api.errors import ApiError
 from tests.harness.budget import sampled

@@ -8,8 +8,8 @@ import pytest
 
 from agent.core.replication.messages import Progress
 from agent.core.replication.roster import KnownReplica
-from agent.documents.legacy.format_choice import FormatChoice
 from agent.documents.status import LOST_AFTER_POLLS, Status
+from agent.documents.upkeep.format_choice import FormatChoice
 from agent.runtime.api.errors import ApiError
 
 NOW = 1000.0

@@ -9,14 +9,14 @@ from unittest.mock import Mock, patch
 from msgspec.msgpack import encode
 
 from agent.documents.api.requests import Requests
+from agent.documents.api.subjects import SubjectApi
 from agent.documents.engine.jobs import Job, Phase
-from agent.documents.erasure.api import SubjectApi
-from agent.documents.erasure.external import ExternalStores
 from agent.documents.forwarding.forwarder import Forwarder
 from agent.documents.replication.replicator import HEARTBEAT_S
 from agent.documents.scanner import Scanner
 from agent.documents.service import DocumentService
 from agent.documents.status import Status
+from agent.documents.subjects.external import ExternalStores
 from agent.features.documents.extensions import EXTENSIONS
 from agent.runtime.api import wire
 from agent.runtime.api.errors import NO, ApiError

@@ -3,10 +3,10 @@
 from itertools import count
 
 from agent.core.replication.partitions import partition_of
-from agent.documents.cache import DocumentKey
 from agent.documents.engine.jobs import Phase
 from agent.documents.erasure import records, sweeper
 from agent.documents.hooks import StorageHooks
+from agent.documents.keys import DocumentKey
 from agent.documents.replica import Write
 
 OWN = DocumentKey("chats", "ann/1")

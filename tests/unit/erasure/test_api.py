@@ -7,10 +7,11 @@ from msgspec.msgpack import decode, encode
 
 from agent.core.replication.partitions import PARTITIONS
 from agent.documents import queries
-from agent.documents.cache import DocumentKey
+from agent.documents.api import subjects as api
 from agent.documents.config import DocumentCollection
-from agent.documents.erasure import api, intents, records, sweeper
+from agent.documents.erasure import intents, records, sweeper
 from agent.documents.erasure.intents import Intent
+from agent.documents.keys import DocumentKey
 from agent.documents.replica import ERASURES
 from agent.documents.store import JOINING
 from agent.runtime.api.errors import ApiError

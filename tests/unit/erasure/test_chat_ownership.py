@@ -11,7 +11,7 @@ from agent.core.crdt.editor import Editor
 from agent.core.replication.partitions import PARTITIONS, partition_of
 from agent.core.replication.positions import IndexState
 from agent.core.stored_names import MarkerPath
-from agent.documents.cache import DocumentKey
+from agent.documents.keys import DocumentKey
 from tests.unit.erasure.stores import HOME, name_in, put, put_each, run, setting
 
 UNMOVED = DocumentKey(COLLECTION, "inn/conversations/ann/1")

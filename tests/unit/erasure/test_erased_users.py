@@ -6,8 +6,8 @@ from unittest.mock import Mock
 import pytest
 
 from agent.core.replication.partitions import PARTITIONS
-from agent.documents.erasure import erased_users
-from agent.documents.erasure.erased_users import HOLD_S, PARTITION, REMOVAL_S, ErasedUsers
+from agent.documents.subjects import erased_users
+from agent.documents.subjects.erased_users import HOLD_S, PARTITION, REMOVAL_S, ErasedUsers
 from agent.runtime.api.errors import ApiError
 from tests.unit.erasure.stores import request_erasure
 

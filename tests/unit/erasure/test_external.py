@@ -7,9 +7,9 @@ import pytest
 from msgspec.msgpack import decode, encode
 
 from agent.core.replication.partitions import PARTITIONS
-from agent.documents.erasure import external
-from agent.documents.erasure.external import Due, ExternalStore, ExternalStores, Report, pending_stores
 from agent.documents.queries import Rendered
+from agent.documents.subjects import external
+from agent.documents.subjects.external import Due, ExternalStore, ExternalStores, Report, pending_stores
 from tests.unit.erasure.stores import request_erasure, run
 from tests.unit.tokens.requests import refused
 

@@ -3,8 +3,8 @@
 import pytest
 
 from agent.core.crdt.editor import Editor
-from agent.documents.cache import DocumentKey
 from agent.documents.erasure.ownership import is_content, owned_documents, owns
+from agent.documents.keys import DocumentKey
 from pilotfish import Update
 from tests.unit.erasure.stores import HOME, OWN, put_each, request_erasure, run
 

@@ -4,9 +4,9 @@ import pytest
 
 from agent.core.replication.messages import Progress
 from agent.core.replication.roster import KnownReplica
-from agent.documents.cache import DocumentKey
 from agent.documents.erasure import records
 from agent.documents.erasure.records import ErasureRequest, ErasureState
+from agent.documents.keys import DocumentKey
 from agent.documents.replica import ERASURES, Write
 from tests.unit.erasure.stores import HOME, OWN, put, request_erasure, run
 

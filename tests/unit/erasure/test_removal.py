@@ -7,11 +7,11 @@ from msgspec.msgpack import decode, encode
 
 from agent.core.crdt import plain
 from agent.core.crdt.entries import Kind
-from agent.documents.cache import DocumentKey
 from agent.documents.config import DocumentsConfig
 from agent.documents.erasure import records, removal
 from agent.documents.erasure.deletion import STEP_BYTES, STEP_EVENTS
 from agent.documents.hooks import StorageHooks
+from agent.documents.keys import DocumentKey
 from agent.documents.replica import ERASURES, Write
 from pilotfish import Update
 from tests.unit.erasure.stores import (

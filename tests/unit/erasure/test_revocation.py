@@ -6,7 +6,7 @@ import pytest
 from msgspec.msgpack import decode, encode
 
 from agent.core.crdt.editor import EditError
-from agent.documents.erasure.revocation import Issued, guard_of, parse_issued, refuse_revoked, token_user
+from agent.documents.subjects.revocation import Issued, guard_of, parse_issued, refuse_revoked, token_user
 from agent.runtime.api.errors import ApiError
 from tests.unit.erasure.stores import HOME, request_erasure, run
 from tests.unit.tokens.requests import call_of, refused

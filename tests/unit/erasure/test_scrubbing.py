@@ -10,9 +10,9 @@ from agent.chat.personas import ids
 from agent.chat.personas.ownership import indexing_conversation
 from agent.core.crdt.editor import Editor
 from agent.core.crdt.entries import Kind
-from agent.documents.cache import DocumentKey
 from agent.documents.erasure import scrubbing
 from agent.documents.erasure.removal import STEP_COST
+from agent.documents.keys import DocumentKey
 from agent.documents.replica import ERASURES, Write, decode_change
 from pilotfish import Update
 from tests.unit.erasure.stores import HOME, LOG, OWN, TAVERN, count_rows, put, put_each, run, setting

@@ -1,8 +1,8 @@
 """Continuing the unfinished deletions and erasures."""
 
 from agent.core.crdt.editor import Editor
-from agent.documents.cache import DocumentKey
 from agent.documents.erasure import deletion
+from agent.documents.keys import DocumentKey
 from agent.documents.partitions.partition import Partition
 from agent.documents.replica import Write
 from tests.unit.erasure.stores import OWN, append, count_rows, finish, request_erasure, restart, run, step

@@ -5,7 +5,7 @@ import zlib
 from msgspec.msgpack import decode, encode
 
 from agent.core.replication.messages import Changes, Message
-from agent.documents.cache import DocumentKey
+from agent.documents.keys import DocumentKey
 from pilotfish import Update
 
 

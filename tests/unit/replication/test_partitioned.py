@@ -15,7 +15,7 @@ from agent.core.replication.messages import (
 )
 from agent.core.replication.partitions import PARTITIONS
 from agent.core.replication.roster import RegionState
-from agent.documents.cache import DocumentKey
+from agent.documents.keys import DocumentKey
 from agent.documents.partitions.leases import Candidate, Leases
 from agent.documents.replica import Write
 from agent.documents.replication import partitioned

@@ -4,7 +4,7 @@ import pytest
 from msgspec.msgpack import decode
 
 from agent.core.replication.messages import DocumentState
-from agent.documents.cache import DocumentKey
+from agent.documents.keys import DocumentKey
 from agent.documents.replica import ERASURES
 from agent.documents.replication import snapshot_reader
 from agent.documents.replication.snapshot_reader import ENTRY_ID_BYTES, SnapshotReader

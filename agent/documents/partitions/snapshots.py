@@ -12,8 +12,8 @@ from msgspec.msgpack import Decoder
 
 from agent.core.clocks.vector import descends
 from agent.core.replication.messages import DocumentState, SnapshotEnd
-from agent.documents.cache import DocumentKey
 from agent.documents.erasure.removal import scrub_log
+from agent.documents.keys import DocumentKey
 from agent.documents.replica import ERASURES, Replica
 
 PREFETCH_DOCUMENTS: Final = 256

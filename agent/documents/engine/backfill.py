@@ -5,7 +5,7 @@ from typing import Final
 
 from agent.core.replication.positions import IndexState
 from agent.documents import id_scans
-from agent.documents.cache import DocumentKey
+from agent.documents.keys import DocumentKey
 from agent.documents.queries import PREFETCH_DOCUMENTS
 from agent.documents.replica import Replica
 

@@ -11,23 +11,23 @@ from typing import Final, TypeVar
 from msgspec import Struct
 
 from agent.core.clocks.hybrid import make
-from agent.documents import queries, scans
+from agent.documents import queries
+from agent.documents.api.extension import Extension
 from agent.documents.api.requests import Requests, Response, path_name, wait_time
+from agent.documents.api.subject_export import Exporter
 from agent.documents.engine.jobs import Phase
 from agent.documents.erasure import intents
 from agent.documents.erasure import records as erasure
-from agent.documents.erasure.erased_users import serve_erasures
-from agent.documents.erasure.export import Exporter
-from agent.documents.erasure.external import pending_stores
 from agent.documents.erasure.intents import Intent
-from agent.documents.erasure.revocation import serve_checks
-from agent.documents.extension import Extension
 from agent.documents.forwarding.forwarder import Operation
+from agent.documents.keys import check_name
 from agent.documents.replica import ERASURES, Replica
 from agent.documents.replication.replicator import HEARTBEAT_S
-from agent.documents.scanner import Scanner
-from agent.documents.service import check_name
+from agent.documents.scanner import Reader, Scanner
 from agent.documents.store import NotOwnerError
+from agent.documents.subjects.erased_users import serve_erasures
+from agent.documents.subjects.external import pending_stores
+from agent.documents.subjects.revocation import serve_checks
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError
 from agent.runtime.ticks import next_tick
@@ -75,6 +75,14 @@ HAS_WRITTEN: Final = Operation("subject.has_written", WrittenQuery, bool)
 def _place(document: queries.Rendered) -> tuple[str, str]:
     """Exports are in this order."""
     return document.collection, document.id
+
+
+def _has_entry_since(reader: Reader, collection: str, subject: str, stamp: int) -> bool:
+    """Format 1 has no column of stamps, so there any entry of the subject counts."""
+    select = "SELECT 1 FROM $entries WHERE {scope} AND subject = ? AND collection || '' = ?"
+    if not reader.is_partitioned:
+        return bool(reader.query(f"{select} LIMIT 1", subject, collection))
+    return bool(reader.query(f"{select} AND stamp >= ? LIMIT 1", subject, collection, stamp))
 
 
 class SubjectApi:
@@ -166,7 +174,7 @@ class SubjectApi:
     async def _has_written_part(self, query: WrittenQuery, peer: str) -> bool:
         await self._service.refresh()  # applies what another region has sent
         stamp = make(int(query.since * 1000))
-        scan = partial(scans.has_entry_since, collection=query.collection, subject=query.subject, stamp=stamp)
+        scan = partial(_has_entry_since, collection=query.collection, subject=query.subject, stamp=stamp)
         return any(await self._scanner.run(query.partitions, scan))
 
     async def erase(self, call: Call) -> Response:

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Generic, TypeVar
 
-from agent.documents.cache import DocumentKey
+from agent.documents.keys import DocumentKey
 
 T = TypeVar("T")
 

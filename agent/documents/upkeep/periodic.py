@@ -8,10 +8,9 @@ from random import SystemRandom
 from typing import Final
 
 from agent.core.replication.messages import PROTOCOL
+from agent.documents.engine import backfill
 from agent.documents.engine.jobs import Phase
 from agent.documents.erasure import sweeper
-from agent.documents.indexes import backfill
-from agent.documents.legacy.format_choice import FormatChoice
 from agent.documents.partitions.leases import RENEW_S, Candidate, LeaseKeeper, Leases, sole_lease
 from agent.documents.replica import ERASURES
 from agent.documents.replication.network import Advertisement
@@ -23,6 +22,7 @@ from agent.documents.status import Status
 from agent.documents.storage.database import ReadOnlyError, StorageError
 from agent.documents.storage.formats import has_partitions
 from agent.documents.store import FAILOVER, JOINING, NotOwnerError
+from agent.documents.upkeep.format_choice import FormatChoice
 from agent.runtime.api.errors import ApiError
 from agent.runtime.ticks import IDLE_TICK_S, until_tick
 

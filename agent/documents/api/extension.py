@@ -8,7 +8,7 @@ from types import MappingProxyType
 
 from agent.core.crdt.entries import Entry
 from agent.documents.api.endpoints import DocumentEndpoint
-from agent.documents.changes.watches import Watcher
+from agent.documents.api.watches import Watcher
 from agent.documents.hooks import StorageHooks
 from agent.documents.queries import Rendered
 from agent.documents.replica import Replica

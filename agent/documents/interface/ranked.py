@@ -13,10 +13,10 @@ from typing import Final, NamedTuple
 from agent.core.crdt.document import Document
 from agent.core.replication.partitions import partition_of
 from agent.core.stored_names import DocumentPrefix, IndexName
-from agent.documents.cache import DocumentKey
+from agent.documents.interface.scans import documents_of_subject
+from agent.documents.keys import DocumentKey
 from agent.documents.replica import Replica, decode_version
 from agent.documents.scanner import Reader
-from agent.documents.scans import documents_of_subject
 from agent.documents.storage.batches import Term, name_hash, repeated_name_hash
 
 _PAGE: Final = (

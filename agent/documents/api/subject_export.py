@@ -13,15 +13,14 @@ from agent.core.crdt.document import Document
 from agent.core.crdt.entries import Entry, Kind
 from agent.core.crdt.partial import Selection
 from agent.core.replication.partitions import partition_of
-from agent.documents.cache import DocumentKey
+from agent.documents.api.extension import Extension
 from agent.documents.erasure.deletion import STEP_EVENTS, events_per_step, needs_steps
 from agent.documents.erasure.ownership import is_content, owned_documents, owns
-from agent.documents.extension import Extension
+from agent.documents.keys import DocumentKey, public
 from agent.documents.queries import Rendered, render
 from agent.documents.replica import Replica
 from agent.documents.scanner import Reader, Scanner
 from agent.documents.service import DocumentService
-from agent.documents.spread_ids import public
 from agent.documents.store import Need
 
 STEP_DOCUMENTS: Final = 16

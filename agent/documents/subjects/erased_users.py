@@ -19,12 +19,12 @@ from msgspec import Struct
 from agent.core.backoff import Backoff
 from agent.core.replication.partitions import PARTITIONS
 from agent.documents import damage
-from agent.documents.cache import DocumentKey
 from agent.documents.erasure.records import ErasureRequest, erasure_state
-from agent.documents.erasure.revocation import Issued
 from agent.documents.forwarding.forwarder import Forwarder, Operation
+from agent.documents.keys import DocumentKey
 from agent.documents.replica import ERASURES, Replica, decode_entry
 from agent.documents.service import DocumentService
+from agent.documents.subjects.revocation import Issued
 from agent.runtime.api.errors import ApiError
 from agent.runtime.log import Logger
 

@@ -4,9 +4,11 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, Protocol, TypeVar
 
 from agent.core.crdt.entries import EntryId
-from agent.documents.cache import DocumentKey
+from agent.documents.engine import backfill
+from agent.documents.indexes.definitions import CollectionIndex
+from agent.documents.keys import DocumentKey
 from agent.documents.replica import Replica, decode_version
-from agent.documents.storage.batches import Term
+from agent.documents.storage.batches import Term, name_hash
 from agent.documents.storage.database import Row
 
 T = TypeVar("T")

@@ -6,9 +6,11 @@ from typing import Final
 from agent.core.clocks.vector import Vector
 from agent.core.crdt.entries import Change
 from agent.core.replication.partitions import partition_of
-from agent.documents.cache import DocumentKey
+from agent.documents import id_scans
+from agent.documents.keys import DocumentKey
 from agent.documents.replica import decode_change
-from agent.documents.scanner import Reader
+from agent.documents.scanner import Reader, Scanner
+from agent.documents.storage.database import Row
 
 LOG_ROWS_MAX: Final = 50_000
 _LAST: Final = "\U0010ffff"
@@ -42,14 +44,6 @@ def documents_of_subject(reader: Reader, collection: str, subject: str, *, skipp
     else:
         rows = reader.query(_EACH_ENTRY, subject, collection)
     return {name for (name,) in rows if partition_of(name) != skipped}
-
-
-def has_entry_since(reader: Reader, collection: str, subject: str, stamp: int) -> bool:
-    """Format 1 has no column of stamps, so there any entry of the subject counts."""
-    select = "SELECT 1 FROM $entries WHERE {scope} AND subject = ? AND collection || '' = ?"
-    if not reader.is_partitioned:
-        return bool(reader.query(f"{select} LIMIT 1", subject, collection))
-    return bool(reader.query(f"{select} AND stamp >= ? LIMIT 1", subject, collection, stamp))
 
 
 def first_ids(reader: Reader, collection: str, ranges: Sequence[tuple[str, str]], limit: int) -> list[str]:

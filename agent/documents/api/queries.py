@@ -10,11 +10,11 @@ from msgspec.json import Decoder
 from agent.core.clocks.vector import merge
 from agent.documents import queries
 from agent.documents.api.requests import Requests, Response, envelope, path_name
-from agent.documents.cache import DocumentKey
+from agent.documents.engine import backfill
 from agent.documents.engine.jobs import Phase
 from agent.documents.forwarding.forwarder import Operation
-from agent.documents.indexes import backfill
 from agent.documents.indexes.planner import DocumentQuery, IndexRange, Place, encode_cursor, plan_query
+from agent.documents.keys import DocumentKey
 from agent.documents.queries import PAGE_BYTES, PREFETCH_DOCUMENTS, Rendered
 from agent.documents.replica import Replica
 from agent.documents.scanner import Reader, Scanner

@@ -17,10 +17,10 @@ from agent.core.crdt.document import Document
 from agent.core.crdt.editor import Editor
 from agent.core.crdt.entries import Entry, EntryId
 from agent.core.stored_names import DocumentPrefix
-from agent.documents.cache import DocumentKey
 from agent.documents.engine.jobs import Phase
 from agent.documents.erasure import records as erasure
 from agent.documents.forwarding.forwarder import Forwarder, Operation
+from agent.documents.keys import DocumentKey
 from agent.documents.queries import Rendered
 from agent.documents.replica import ERASURES, Replica, Write
 from agent.documents.service import DocumentService

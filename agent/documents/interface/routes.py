@@ -1,0 +1,16 @@
+"""How an application adds routes to the store.
+
+Its `Extension` lists `DocumentEndpoint`s. The store authorizes each request, and takes it to the owner of the partition that the `Layout`
+chooses. There the handler uses `Requests` to read or write at the request's consistency level, and adds the `envelope` to its response.
+A `Watcher` lets the client's own agent serve a route's long polls, and a `PlannedWrite` lets plain writes travel in batches.
+"""
+
+from agent.documents.api.endpoints import AFTER, API, CONSISTENCY, ID, LIMIT, PREFIX, WAIT, DocumentEndpoint
+from agent.documents.api.extension import Extension
+from agent.documents.api.record_writer import PlannedWrite
+from agent.documents.api.records import WriteRecord
+from agent.documents.api.requests import Requests, Response, envelope, fingerprint_of, path_name, wait_time, write_of
+from agent.documents.api.responses import DocumentWritten, Page, Served
+from agent.documents.api.watches import Watcher
+from agent.documents.consistency.levels import Consistency, ReadResult, Requirement
+from agent.documents.layout import Layout

@@ -1,0 +1,12 @@
+"""How an application takes part in the export and erasure of a subject, who is usually a user.
+
+The store handles the documents themselves. An application that keeps data elsewhere registers an `ExternalStore`. One that writes for a
+user token passes `guard_of` the request with the write, which refuses a token from before the user's erasure.
+"""
+
+from agent.documents.api.subjects import HAS_WRITTEN, WrittenQuery
+from agent.documents.erasure.recent import erased_since
+from agent.documents.erasure.records import erasure_state
+from agent.documents.subjects.erased_users import ErasedUsers
+from agent.documents.subjects.external import Due, ExternalStore, ExternalStores, Report
+from agent.documents.subjects.revocation import Issued, guard_of, parse_issued, token_user
