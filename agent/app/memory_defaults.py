@@ -11,8 +11,7 @@ from msgspec import Struct, structs
 from agent.cluster.consensus.config import ConsensusConfig
 from agent.core.objects.config import ObjectsConfig
 from agent.core.units import quantity
-from agent.documents.config import DocumentsConfig
-from agent.framework.config import Settings
+from agent.framework.config import DocumentsSection, Settings
 from agent.runtime.cgroup import OWN, ROOT, Cgroup
 
 MIB: Final = 1024 * 1024
@@ -57,7 +56,7 @@ def fit(settings: Settings, limit: int, in_file: Collection[str], in_environment
 
     The factor ignores sizes in the file: otherwise a reload that changed one would change others, which need a restart.
     """
-    defaults = Settings(consensus=ConsensusConfig(), objects=ObjectsConfig(), documents=DocumentsConfig())
+    defaults = Settings(consensus=ConsensusConfig(), objects=ObjectsConfig(), documents=DocumentsSection())
     paths = [path for path in COSTS if getattr(settings, path.partition(".")[0]) is not None and path not in in_environment]
     fixed = sum(attrgetter(path)(settings) * cost for path, cost in COSTS.items() if path in in_environment)
     scale = max((limit - _reserved(settings) - fixed) / sum(attrgetter(path)(defaults) * COSTS[path] for path in paths), SCALE_MIN)
@@ -73,7 +72,7 @@ def fit(settings: Settings, limit: int, in_file: Collection[str], in_environment
 
 def _reserved(settings: Settings) -> int:
     reserved = RESERVED + sum(size for name, size in RESERVED_FOR_SECTIONS.items() if getattr(settings, name) is not None)
-    if settings.documents is not None and settings.documents.personas.qdrant:
+    if settings.chat.qdrant:
         reserved += RESERVED_FOR_QDRANT
     if settings.consensus is not None and settings.consensus.hierarchy is not None and settings.consensus.role != "client":
         reserved += RESERVED_FOR_GLOBAL_STATE

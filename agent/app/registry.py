@@ -17,6 +17,7 @@ FEATURES: Final[tuple[FeatureSpec, ...]] = tuple(
         "prefetch",
         "objects",
         "documents",
+        "chat",
         "rooms",
         "scenes",
         "completions",

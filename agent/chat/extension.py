@@ -3,7 +3,6 @@
 from types import MappingProxyType
 from typing import Final
 
-from agent.chat import endpoints
 from agent.chat.conversations import branches
 from agent.chat.conversations.conversation_model import MESSAGES
 from agent.chat.conversations.stored_message import merge_versions
@@ -23,7 +22,6 @@ FORMER_MESSAGES_MAX: Final = 1000
 
 
 class ChatExtension(Extension):
-    apis = (endpoints.API,)
     watchers = MappingProxyType({"documents.get": PersonaWatcher, "conversations.changes": ConversationWatcher})
     indexes = MappingProxyType({COLLECTION: PersonaIndex})
 

@@ -1,11 +1,11 @@
-"""Settings for documents and personas."""
+"""Settings of the document store."""
 
 import re
 from typing import Final, Literal
 
 from msgspec import Struct
 
-from agent.core.units import Count, Duration, Positive, Size
+from agent.core.units import Duration, Positive, Size
 from agent.runtime.destinations.config import Destination
 
 Level = Literal["eventual", "causal", "bounded", "strong"]
@@ -37,23 +37,6 @@ class DocumentCollection(Struct, frozen=True, kw_only=True, forbid_unknown_field
     def index_fields(self) -> list[tuple[str, ...]]:
         fields = [(index,) if isinstance(index, str) else index for index in self.indexes]
         return list(dict.fromkeys(fields))
-
-
-class PersonasConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Retention and recall for personas, which are stored in the collection `personas`."""
-
-    memories_max: Positive = 1000
-    """Memories that a persona keeps about each user. Beyond it, that user's memory with the lowest recall score is dropped."""
-    messages_max: Count = 0
-    """Messages per conversation, or 0 to keep all. Beyond it, the oldest are dropped. `document_bytes_max` does not apply."""
-    erasure_fence: Duration = 0.0
-    """For this long after a user's erasure, such as `10m`, replies and memories about them are refused, unless they write again."""
-    half_life: Duration = 604_800.0
-    """The age at which a memory's recency counts half."""
-    qdrant: str = ""
-    """Moves similarity recall to Qdrant: a server's URL, or `local` for an in-memory index. Needs the `qdrant` extra."""
-    qdrant_api_key: str = ""
-    """The Qdrant server's API key."""
 
 
 class DocumentWebhook(Destination, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -102,8 +85,6 @@ class DocumentsConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     """Approximate memory for documents in use."""
     document_bytes_max: Size = 16 * 1024 * 1024
     """A write that grows a document beyond this size is refused."""
-    personas: PersonasConfig = PersonasConfig()
-    """Persona retention and recall."""
     webhooks: dict[str, DocumentWebhook] = {}
     """Receivers of changes, by name. The name identifies the stored progress."""
 

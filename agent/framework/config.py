@@ -5,6 +5,7 @@ from typing import Literal
 from msgspec import Struct
 
 from agent.chat.completions.config import CompletionsConfig
+from agent.chat.config import ChatConfig
 from agent.cluster.config import ClusterConfig
 from agent.cluster.consensus.config import ConsensusConfig
 from agent.control.config import ControlConfig
@@ -50,6 +51,13 @@ class Log(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     access: AccessLog = AccessLog()
 
 
+class DocumentsSection(DocumentsConfig, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Documents that every region can write. Set either `data` or `postgres`, unless `role` is `client`."""
+
+    personas: ChatConfig = ChatConfig()
+    """The former name of the section `chat`, which takes over these values."""
+
+
 class Settings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """The top level of the configuration file."""
 
@@ -84,8 +92,10 @@ class Settings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Replicated state, locks and elections. Disabled if unset."""
     objects: ObjectsConfig | None = None
     """The application object cache. Disabled if unset."""
-    documents: DocumentsConfig | None = None
-    """Geo-replicated documents and personas. Absent: disabled."""
+    documents: DocumentsSection | None = None
+    """Geo-replicated documents, which also hold personas and rooms. Absent: disabled."""
+    chat: ChatConfig = ChatConfig()
+    """Retention and recall for personas. Personas need only `documents`."""
     completions: CompletionsConfig | None = None
     """Personas as OpenAI-compatible models. Absent: disabled."""
     network: NetworkConfig | None = None

@@ -49,11 +49,11 @@ documents: # also personas and rooms
   data: /data/pilotfish/documents
   bind: 0.0.0.0:7951
   # profiles.sh sets the URLs of the profiles that are on. An empty one turns its feature off.
-  personas: { messages_max: 0, qdrant: "${QDRANT_URL:-}" }
   webhooks:
     kafka: { url: "${KAFKA_URL:-}", conversations: true, rooms: true }
     rabbitmq: { url: "${RABBITMQ_URL:-}", conversations: true, rooms: true }
     elasticsearch: { url: "${ELASTICSEARCH_URL:-}", conversations: true, rooms: true }
+chat: { messages_max: 0, qdrant: "${QDRANT_URL:-}" }
 access:
   anonymous: admin # both APIs listen on loopback
   audit: { url: "${AUDIT_URL:-}" }

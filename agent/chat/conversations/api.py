@@ -67,7 +67,7 @@ class ConversationApi:
         self._requests = requests
         self._service = requests.service
         self._replies = replies
-        self._keep = requests.service.config.personas.messages_max
+        self._keep = requests.config.messages_max
         self._changes = ConversationChanges(requests.service, scanner)
         self._pruner = Pruner(requests.service)
         requests.service.change_listeners.append(FollowUps(requests.service, self._pruner).on_commit)

@@ -22,7 +22,7 @@ def append_batch(editor: Editor, persona: str, batch: MessageImport, keep: int) 
             raise EditError(error.code, f"messages[{index}]: {error}") from None
         added += 1
     if added and 0 < keep < conversation.message_count(editor.document):
-        raise EditError("too_large", f"the conversation would exceed documents.personas.messages_max, {keep}; raise it, or set it to 0")
+        raise EditError("too_large", f"the conversation would exceed chat.messages_max, {keep}; raise it, or set it to 0")
     return added
 
 

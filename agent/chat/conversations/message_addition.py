@@ -64,7 +64,7 @@ class MessageRecords:
     def __init__(self, requests: ChatRequests, pruner: Pruner, replies: Replies) -> None:
         self.pruner = pruner
         self.replies = replies
-        self.config = requests.service.config.personas
+        self.config = requests.config
         self._service = requests.service
         self._layout = requests.layout
 

@@ -23,6 +23,7 @@ from uuid import NAMESPACE_OID, uuid5
 
 from qdrant_client import QdrantClient, models
 
+from agent.chat.config import ChatConfig
 from agent.chat.memories import memory_model
 from agent.chat.memories.memory_model import StoredMemory
 from agent.chat.personas import ids
@@ -93,10 +94,10 @@ def _floats(vector: bytes) -> list[float]:
 class QdrantIndex:
     """One Qdrant collection per store and vector size. Points hold a vector and hashes of names, but no text."""
 
-    def __init__(self, service: DocumentService) -> None:
+    def __init__(self, service: DocumentService, config: ChatConfig) -> None:
         self._service = service
         self._indexed: set[str] = set()
-        self._config = service.config.personas
+        self._config = config
         self._thread = ThreadPoolExecutor(1, "qdrant")
         self._following: dict[int, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._copied: dict[int, Copied] = {}

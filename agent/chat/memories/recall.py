@@ -102,6 +102,7 @@ def _users_of(query: RecallQuery) -> list[str | None]:
 class Recall:
     def __init__(self, requests: ChatRequests, scanner: Scanner, qdrant: "QdrantIndex | None") -> None:
         self._service = requests.service
+        self._config = requests.config
         self._layout = requests.layout
         self._scanner = scanner
         self._index_scans = IndexScans(requests, scanner)
@@ -134,7 +135,7 @@ class Recall:
 
     async def _part(self, query: PartQuery, peer: str) -> RecallPart:
         service = self._service
-        rankings = [Ranking(query.persona, user, query.now, service.config.personas.half_life) for user in query.users]
+        rankings = [Ranking(query.persona, user, query.now, self._config.half_life) for user in query.users]
         # The shared document is read first, so that a memory which is leaving it is found in at least one place.
         first = [shared_key(query.persona)] if partition_of(query.persona) in query.partitions else []
         shared = await service.inspect_each(first, read_stored)

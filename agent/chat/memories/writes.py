@@ -109,7 +109,7 @@ class Memories:
         self._layout = requests.layout
         self._forwarder = requests.forwarder
         self._scanner = scanner
-        self._config = requests.service.config.personas
+        self._config = requests.config
         self._retaining: WeakValueDictionary[tuple[str, str], asyncio.Lock] = WeakValueDictionary()
         self._forwarder.handle(_FIND, self._find_here)
         self._forwarder.handle(_WRITE, self._write_here)

@@ -9,10 +9,10 @@ from collections.abc import Awaitable, Callable, Collection
 from functools import partial
 from typing import Final, TypeVar
 
+from agent.chat.personas.layout import ChatRequests
 from agent.chat.personas.model import COLLECTION
 from agent.core.crdt.editor import EditError
 from agent.documents.interface.jobs import Replica
-from agent.documents.interface.routes import Requests
 from agent.documents.interface.subjects import HAS_WRITTEN, WrittenQuery, erased_since, token_user
 from agent.documents.keys import DocumentKey
 from agent.runtime.api.call import Call
@@ -37,7 +37,7 @@ def refuse_recently_erased(replica: Replica, users: Collection[str], fence_s: fl
             raise EditError(USER_ERASED, f"{user} has just been erased")
 
 
-async def _has_returned(requests: Requests, user: str, erased_at: float, deadline: float) -> bool:
+async def _has_returned(requests: ChatRequests, user: str, erased_at: float, deadline: float) -> bool:
     try:
         by_owner = await requests.scatter(HAS_WRITTEN, partial(WrittenQuery, COLLECTION, user, erased_at), deadline)
         return any(by_owner)
@@ -48,7 +48,7 @@ async def _has_returned(requests: Requests, user: str, erased_at: float, deadlin
 
 
 async def write_unless_erased(
-    requests: Requests,
+    requests: ChatRequests,
     call: Call,
     write: Callable[[Guard | None], Awaitable[T]],
     users: Collection[str],
@@ -56,7 +56,7 @@ async def write_unless_erased(
     owner: str = "",
 ) -> T:
     """Make a write about these users, which must run the guard that it is given. `owner` is the `USER` of a conversation `USER/…`."""
-    fence_s = requests.service.config.personas.erasure_fence
+    fence_s = requests.config.erasure_fence
     if not fence_s or not any(users) or token_user(call.plan):
         return await write(None)
     unchecked = set(filter(None, users))
@@ -68,7 +68,7 @@ async def write_unless_erased(
             if erased_at is None or (conversation is not None and _is_after_erasure(replica, conversation, user, owner)):
                 continue
             erased[user] = erased_at
-            raise EditError(USER_ERASED, f"{user} has just been erased, and has not written since; see documents.personas.erasure_fence")
+            raise EditError(USER_ERASED, f"{user} has just been erased, and has not written since; see chat.erasure_fence")
 
     while True:
         try:

@@ -11,6 +11,7 @@ from typing import Final, Literal, TypeVar
 
 from msgspec import Struct
 
+from agent.chat.config import ChatConfig
 from agent.chat.personas import ids
 from agent.chat.personas.model import COLLECTION
 from agent.chat.personas.ownership import indexing_conversation, move_progress
@@ -178,8 +179,13 @@ class PersonaLayout(Layout):
 
 
 class ChatRequests(Requests):
+    """The store's request handling, with the layout of personas and the settings of chat."""
+
     layout: PersonaLayout
 
-    def __init__(self, service: DocumentService, status: Status, consistency: Consistency, forwarder: Forwarder) -> None:
+    def __init__(
+        self, service: DocumentService, status: Status, consistency: Consistency, forwarder: Forwarder, config: ChatConfig | None = None
+    ) -> None:
         super().__init__(service, status, consistency, forwarder)
         self.layout = PersonaLayout(service, status, forwarder)
+        self.config = config or ChatConfig()

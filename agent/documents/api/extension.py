@@ -3,7 +3,7 @@
 The store imports no application. It receives a list of extensions when it is built, and every default below leaves a document plain.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from types import MappingProxyType
 
 from agent.core.crdt.entries import Entry
@@ -13,14 +13,11 @@ from agent.documents.hooks import StorageHooks
 from agent.documents.queries import Rendered
 from agent.documents.replica import Replica
 from agent.runtime.api.call import Call
-from agent.runtime.api.declaration import Api
 
 
 class Extension(StorageHooks[Replica]):
     """Has no state, so any thread may call it."""
 
-    apis: Sequence[Api[DocumentEndpoint]] = ()
-    """Further routes, which run at the owner of their partition."""
     watchers: Mapping[str, type[Watcher]] = MappingProxyType({})
     """By the handler of a route that can be watched."""
 

@@ -5,7 +5,6 @@ import secrets
 import traceback
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
-from itertools import chain
 from typing import Final
 from urllib.parse import quote
 
@@ -14,22 +13,21 @@ from msgspec import Struct
 from agent.core.crdt.conditions import Conditions
 from agent.core.http.head import RequestHead, parse_request_head
 from agent.core.replication.partitions import partition_of
-from agent.documents.api.endpoints import API, DocumentEndpoint
+from agent.documents.api.endpoints import DocumentEndpoint
 from agent.documents.api.extension import Extension
 from agent.documents.api.record_writer import RecordRoute, RecordWriter
 from agent.documents.api.records import WRITE_RECORDS, Declined, RecordSender
-from agent.documents.api.requests import Response, conditions_of, path_name, wait_time
+from agent.documents.api.requests import Requests, Response, conditions_of, path_name, wait_time
 from agent.documents.api.watches import Watches
 from agent.documents.changes.streams import ChangeStreams
 from agent.documents.forwarding.forwarder import Forwarder, Operation
 from agent.documents.forwarding.timeouts import serve_causes, timeout_error
 from agent.documents.keys import check_name
-from agent.documents.layout import Layout
-from agent.documents.service import DocumentService
 from agent.documents.store import NotOwnerError
 from agent.documents.subjects.external import ExternalStores
 from agent.runtime.api import wire
 from agent.runtime.api.call import BufferedCall, Call
+from agent.runtime.api.declaration import Api
 from agent.runtime.api.errors import NO, UNKNOWN, ApiError
 from agent.runtime.api.plan import CallPlan, Route, Sender
 from agent.runtime.api.server import ApiServer
@@ -91,20 +89,20 @@ def _head_with(conditions: Conditions) -> RequestHead:
 
 
 class Routes:
-    """`apis` holds the objects that the endpoints' handlers name. It is empty on a client, which has no `service` or `layout`."""
+    """Takes each request to the owner of its partition, and runs its handler there. A client has no `requests`."""
 
     def __init__(
         self,
         server: ApiServer,
         forwarder: Forwarder,
         streams: ChangeStreams,
-        service: DocumentService | None,
-        layout: Layout | None,
-        apis: Mapping[str, object],
+        requests: Requests | None,
         extensions: Sequence[Extension],
         log: Logger,
     ) -> None:
-        self._layout = layout
+        service = None if requests is None else requests.service
+        self._server = server
+        self._requests = requests
         self._heard_of_spreading = False
         self.external = ExternalStores(forwarder, service)
         watchers = {handler: kind for extension in extensions for handler, kind in extension.watchers.items()}
@@ -119,23 +117,24 @@ class Routes:
         self._warn_at: dict[str, float] = {}
         self._handlers: dict[str, Handler] = {}
         self._records = RecordSender(forwarder, self._start_task, log)
-        record_routes: dict[str, RecordRoute] = {}
-        declared = [API, *(api for extension in extensions for api in extension.apis)]
-        for declaration in declared:
-            server.mount_through(declaration, self._start)
-        for endpoint in chain.from_iterable(declaration.endpoints for declaration in declared):
-            route = server.router.route_of(endpoint)
-            assert route is not None
-            self._routes[endpoint.handler] = endpoint, route
-            if apis:
-                api, _, name = endpoint.handler.partition(".")
-                self._handlers[endpoint.handler] = getattr(apis[api], name)
-                if endpoint.has_records:
-                    record_routes[endpoint.handler] = RecordRoute(route.label, getattr(apis[api], f"plan_{name}"))
+        self._record_routes: dict[str, RecordRoute] = {}
         forwarder.handle(_REQUEST, self._serve_forwarded)
         if service is not None:
-            forwarder.handle(WRITE_RECORDS, RecordWriter(service, record_routes).write)
+            forwarder.handle(WRITE_RECORDS, RecordWriter(service, self._record_routes).write)
             serve_causes(forwarder, service)
+
+    def serve(self, api: Api[DocumentEndpoint], owners: Mapping[str, object]) -> None:
+        """Add routes. `owners` holds the objects that their handlers name, and is empty on a client."""
+        self._server.mount_through(api, self._start)
+        for endpoint in api.endpoints:
+            route = self._server.router.route_of(endpoint)
+            assert route is not None
+            self._routes[endpoint.handler] = endpoint, route
+            if owners:
+                owner, _, name = endpoint.handler.partition(".")
+                self._handlers[endpoint.handler] = getattr(owners[owner], name)
+                if endpoint.has_records:
+                    self._record_routes[endpoint.handler] = RecordRoute(route.label, getattr(owners[owner], f"plan_{name}"))
 
     def _start(self, endpoint: DocumentEndpoint, call: Call) -> None:
         if endpoint.is_live and self.watches.serve_from_memory(endpoint.handler, call):
@@ -235,7 +234,7 @@ class Routes:
 
     @property
     def _is_spread(self) -> bool:
-        return self._heard_of_spreading if self._layout is None else self._layout.is_spread
+        return self._heard_of_spreading if self._requests is None else self._requests.layout.is_spread
 
     def _spreading_extension(self, endpoint: DocumentEndpoint, call: Call) -> Extension | None:
         for extension in self._extensions:
@@ -311,21 +310,22 @@ class Routes:
 
     async def _handle_spreadable(self, endpoint: DocumentEndpoint, call: Call) -> Reply:
         """The sender may not know the layout, and a read that overlaps the start of spreading may have looked in the wrong place."""
-        assert self._service is not None and self._layout is not None
-        await self._layout.spread_if_unused()
-        was_spread = self._layout.is_spread
+        assert self._requests is not None
+        layout = self._requests.layout
+        await layout.spread_if_unused()
+        was_spread = layout.is_spread
         partition = self._partition_of(endpoint, call)
         if partition is not None and not self._forwarder.serves(partition):
-            await self._service.refresh()  # the sender may know more than this agent
+            await self._requests.service.refresh()  # the sender may know more than this agent
             return await self._dispatch(endpoint, call)
         is_read = endpoint.method == "GET" or endpoint.is_query
         try:
             reply = await self._run_handler(endpoint, call)
         except ApiError as error:
-            if was_spread == self._layout.is_spread or not (is_read or error.applied == NO):
+            if was_spread == layout.is_spread or not (is_read or error.applied == NO):
                 raise
             raise NotOwnerError from None
-        if is_read and was_spread != self._layout.is_spread:
+        if is_read and was_spread != layout.is_spread:
             raise NotOwnerError
         return reply
 

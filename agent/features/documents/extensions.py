@@ -3,7 +3,6 @@
 from typing import Final
 
 from agent.chat.extension import ChatExtension
-from agent.events.extension import EventExtension
 from agent.rooms.storage.extension import RoomExtension
 
-EXTENSIONS: Final = (ChatExtension(), RoomExtension(), EventExtension())
+EXTENSIONS: Final = (ChatExtension(), RoomExtension())

@@ -7,11 +7,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from agent.chat.personas.layout import ChatRequests
-from agent.chat.replies import token_batches
-from agent.chat.replies.live import Replies
-from agent.chat.replies.token_feeds import TokenFeeds
-from agent.chat.replies.token_source import TokenSource
+from agent.documents.api import endpoints
+from agent.documents.api.requests import Requests
 from agent.documents.api.routes import Routes
 from agent.documents.changes.broadcasts import Broadcasts
 from agent.documents.changes.streams import ChangeStreams
@@ -20,7 +17,6 @@ from agent.documents.config import DocumentsConfig
 from agent.documents.consistency.levels import Consistency
 from agent.documents.consistency.registers import Registers, Takeover
 from agent.documents.forwarding.forwarder import Forwarder
-from agent.documents.layout import Layout
 from agent.documents.replication.network import Advertisement, Network
 from agent.documents.scanner import Scanner
 from agent.documents.service import DocumentService
@@ -28,18 +24,17 @@ from agent.documents.stats import DocumentStats, ReplicaStatus
 from agent.documents.status import Status, client_status
 from agent.documents.storage.database import Database
 from agent.documents.store import JOINING, NotOwnerError
+from agent.events import endpoints as events
 from agent.features.api.spec import API
 from agent.features.cluster.spec import CLUSTER
 from agent.features.consensus.spec import GLOBAL_STATE, HIERARCHY, STATE
 from agent.features.control.spec import CONTROL
-from agent.features.documents import metrics
+from agent.features.documents import metrics, spec
 from agent.features.documents.extensions import EXTENSIONS
-from agent.features.documents.spec import CHANGE_STREAMS, DOCUMENT_FORWARDER, DOCUMENT_REQUESTS, DOCUMENTS, EXTERNAL_STORES, YJS_DOCUMENTS
 from agent.framework.feature import Feature
 from agent.framework.metrics import Families
 from agent.rooms.storage.documents import YjsDocuments
 from agent.runtime.api.errors import ApiError
-from agent.runtime.api.typed import TypedRoutes
 
 if TYPE_CHECKING:
     from agent.events.service import Webhooks
@@ -56,9 +51,8 @@ class DocumentsFeature(Feature):
     service: DocumentService | None = None
     """None on a client."""
     network: Network | None = None
-    _layout: Layout | None = None
+    _requests: Requests | None = None
     _subscriptions: Subscriptions | None = None
-    _replies: Replies | None = None
     _webhooks: "Webhooks | None" = None
 
     async def start(self) -> None:
@@ -88,28 +82,28 @@ class DocumentsFeature(Feature):
             )
         broadcasts = Broadcasts(self._forwarder, service, self._subscriptions, self.network)
         yjs = YjsDocuments(config, region, self._forwarder, self._streams, service, broadcasts)
-        if service is not None:
-            apis |= self._conversation_apis(service, broadcasts)
-        server = agent.require(API)
-        routes = Routes(server, self._forwarder, self._streams, service, self._layout, apis, EXTENSIONS, agent.log)
-        routes.watches.feeds["replies.follow"] = TokenFeeds(self._forwarder).park
-        TypedRoutes(server, token_batches.API, self._forwarder, agent.log)
-        agent.provide(EXTERNAL_STORES, routes.external)
-        agent.provide(DOCUMENT_FORWARDER, self._forwarder)
-        agent.provide(CHANGE_STREAMS, self._streams)
-        agent.provide(YJS_DOCUMENTS, yjs)
+        routes = Routes(agent.require(API), self._forwarder, self._streams, self._requests, EXTENSIONS, agent.log)
+        routes.serve(endpoints.API, apis)
+        routes.serve(events.API, apis)
+        agent.provide(spec.DOCUMENT_ROUTES, routes)
+        agent.provide(spec.BROADCASTS, broadcasts)
+        agent.provide(spec.EXTERNAL_STORES, routes.external)
+        agent.provide(spec.DOCUMENT_FORWARDER, self._forwarder)
+        agent.provide(spec.CHANGE_STREAMS, self._streams)
+        agent.provide(spec.YJS_DOCUMENTS, yjs)
 
     def started(self) -> None:
         self._forwarder.is_starting = False
 
     async def _start_store(self, service: DocumentService, scanner: Scanner) -> dict[str, object]:
-        from agent.chat.search.message_search import MessageSearch
-        from agent.chat.spreading.mover import Mover
+        """Returns the request handlers, which a client never imports."""
+        from agent.documents.api.documents import DocumentApi
+        from agent.documents.api.queries import QueryApi
         from agent.documents.api.subjects import SubjectApi
         from agent.documents.upkeep.periodic import Upkeep
-        from agent.features.documents.store_apis import document_apis
+        from agent.events.resend import ResendApi
 
-        agent, config, index = self.agent, service.config, None
+        agent, config = self.agent, service.config
         sys.setswitchinterval(SWITCH_INTERVAL_S)
         status = self._status = Status(service)
         self._scanner = scanner
@@ -124,38 +118,27 @@ class DocumentsFeature(Feature):
         self._spawn(self._upkeep.run())
         if config.servers:
             self._spawn(self._follow_commits(service))
-        if config.personas.qdrant:
-            from agent.chat.memories.qdrant import QdrantIndex
-
-            index = QdrantIndex(service)
-            service.copies_are_current = index.has_followed
-            self._spawn(index.run())
         if config.webhooks:
             from agent.events.service import Webhooks
 
             self._webhooks = Webhooks(service, status, scanner, self._forwarder)
             self._spawn(self._webhooks.run())
-        agent.provide(DOCUMENTS, service)
+        agent.provide(spec.DOCUMENTS, service)
         self._subscriptions = Subscriptions(service, scanner, self._forwarder)
         if control := agent.get(CONTROL):
             control.report("documents", lambda: status.report() if service.state.leads or service.storage_error else None)
         self._consistency = Consistency(service, status, self._forwarder, *self._registers())
-        requests = self._requests = ChatRequests(service, status, self._consistency, self._forwarder)
-        agent.provide(DOCUMENT_REQUESTS, requests)
-        self._layout = requests.layout
-        self._spawn(Mover(requests, scanner).run())
-        self._spawn(MessageSearch(service, scanner).rebuild())
+        requests = self._requests = Requests(service, status, self._consistency, self._forwarder)
+        agent.provide(spec.DOCUMENT_REQUESTS, requests)
+        agent.provide(spec.DOCUMENT_SCANNER, scanner)
         subjects = SubjectApi(requests, scanner, EXTENSIONS)
         self._spawn(subjects.resume_erasures())
-        return {"subjects": subjects, **document_apis(requests, scanner, self._upkeep, index)}
-
-    def _conversation_apis(self, service: DocumentService, broadcasts: Broadcasts) -> dict[str, object]:
-        from agent.features.documents.store_apis import conversation_apis
-
-        self._replies = Replies(service, broadcasts)
-        TokenSource(self._forwarder, self._replies)
-        token_batches.serve_batches(self._forwarder, self._replies)
-        return conversation_apis(self._requests, self._scanner, self._replies)
+        return {
+            "documents": DocumentApi(requests, self._upkeep),
+            "queries": QueryApi(requests, scanner),
+            "subjects": subjects,
+            "webhooks": ResendApi(requests, scanner),
+        }
 
     def _spawn(self, work: Coroutine[object, object, None]) -> None:
         self._tasks.append(asyncio.create_task(work))
@@ -246,8 +229,6 @@ class DocumentsFeature(Feature):
         if self.service is not None and self._tasks:
             await self._upkeep.depart()
         self._streams.stop()
-        if self._replies is not None:
-            self._replies.stop()
         await self._forwarder.finish()
         for task in self._tasks:
             task.cancel()

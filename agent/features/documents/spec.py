@@ -6,8 +6,11 @@ from agent.framework.spec import FeatureSpec, PeerPort, ServiceKey
 
 if TYPE_CHECKING:
     from agent.documents.api.requests import Requests
+    from agent.documents.api.routes import Routes
+    from agent.documents.changes.broadcasts import Broadcasts
     from agent.documents.changes.streams import ChangeStreams
     from agent.documents.forwarding.forwarder import Forwarder
+    from agent.documents.scanner import Scanner
     from agent.documents.service import DocumentService
     from agent.documents.subjects.external import ExternalStores
     from agent.rooms.storage.documents import YjsDocuments
@@ -15,7 +18,10 @@ if TYPE_CHECKING:
 DOCUMENTS: "ServiceKey[DocumentService]" = ServiceKey("documents")
 """Published in `start`, unless the agent is a client."""
 DOCUMENT_REQUESTS: "ServiceKey[Requests]" = ServiceKey("document_requests")
+DOCUMENT_SCANNER: "ServiceKey[Scanner]" = ServiceKey("document_scanner")
 """For features that serve their own operations at a partition's owner. Published like `DOCUMENTS`."""
+DOCUMENT_ROUTES: "ServiceKey[Routes]" = ServiceKey("document_routes")
+BROADCASTS: "ServiceKey[Broadcasts]" = ServiceKey("broadcasts")
 DOCUMENT_FORWARDER: "ServiceKey[Forwarder]" = ServiceKey("document_forwarder")
 CHANGE_STREAMS: "ServiceKey[ChangeStreams]" = ServiceKey("change_streams")
 EXTERNAL_STORES: "ServiceKey[ExternalStores]" = ServiceKey("external_stores")
@@ -33,7 +39,6 @@ SPEC = FeatureSpec(
     env={f"PILOTFISH_DOCUMENTS_{field.upper()}": ("documents", field) for field in ("data", "postgres", "bind", "advertise")},
     secrets=(
         "documents.postgres",
-        "documents.personas.qdrant_api_key",
         "documents.webhooks.*.secret",
         "documents.webhooks.*.url",
         "documents.webhooks.*.kafka_options.*",

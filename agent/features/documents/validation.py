@@ -18,7 +18,7 @@ Problems = Iterator[tuple[str, str]]
 def validate(settings: Settings) -> list[tuple[str, str]]:
     config = settings.documents
     assert config is not None
-    problems = [*_storage(config, settings), *_replication(config, settings), *_personas(config), *_webhooks(config)]
+    problems = [*_storage(config, settings), *_replication(config, settings), *_webhooks(config)]
     for name, policy in config.collections.items():
         problems += [(f"documents.collections.{name}{field}", text) for field, text in _collection(name, policy, settings)]
     return problems
@@ -75,16 +75,6 @@ def _replication(config: DocumentsConfig, settings: Settings) -> Problems:
             yield f"documents.{field}", f"found {seconds:g}s, expected at least 1s"
     if "/" in settings.agent.region:
         yield "agent.region", f"found {settings.agent.region!r}, expected a name without a slash, which `documents` requires"
-
-
-def _personas(config: DocumentsConfig) -> Problems:
-    qdrant = config.personas.qdrant
-    if not config.personas.half_life:
-        yield "documents.personas.half_life", "found 0, expected a positive duration"
-    if qdrant and qdrant != "local" and not qdrant.startswith(("http://", "https://")):
-        yield "documents.personas.qdrant", f"found {qdrant!r}, expected local or an http(s) URL"
-    elif qdrant and find_spec("qdrant_client") is None:
-        yield "documents.personas.qdrant", "needs the Qdrant client: install Pilotfish with its `qdrant` extra"
 
 
 def _webhooks(config: DocumentsConfig) -> Problems:

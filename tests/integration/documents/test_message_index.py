@@ -20,6 +20,7 @@ from agent.chat import (
     postings,
 )
 from agent.chat.api import PersonaApi
+from agent.chat.config import ChatConfig
 from agent.chat.conversations.api import ConversationApi
 from agent.chat.conversations.user_chats import UserChatApi
 from agent.chat.index import PersonaIndex
@@ -32,7 +33,6 @@ from agent.core import words
 from agent.core.crdt.editor import EditError
 from agent.core.replication.partitions import partition_of
 from agent.documents.api.subjects import SubjectApi
-from agent.documents.config import PersonasConfig
 from agent.documents.consistency.levels import Consistency
 from agent.documents.engine import backfill
 from agent.documents.engine.jobs import Phase
@@ -105,10 +105,10 @@ class Chats:
 
 
 @asynccontextmanager
-async def chats_in(database, **settings):
+async def chats_in(database, config=None, **settings):
     async with running(database, **settings) as service:
         status, forwarder, scanner = Status(service), Forwarder(service, None, service.stats, Mock()), Scanner(service, [database])
-        requests = ChatRequests(service, status, Consistency(service, status, forwarder, None), forwarder)
+        requests = ChatRequests(service, status, Consistency(service, status, forwarder, None), forwarder, config)
         Mover(requests, scanner)
         await requests.layout.spread_if_unused()
         try:
@@ -153,7 +153,7 @@ def test_search_agrees_with_the_messages(tmp_path, monkeypatch):
 @pytest.mark.parametrize("engine", ["sqlite", pytest.param("postgres", marks=pytest.mark.slow)])
 def test_removed_text_leaves_the_index(engine, tmp_path):
     async def scenario(database):
-        async with chats_in(database, personas=PersonasConfig(messages_max=3)) as chats:
+        async with chats_in(database, config=ChatConfig(messages_max=3)) as chats:
 
             async def assert_removes(word, removal):
                 assert await chats.search("ann", word)
@@ -279,7 +279,7 @@ def test_cached_memories_are_recalled_like_stored_ones(tmp_path, monkeypatch):
             yield page
 
     async def scenario():
-        async with chats_in(SqliteDatabase(tmp_path, "agent"), personas=PersonasConfig(memories_max=8)) as chats:
+        async with chats_in(SqliteDatabase(tmp_path, "agent"), config=ChatConfig(memories_max=8)) as chats:
 
             async def recall(**query):
                 response = await chats.personas.recall(call("mira", user="ann", limit=5, **query))

@@ -8,13 +8,14 @@ from unittest.mock import Mock
 import pytest
 from pycrdt import Doc, Text
 
+from agent.chat.config import ChatConfig
 from agent.chat.memories import memory_model
 from agent.core.crdt.editor import Editor
 from agent.core.replication.partitions import partition_of
 from agent.documents.changes.broadcasts import Broadcasts
 from agent.documents.changes.streams import ChangeStreams
 from agent.documents.changes.subscriptions import Subscriptions
-from agent.documents.config import DocumentsConfig, PersonasConfig
+from agent.documents.config import DocumentsConfig
 from agent.documents.forwarding.forwarder import Forwarder
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import Write
@@ -124,8 +125,8 @@ def test_index_is_filled_again_after_qdrant_lost_data(tmp_path, lost):
 
     async def scenario():
         database, vector = SqliteDatabase(tmp_path, "agent"), memory_model.pack([1.0])
-        async with running(database, personas=PersonasConfig(qdrant="local")) as service, asyncio.timeout(120):
-            index = QdrantIndex(service)
+        async with running(database) as service, asyncio.timeout(120):
+            index = QdrantIndex(service, ChatConfig(qdrant="local"))
 
             async def remember(persona, name):
                 write = partial(memory_model.write, memory=memory_model.Memory(name, "text", 0.5, 0, None), vector=vector)
@@ -150,8 +151,8 @@ def test_index_drops_vectors_of_removed_memories(tmp_path):
 
     async def scenario():
         database, vector = SqliteDatabase(tmp_path, "agent"), memory_model.pack([1.0])
-        async with running(database, personas=PersonasConfig(qdrant="local")) as service, asyncio.timeout(120):
-            index = QdrantIndex(service)
+        async with running(database) as service, asyncio.timeout(120):
+            index = QdrantIndex(service, ChatConfig(qdrant="local"))
             for name in "ab":
                 write = partial(memory_model.write, memory=memory_model.Memory(name, "text", 0.5, 0, name), vector=vector)
                 await service.write(memory_model.own_key("mira", name), Write(write))
@@ -170,11 +171,11 @@ def test_payload_indexes_are_created_after_an_interrupted_attempt(tmp_path):
     from agent.chat.memories.qdrant import QdrantIndex
 
     async def scenario():
-        async with running(SqliteDatabase(tmp_path, "agent"), personas=PersonasConfig(qdrant="local")) as service:
-            index = QdrantIndex(service)
+        async with running(SqliteDatabase(tmp_path, "agent")) as service:
+            index = QdrantIndex(service, ChatConfig(qdrant="local"))
             await index._call(partial(index._cursor, "replica", 0))
             await index._call(partial(index._create_for_vectors, 1))  # the local mode creates no payload indexes
-            index._config = PersonasConfig(qdrant="http://qdrant")
+            index._config = ChatConfig(qdrant="http://qdrant")
             index._client.create_payload_index = create = Mock()
             await index._call(partial(index._copy, [], []))
             assert [call.args[1] for call in create.call_args_list] == ["owner", "user"]

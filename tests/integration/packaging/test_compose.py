@@ -116,7 +116,7 @@ def test_agents_have_no_destinations_and_no_warnings_without_profiles(services: 
     loaded = read(DOCKER / "etc" / "agent.yaml", services["eu-1-agent"]["environment"])
     documents, access = loaded.settings.documents, loaded.settings.access
     assert documents is not None and access is not None
-    assert (documents.webhooks, documents.personas.qdrant, access.audit, loaded.warnings) == ({}, "", None, [])
+    assert (documents.webhooks, loaded.settings.chat.qdrant, access.audit, loaded.warnings) == ({}, "", None, [])
 
 
 def test_agents_start_after_every_profiles_job(services: dict[str, Any]) -> None:

@@ -6,7 +6,6 @@ from typing import Final, TypedDict
 from agent.core.units import Count
 from agent.documents.api.endpoints import API as DOCUMENT_API
 from agent.documents.api.endpoints import DocumentEndpoint
-from agent.documents.api.extension import Extension
 
 
 class ResendProgress(TypedDict):
@@ -19,6 +18,4 @@ _ENDPOINTS: Final = (
     DocumentEndpoint("GET", "webhooks/{name}/resend", "webhooks.progress", summary="Check a resend", response=ResendProgress),
 )
 
-
-class EventExtension(Extension):
-    apis = (replace(DOCUMENT_API, endpoints=_ENDPOINTS),)
+API: Final = replace(DOCUMENT_API, endpoints=_ENDPOINTS)

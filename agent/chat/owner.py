@@ -1,0 +1,61 @@
+"""Builds the parts of chat that run on an agent that stores documents: the request handlers, and the background work."""
+
+import asyncio
+from typing import TYPE_CHECKING
+
+from agent.chat.api import PersonaApi
+from agent.chat.config import ChatConfig
+from agent.chat.conversations.api import ConversationApi
+from agent.chat.conversations.user_chats import UserChatApi
+from agent.chat.memories.recall import Recall
+from agent.chat.memories.writes import Memories
+from agent.chat.personas.layout import ChatRequests
+from agent.chat.personas.relationships import Relationships
+from agent.chat.replies import token_batches
+from agent.chat.replies.api import ReplyApi
+from agent.chat.replies.live import Replies
+from agent.chat.replies.token_source import TokenSource
+from agent.chat.search.context_api import ContextApi
+from agent.chat.search.message_search import MessageSearch
+from agent.chat.spreading.mover import Mover
+from agent.documents.interface.changes import Broadcasts
+from agent.documents.interface.routes import Requests
+from agent.documents.interface.scans import Scanner
+
+if TYPE_CHECKING:
+    from agent.chat.memories.qdrant import QdrantIndex
+
+
+class ChatOwner:
+    def __init__(self, config: ChatConfig, store: Requests, scanner: Scanner, broadcasts: Broadcasts) -> None:
+        service = store.service
+        requests = ChatRequests(service, store.status, store.consistency, store.forwarder, config)
+        store.layout = requests.layout  # the document API reaches conversations too
+        search = MessageSearch(service, scanner)
+        self._tasks = [asyncio.create_task(Mover(requests, scanner).run()), asyncio.create_task(search.rebuild())]
+        recall = Recall(requests, scanner, self._start_qdrant(requests) if config.qdrant else None)
+        self._replies = Replies(service, broadcasts)
+        TokenSource(store.forwarder, self._replies)
+        token_batches.serve_batches(store.forwarder, self._replies)
+        self.handlers: dict[str, object] = {
+            "personas": PersonaApi(requests, Memories(requests, scanner), recall, Relationships(requests, scanner)),
+            "context": ContextApi(requests, scanner, search, recall),
+            "conversations": ConversationApi(requests, scanner, self._replies),
+            "replies": ReplyApi(requests, self._replies),
+            "chats": UserChatApi(requests, scanner),
+        }
+        """The objects that `endpoints` names."""
+
+    def _start_qdrant(self, requests: ChatRequests) -> "QdrantIndex":
+        from agent.chat.memories.qdrant import QdrantIndex
+
+        index = QdrantIndex(requests.service, requests.config)
+        requests.service.copies_are_current = index.has_followed
+        self._tasks.append(asyncio.create_task(index.run()))
+        return index
+
+    async def stop(self) -> None:
+        self._replies.stop()
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)

@@ -1,0 +1,1 @@
+"""Personas, their conversations and memories, stored as documents."""

@@ -1,0 +1,39 @@
+"""Serves personas, conversations and live replies through the document store's routes."""
+
+from typing import TYPE_CHECKING
+
+from agent.chat import endpoints
+from agent.chat.replies import token_batches
+from agent.chat.replies.token_feeds import TokenFeeds
+from agent.features.api.spec import API
+from agent.features.documents.spec import BROADCASTS, DOCUMENT_FORWARDER, DOCUMENT_REQUESTS, DOCUMENT_ROUTES, DOCUMENT_SCANNER
+from agent.framework.feature import Feature
+from agent.runtime.api.typed import TypedRoutes
+
+if TYPE_CHECKING:
+    from agent.chat.owner import ChatOwner
+
+
+class ChatFeature(Feature):
+    _owner: "ChatOwner | None" = None
+    """None on a client, which forwards its requests and never imports their handlers."""
+
+    async def start(self) -> None:
+        """It awaits nothing, and follows the store in the registry, so no forwarded request finds the store without the personas."""
+        agent = self.agent
+        forwarder = agent.require(DOCUMENT_FORWARDER)
+        if requests := agent.get(DOCUMENT_REQUESTS):
+            from agent.chat.owner import ChatOwner
+
+            self._owner = ChatOwner(agent.settings.chat, requests, agent.require(DOCUMENT_SCANNER), agent.require(BROADCASTS))
+        routes = agent.require(DOCUMENT_ROUTES)
+        routes.serve(endpoints.API, self._owner.handlers if self._owner else {})
+        routes.watches.feeds["replies.follow"] = TokenFeeds(forwarder).park
+        TypedRoutes(agent.require(API), token_batches.API, forwarder, agent.log)
+
+    async def abort(self) -> None:
+        await self.stop()
+
+    async def stop(self) -> None:
+        if self._owner is not None:
+            await self._owner.stop()
