@@ -13,9 +13,7 @@ That SDK has no scene API. It reads and writes the keys of format 1 through the 
 Every other request, and every request for a scene that is not in documents, goes to the key-value store unchanged.
 """
 
-import asyncio
 import re
-import traceback
 from collections.abc import Awaitable, Callable
 from functools import partial
 from hashlib import blake2b
@@ -28,10 +26,11 @@ from msgspec.structs import astuple
 from agent.core.machine import commands as c
 from agent.core.machine.records import Record
 from agent.runtime.api.call import BufferedCall, Call
-from agent.runtime.api.errors import NO, UNKNOWN, ApiError, bad
+from agent.runtime.api.errors import NO, ApiError, bad
 from agent.runtime.api.json_bytes import from_base64, to_base64
 from agent.runtime.api.plan import Route
 from agent.runtime.api.router import Handler, Router
+from agent.runtime.api.tasks import RequestTasks
 from agent.runtime.api.typed import well_formed
 from agent.runtime.log import Logger
 from agent.scenes.inline import event_key
@@ -90,8 +89,7 @@ class KeyRequests:
     def __init__(self, router: Router, scope: str, scenes: Scenes, ordering: Ordering, log: Logger) -> None:
         self._scenes = scenes
         self._store = ordering.store
-        self._log = log
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = RequestTasks(log)
         for method, path, recognize in (
             ("GET", b"/v1/kv", self._recognize_read),
             ("DELETE", b"/v1/kv", self._recognize_delete),
@@ -102,8 +100,7 @@ class KeyRequests:
             route.handler = partial(self._handle, recognize, route.handler)
 
     def stop(self) -> None:
-        for task in self._tasks:
-            task.cancel()
+        self._tasks.stop()
 
     def _handle(self, recognize: Callable[[Call], _Request | None], handler: Handler, owner: Any, call: Call) -> None:
         is_from_agent = isinstance(call, BufferedCall)  # an agent without a replica reads the keys themselves
@@ -111,25 +108,17 @@ class KeyRequests:
         if request is None:
             handler(owner, call)
             return
-        task = asyncio.create_task(self._respond(request, call, partial(handler, owner, call)))
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        answer = partial(self._answer, request, call, partial(handler, owner, call))
+        self._tasks.start(call, answer, is_read=call.plan.method == "GET", ends_with_client=False)
 
-    async def _respond(self, request: _Request, call: Call, use_keys: Callable[[], None]) -> None:
+    async def _answer(self, request: _Request, call: Call, use_keys: Callable[[], None]) -> None:
         deadline = self._store.now() + call.plan.timeout_s
         scene = self._scenes.open(request.scene)
-        is_read = call.plan.method == "GET"
-        try:
-            view = await scene.view_in_documents(deadline, check_hidden=is_read)
-            if view is None:
-                use_keys()
-            else:
-                call.answer(await request.translate(scene, view, call, deadline))
-        except ApiError as error:
-            call.fail(error)
-        except Exception:
-            self._log.error("api_request_failed", route=call.plan.route.label, text=traceback.format_exc())
-            call.fail(ApiError(500, "internal", "the request failed; see the agent's log", NO if is_read else UNKNOWN))
+        view = await scene.view_in_documents(deadline, check_hidden=call.plan.method == "GET")
+        if view is None:
+            use_keys()
+        else:
+            call.answer(await request.translate(scene, view, call, deadline))
 
     def _recognize_read(self, call: Call) -> _Request | None:
         parameters = call.plan.parameters

@@ -1,9 +1,8 @@
 """Serves routes with asynchronous handlers, which receive a decoded body and return their response."""
 
-import asyncio
 import re
-import traceback
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -11,14 +10,12 @@ from msgspec import Struct
 
 from agent.runtime.api.call import Call
 from agent.runtime.api.declaration import Api, Endpoint
-from agent.runtime.api.errors import NO, UNKNOWN, ApiError, bad
-from agent.runtime.api.plan import TIMEOUT_S_MAX
+from agent.runtime.api.errors import NO, ApiError, bad
 from agent.runtime.api.server import ApiServer
+from agent.runtime.api.tasks import RequestTasks
 from agent.runtime.api.user_request import TOKEN_PARAMETER
 from agent.runtime.log import Logger
 
-GRACE_S: Final = 0.5
-"""Lets a handler report which step ran out of time."""
 _ERROR_STATUSES: Final = (400, 403, 404, 409, 410, 413, 422, 429, 503, 504, 507)
 _SURROGATES: Final = re.compile(rb"\\(?:\\|ud[89ab][0-9a-f]{2}\\ud[c-f][0-9a-f]{2}|(ud[89a-f][0-9a-f]{2}))", re.IGNORECASE)
 _COMMON_PARAMETERS: Final = frozenset({"timeout", "scope", TOKEN_PARAMETER})
@@ -56,20 +53,18 @@ def _refuse_unknown_parameters(endpoint: TypedEndpoint, call: Call) -> None:
 
 
 class TypedRoutes:
-    """Runs each handler in a task with a deadline, and refuses undeclared query parameters.
+    """Decodes each request for its handler, and refuses undeclared query parameters.
 
     A read is cancelled when its client disconnects. A write runs to its end, so that it is not left half done.
     """
 
     def __init__(self, server: ApiServer, api: Api[TypedEndpoint], owner: object, log: Logger, scope: str = "") -> None:
         self._owner = owner
-        self._log = log
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = RequestTasks(log)
         server.mount_through(api, self._start, scope)
 
     def stop(self) -> None:
-        for task in self._tasks:
-            task.cancel()
+        self._tasks.stop()
 
     def _start(self, endpoint: TypedEndpoint, call: Call) -> None:
         plan = call.plan
@@ -80,30 +75,15 @@ class TypedRoutes:
         arguments: tuple[object, ...] = ()
         if endpoint.body is not None:
             arguments = (call.read_body(msgspec.json.Decoder(endpoint.body)),)
-        limit_s = plan.timeout_s + plan.seconds("wait", 0.0, TIMEOUT_S_MAX) + GRACE_S
-        task = asyncio.create_task(self._respond(endpoint, call, arguments, limit_s))
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        is_read = endpoint.method == "GET"
+        self._tasks.start(call, partial(self._answer, endpoint, call, arguments), is_read=is_read, ends_with_client=is_read)
 
-        def cancel() -> None:
-            task.cancel()
-
-        if endpoint.method == "GET":
-            call.on_gone = cancel
-
-    async def _respond(self, endpoint: TypedEndpoint, call: Call, arguments: tuple[object, ...], limit_s: float) -> None:
-        applied = NO if endpoint.method == "GET" else UNKNOWN
+    async def _answer(self, endpoint: TypedEndpoint, call: Call, arguments: tuple[object, ...]) -> None:
         try:
-            async with asyncio.timeout(limit_s):
-                response = await endpoint.handler(self._owner, call, *arguments)
-            if response is not None:
-                call.answer(response)
+            response = await endpoint.handler(self._owner, call, *arguments)
         except ApiError as error:
-            if applied == NO:
+            if endpoint.method == "GET":
                 error.applied = NO
-            call.fail(error)
-        except TimeoutError:
-            call.fail(ApiError(504, "timeout", "the request did not complete in time", applied))
-        except Exception:
-            self._log.error("api_request_failed", route=call.plan.route.label, text=traceback.format_exc())
-            call.fail(ApiError(500, "internal", "the request failed; see the agent's log", applied))
+            raise
+        if response is not None:
+            call.answer(response)
