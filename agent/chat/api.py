@@ -2,7 +2,6 @@
 
 import asyncio
 import time
-from collections.abc import Awaitable
 from functools import partial
 from typing import Final
 
@@ -12,7 +11,7 @@ from agent.chat.memories import memory_model
 from agent.chat.memories.recall import Recall
 from agent.chat.memories.writes import Memories
 from agent.chat.personas import ids, model
-from agent.chat.personas.erasure_fence import Guard, write_unless_erased
+from agent.chat.personas.erasure_fence import ErasureFence
 from agent.chat.personas.layout import ChatRequests
 from agent.chat.personas.relationships import Relationships
 from agent.chat.personas.request_names import new_id, persona_name, required_id
@@ -21,7 +20,8 @@ from agent.core.clocks.vector import merge
 from agent.core.crdt.document import Document
 from agent.core.crdt.editor import Editor
 from agent.core.crdt.render import Renderer
-from agent.documents.interface.routes import ReadResult, Response, envelope, write_of
+from agent.documents.interface.jobs import Write
+from agent.documents.interface.routes import Response, envelope, write_of
 from agent.documents.interface.service import Versioned
 from agent.documents.interface.subjects import token_user
 from agent.documents.keys import DocumentKey, check_name
@@ -70,13 +70,10 @@ class PersonaApi:
         memory_id = new.id or new_id(call)
         memory = memory_model.Memory(memory_id, new.content, new.importance, time.time(), new.user, metadata=_checked(new.metadata))
         vector = memory_model.pack(new.embedding)
-        write = write_of(call, Editor.delete, new.user or "")
-        remember = partial(self._memories.remember, persona_name(call), memory, vector, is_new=new.id is None)
-
-        def store(fence: Guard | None) -> Awaitable[ReadResult[None]]:
-            return self._consistency.write(key, required, partial(remember, write.guarded_by(fence), required.deadline))
-
-        served = await write_unless_erased(self._requests, call, store, [new.user or ""])
+        fence = ErasureFence(self._requests, call, [new.user or ""])
+        write = write_of(call, Editor.delete, new.user or "").guarded_by(fence.check)
+        remember = partial(self._memories.remember, persona_name(call), memory, vector, write, required.deadline, is_new=new.id is None)
+        served = await fence.run(partial(self._consistency.write, key, required, remember))
         return {"id": memory.id, **envelope(served, required)}
 
     async def forget(self, call: Call) -> Response:
@@ -97,25 +94,28 @@ class PersonaApi:
         user = token_user(call.plan)
         id_prefix = f"{user}/" if user else ""  # a token forgets in bulk only what it may forget singly
         forgotten: set[str] = set()
-
-        async def forget_all() -> Versioned[None]:
-            versions: list[dict[str, int]] = []
-            spared = 0
-            while True:
-                limit = FORGET_BATCH + 2 * spared  # doubling passes any number of spared memories in a few rounds
-                query = model.RecallQuery(limit, user=selection.user, lore=selection.lore, where=selection.where)
-                recalled, version, _ = await self._recall.recall(persona, query, required.deadline)
-                memories = [memory for memory in recalled if memory.id.startswith(id_prefix)]
-                spared = len(recalled) - len(memories)
-                if not memories and spared < limit:
-                    return Versioned(None, merge(version, *versions))
-                del memories[FORGET_BATCH:]
-                deletions = (self._memories.forget_recalled(persona, memory, write, required.deadline) for memory in memories)
-                versions.extend(written.version for written in await asyncio.gather(*deletions))
-                forgotten.update(memory.id for memory in memories)
-
+        forget_all = partial(self._forget_all, persona, selection, id_prefix, write, forgotten, required.deadline)
         served = await self._consistency.write(key, required, forget_all)
         return {"forgotten": len(forgotten), **envelope(served, required)}
+
+    async def _forget_all(
+        self, persona: str, selection: model.MemorySelection, id_prefix: str, write: Write, forgotten: set[str], deadline: float
+    ) -> Versioned[None]:
+        """Forget the selected memories whose IDs have the prefix, and add their IDs to `forgotten`."""
+        versions: list[dict[str, int]] = []
+        spared = 0
+        while True:
+            limit = FORGET_BATCH + 2 * spared  # doubling passes any number of spared memories in a few rounds
+            query = model.RecallQuery(limit, user=selection.user, lore=selection.lore, where=selection.where)
+            recalled, version, _ = await self._recall.recall(persona, query, deadline)
+            memories = [memory for memory in recalled if memory.id.startswith(id_prefix)]
+            spared = len(recalled) - len(memories)
+            if not memories and spared < limit:
+                return Versioned(None, merge(version, *versions))
+            del memories[FORGET_BATCH:]
+            deletions = (self._memories.forget_recalled(persona, memory, write, deadline) for memory in memories)
+            versions.extend(written.version for written in await asyncio.gather(*deletions))
+            forgotten.update(memory.id for memory in memories)
 
     async def recall(self, call: Call) -> Response:
         query = call.read_body(_RECALL)
@@ -162,13 +162,8 @@ class PersonaApi:
         persona = self._key(call).id
         user = check_name("subject", change.user)
         key = await self._relationships.key(persona, user, self._requests.deadline(call))
-
-        def edit(editor: Editor) -> None:
-            if not ids.is_spread(key.id):
-                self._requests.layout.restart_if_spread()
-            _adjust(editor, (ids.RELATIONSHIPS, change.user), change.changes)
-
-        def write(fence: Guard | None) -> Awaitable[Response]:
-            return self._requests.write(call, key, edit, user, guard=fence)
-
-        return await write_unless_erased(self._requests, call, write, [user])
+        fence = ErasureFence(self._requests, call, [user])
+        write = Write(partial(_adjust, group=(ids.RELATIONSHIPS, user), changes=change.changes), user, guard=fence.check)
+        if not ids.is_spread(key.id):
+            write = self._requests.layout.unless_spread(write)
+        return await fence.run(partial(self._requests.commit, call, key, write))

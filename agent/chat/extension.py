@@ -1,13 +1,17 @@
 """What the document store must know of personas and conversations."""
 
+from collections import defaultdict
 from types import MappingProxyType
 from typing import Final
+
+from msgspec import MsgspecError, Raw
+from msgspec.json import Decoder, encode
 
 from agent.chat.conversations import branches
 from agent.chat.conversations.conversation_model import MESSAGES
 from agent.chat.conversations.stored_message import merge_versions
-from agent.chat.export import fold_personas
 from agent.chat.index import PersonaIndex
+from agent.chat.memories.memory_model import is_memory, shared_key
 from agent.chat.personas import ids, ownership, routing
 from agent.chat.personas.model import COLLECTION
 from agent.chat.search import message_index
@@ -16,9 +20,42 @@ from agent.core.crdt.document import Document
 from agent.core.crdt.entries import Entry
 from agent.documents.interface.jobs import Replica
 from agent.documents.interface.routes import Extension
+from agent.documents.interface.service import Rendered
 from agent.documents.keys import DocumentKey
 
 FORMER_MESSAGES_MAX: Final = 1000
+_decode_sections = Decoder(dict[str, dict[str, Raw]]).decode
+
+
+def _exported_key(document: Rendered) -> DocumentKey:
+    key = DocumentKey(document.collection, document.id)
+    parts = ids.parse(document.id)
+    if is_memory(key):
+        return shared_key(parts.persona)
+    if key.collection == COLLECTION and parts.section == ids.RELATIONSHIPS and parts.name:
+        return DocumentKey(COLLECTION, parts.persona)
+    return key
+
+
+def _fold_personas(documents: list[Rendered]) -> list[Rendered]:
+    """Present each persona of an export's page alike in every layout: its memories in `NAME/memories`, its relationships in `NAME`."""
+    groups: dict[DocumentKey, list[Rendered]] = defaultdict(list)
+    for document in documents:
+        groups[_exported_key(document)].append(document)
+    return [folded for key, parts in sorted(groups.items()) for folded in _folded(key, parts)]
+
+
+def _folded(key: DocumentKey, parts: list[Rendered]) -> list[Rendered]:
+    if all(part.id == key.id for part in parts):
+        return parts
+    value: dict[str, dict[str, Raw]] = defaultdict(dict)
+    try:
+        for part in parts:
+            for section, items in _decode_sections(part.value or b"{}").items():
+                value[section].update(items)
+    except MsgspecError:  # written through the document API in another shape
+        return parts
+    return [Rendered(*key, encode(value), b"[]")]
 
 
 class ChatExtension(Extension):
@@ -29,7 +66,7 @@ class ChatExtension(Extension):
     home_of = staticmethod(routing.home_of)
     owns = staticmethod(ownership.owns)
     documents_of = staticmethod(ownership.persona_documents)
-    arrange_export = staticmethod(fold_personas)
+    arrange_export = staticmethod(_fold_personas)
 
     def needs_this_release(self, key: DocumentKey, document: Document, added: list[Entry]) -> bool:
         """Version 0.4 drops a message's parts in an edit. Version 0.3 cuts a long conversation, but does not find a spread one."""

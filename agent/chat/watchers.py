@@ -1,18 +1,73 @@
-"""The watches of personas and conversations, at the agent that the client is connected to."""
+"""The watches of personas and conversations, at the agent that the client is connected to.
+
+A conversation's watch builds its next page from the edits that the owner has pushed, and reads from the owner only if they do not suffice.
+"""
 
 from collections.abc import Iterable
+from typing import Final
 
-from agent.chat.conversations import pushed_pages
+from agent.chat.conversations import conversation_model as conversation
+from agent.chat.conversations.changes import Delta
 from agent.chat.personas import ids
 from agent.chat.personas.model import COLLECTION
 from agent.core.clocks.session_token import decode_token, encode_token
-from agent.core.replication.partitions import PARTITIONS, partition_of
-from agent.documents.interface.changes import Topic
+from agent.core.clocks.vector import descends, merge
+from agent.core.crdt.entries import Entry
+from agent.documents.interface.changes import Notice, Topic
 from agent.documents.interface.routes import Watcher, path_name
+from agent.documents.interface.service import Edit
 from agent.documents.keys import DocumentKey
 from agent.runtime.api import wire
 from agent.runtime.api.call import Call
 from agent.runtime.api.live import Position
+
+SESSION_ENTRIES_MAX: Final = 16
+"""The owner shortens a longer session token."""
+
+
+def _delta_of(notices: list[Notice], after: dict[str, int]) -> tuple[Delta, dict[str, int]] | None:
+    """What has changed after a cursor, and the version of those changes. None if only the owner can tell."""
+    version: dict[str, int] = {}
+    messages: dict[str, Entry] = {}
+    deleted: set[str] = set()
+    for notice in notices:
+        if notice.edits is None:
+            return None
+        for edit in notice.edits:
+            if not _is_about_messages(edit, after):
+                return None
+            if edit.sequence <= after[edit.origin]:
+                continue
+            version[edit.origin] = edit.sequence
+            for name in edit.removed_events:
+                messages.pop(name, None)
+                deleted.add(name)
+            for entry in edit.added:
+                messages[entry.key] = entry
+                deleted.discard(entry.key)
+    seen = merge(after, version, *[notice.unchanged_at for notice in notices])
+    rendered = [conversation.render([entry]) for entry in sorted(messages.values(), key=Entry.order)]
+    return Delta(seen, reset=False, messages=tuple(rendered), deleted=tuple(sorted(deleted))), version
+
+
+def _is_about_messages(edit: Edit, after: dict[str, int]) -> bool:
+    """An origin that the cursor lacks may belong to another partition than the one that was read."""
+    return edit.origin in after and all(entry.path == conversation.MESSAGES for entry in edit.added)
+
+
+def _session_after(requested: str, confirmed: str, delta: Delta, version: dict[str, int]) -> str | None:
+    """The response's session token. None unless the replica is known to have the requested one, like the `confirmed` one."""
+    session = version
+    if requested:
+        try:
+            required = decode_token(COLLECTION, requested)
+        except ValueError:
+            return None
+        beyond_page = {origin: sequence for origin, sequence in required.items() if sequence > delta.seen.get(origin, 0)}
+        if beyond_page and not descends(decode_token(COLLECTION, confirmed), beyond_page):
+            return None
+        session = merge(required, version)
+    return encode_token(COLLECTION, session) if len(session) <= SESSION_ENTRIES_MAX else None
 
 
 class PersonaWatcher(Watcher):
@@ -24,10 +79,7 @@ class PersonaWatcher(Watcher):
     def _partitions_of(cls, topic: Topic) -> Iterable[int]:
         if topic.collection != COLLECTION:
             return super()._partitions_of(topic)
-        if topic.is_prefix:
-            return range(PARTITIONS)
-        conversation = ids.conversation_name(DocumentKey(topic.collection, topic.name))
-        return dict.fromkeys([partition_of(conversation or topic.name), partition_of(topic.name)])
+        return ids.ALL_PARTITIONS if topic.is_prefix else ids.possible_partitions(DocumentKey(COLLECTION, topic.name))
 
 
 class ConversationWatcher(PersonaWatcher):
@@ -41,11 +93,11 @@ class ConversationWatcher(PersonaWatcher):
     def _pushed_page(self) -> tuple[bytes, Position] | None:
         if not self._level:
             return None
-        found = pushed_pages.delta_of([notice for _, notice in self._notices], decode_token("c", self._cursor))
+        found = _delta_of([notice for _, notice in self._notices], decode_token("c", self._cursor))
         if found is None or found[0].is_empty:
             return None
         delta, version = found
-        session = pushed_pages.session_after(self._required, self._session, delta, version)
+        session = _session_after(self._required, self._session, delta, version)
         if session is None:
             return None
         page = delta.response()

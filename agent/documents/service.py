@@ -14,7 +14,7 @@ from agent.core.crdt.editor import EditError, Editor
 from agent.core.crdt.entries import Change
 from agent.core.crdt.partial import Selection
 from agent.core.replication.messages import Owners, PartitionMessages
-from agent.core.replication.partitions import PARTITIONS, REPLICA_ID_LENGTH, partition_of, partition_of_origin, unapplied
+from agent.core.replication.partitions import PARTITIONS, REPLICA_ID_LENGTH, partition_of_origin, unapplied
 from agent.core.replication.roster import KnownReplica
 from agent.documents import queries
 from agent.documents.cache import DocumentCache
@@ -25,6 +25,7 @@ from agent.documents.engine.worker import STREAMED_BYTES_MAX, StorageWorker
 from agent.documents.erasure import deletion
 from agent.documents.erasure.scrubbing import scrub_document
 from agent.documents.hooks import StorageHooks
+from agent.documents.indexes.definitions import CollectionIndex
 from agent.documents.keys import DocumentKey, check_name
 from agent.documents.replica import Replica, Write
 from agent.documents.replication.network import Network
@@ -238,6 +239,22 @@ class DocumentService:
             raise NotOwnerError
         return self.worker.submit(lambda: run(self.worker.engine.store.replica(partition)), phase, need, fresh=fresh)
 
+    def on_replicas(
+        self,
+        partitions: Sequence[int],
+        run: Callable[[list[Replica]], T],
+        phase: Phase = Phase.READ,
+        need: list[Need] | None = None,
+        *,
+        fresh: bool = False,
+    ) -> "asyncio.Future[T]":
+        """Run one job for several partitions. It receives their replicas in the same order."""
+        return self.worker.submit(lambda: run(list(map(self.worker.engine.store.replica, partitions))), phase, need, fresh=fresh)
+
+    def index_of(self, collection: str) -> CollectionIndex[Replica] | None:
+        """The object that maintains the collection's terms. A change of format replaces it, and the storage thread calls it."""
+        return self.worker.engine.store.indexes.get(collection)
+
     async def inspect(self, key: DocumentKey, view: Callable[[Document], T], selection: Selection | None = None) -> Versioned[T]:
         """Run `view` on the storage thread. With a `selection`, the document may be partial."""
 
@@ -248,7 +265,7 @@ class DocumentService:
                 value = replica.inspect(key, view)
             return Versioned(value, replica.version(key))
 
-        return await self.on_replica(partition_of(key.id), run, need=Need(key, selection))
+        return await self.on_replica(key.partition, run, need=Need(key, selection))
 
     async def inspect_each(
         self, keys: Sequence[DocumentKey], view: Callable[[Replica, DocumentKey], T], selection: Selection | None = None
@@ -256,7 +273,7 @@ class DocumentService:
         """Run `view` for documents of partitions that this agent serves, loading a bounded number at a time."""
 
         def run(chunk: Sequence[DocumentKey]) -> list[tuple[T, dict[str, int]]]:
-            replicas = ((self.worker.engine.store.replica(partition_of(key.id)), key) for key in chunk)
+            replicas = ((self.worker.engine.store.replica(key.partition), key) for key in chunk)
             return [(view(replica, key), replica.version(key)) for replica, key in replicas]
 
         found: list[tuple[T, dict[str, int]]] = []
@@ -275,7 +292,7 @@ class DocumentService:
             return Versioned(queries.render(replica, key, replica.document(key)), replica.version(key)), replica.is_settled(key)
 
         with self.watching(key) as changed:
-            result, is_settled = await self.on_replica(partition_of(key.id), run, need=Need(key))
+            result, is_settled = await self.on_replica(key.partition, run, need=Need(key))
             if is_settled and not changed.is_set():
                 self._rendered.put(key, result, result.value.size())
         return result
@@ -310,7 +327,7 @@ class DocumentService:
         self, key: DocumentKey, edit: Callable[[Replica], Change], need: Need | list[Need] | None, partition: int | None
     ) -> "asyncio.Future[Versioned[None]]":
         if partition is None:
-            partition = partition_of(key.id)
+            partition = key.partition
         return self.on_replica(partition, partial(_run_edit, key, edit), Phase.WRITE, need, fresh=True)
 
     async def wait_verified(self) -> None:

@@ -13,9 +13,9 @@ from msgspec import Raw
 from msgspec.json import encode
 
 from agent.core.machine import commands as c
-from agent.core.replication.partitions import partition_of
 from agent.documents.interface.changes import ChangeStreams, Notice, OwnerTooOldError, Topic
 from agent.documents.interface.owners import Forwarder
+from agent.documents.keys import DocumentKey
 from agent.runtime.api.errors import NO, UNKNOWN, ApiError
 from agent.scenes.interfaces import View
 from agent.scenes.model import Change, ChangeKind, SceneEvent, SceneState
@@ -162,7 +162,7 @@ class HeadSubscription:
     def __init__(self, streams: ChangeStreams, document: str, on_change: Callable[[], None]) -> None:
         self._on_change = on_change
         self._topic = Topic(COLLECTION, document, is_prefix=False)
-        self._stream = streams[partition_of(document)]
+        self._stream = streams[DocumentKey(COLLECTION, document).partition]
         self._stream.add(self._topic, self._on_notice)
 
     async def confirm(self, deadline: float) -> bool:

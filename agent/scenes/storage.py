@@ -9,7 +9,6 @@ from msgspec import Struct
 from msgspec.json import Decoder
 
 from agent.core.clocks.session_token import decode_token
-from agent.core.replication.partitions import partition_of
 from agent.documents.interface.jobs import Need, Phase, Replica
 from agent.documents.interface.owners import Forwarder, Operation
 from agent.documents.interface.routes import Requests, Requirement
@@ -104,7 +103,7 @@ class SceneDocuments:
 
     async def _call(self, operation: Operation[Query[T], tuple[R, str]], argument: T, deadline: float) -> R:
         query = Query(self.document, self.version, max(deadline - self._now(), 0.0), argument)
-        result, self.version = await self._forwarder.call(partition_of(self.document), operation, query, deadline)
+        result, self.version = await self._forwarder.call(DocumentKey(COLLECTION, self.document).partition, operation, query, deadline)
         return result
 
 
@@ -120,7 +119,8 @@ class SceneStorage:
 
     async def _run(self, query: Query[T], job: Callable[[Replica, DocumentKey], R], phase: Phase, request: str = "") -> tuple[R, str]:
         service, deadline = self._service, self._requests.loop.time() + query.timeout_s
-        key, partition = service.key(COLLECTION, query.document), partition_of(query.document)
+        key = service.key(COLLECTION, query.document)
+        partition = key.partition
         try:
             session = decode_token(COLLECTION, query.version)
         except ValueError:

@@ -11,15 +11,15 @@ from msgspec.json import Decoder
 from msgspec.structs import replace
 
 from agent.chat.conversations import conversation_model as conversation
-from agent.chat.conversations import deleted_branches, history, importing
+from agent.chat.conversations import history, importing
 from agent.chat.conversations.changes import ConversationChanges, Delta, parse_cursor
 from agent.chat.conversations.conversation_model import MESSAGES
 from agent.chat.conversations.follow_ups import FollowUps
 from agent.chat.conversations.listing import PAGE_MAX, ConversationListing, ConversationQuery
-from agent.chat.conversations.message_addition import NEW_MESSAGE, MessageAddition, MessageRecords
 from agent.chat.conversations.pruning import Pruner
+from agent.chat.conversations.writes import ConversationWrite, MessageAddition, MessageWrite
 from agent.chat.personas import ids, model
-from agent.chat.personas.erasure_fence import Guard, write_unless_erased
+from agent.chat.personas.erasure_fence import ErasureFence
 from agent.chat.personas.layout import ChatRequests
 from agent.chat.personas.request_names import new_id, persona_name, required_id
 from agent.chat.personas.routing import user_in
@@ -27,7 +27,6 @@ from agent.chat.replies.live import Replies
 from agent.core.crdt.editor import EditError, Editor
 from agent.core.crdt.entries import Entry
 from agent.core.crdt.partial import Selection
-from agent.core.replication.partitions import partition_of
 from agent.documents.interface.jobs import Need, Replica
 from agent.documents.interface.routes import ReadResult, Response, envelope, wait_time
 from agent.documents.interface.scans import Scanner
@@ -36,17 +35,21 @@ from agent.documents.keys import DocumentKey, check_name
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError, bad
 
+_NEW_MESSAGE: Final = Decoder(model.NewMessage)
 _MESSAGE_EDIT: Final = Decoder(model.MessageEdit)
 _CONVERSATION_EDIT: Final = Decoder(model.ConversationEdit)
 _IMPORT: Final = Decoder(model.MessageImport)
 _LAST_SEQUENCE: Final = 2**62
 
 
+def _public_key(requests: ChatRequests, call: Call, name: str) -> DocumentKey:
+    name = check_name("conversation", name or call.plan.text("conversation"))
+    return requests.service.key(model.COLLECTION, ids.conversation_id(persona_name(call), name))
+
+
 async def conversation_key(requests: ChatRequests, call: Call, name: str = "") -> DocumentKey:
     """Where the request's conversation is stored. `name` replaces the query parameter."""
-    name = check_name("conversation", name or call.plan.text("conversation"))
-    public_key = requests.service.key(model.COLLECTION, ids.conversation_id(persona_name(call), name))
-    return await requests.layout.locate(public_key, requests.deadline(call))
+    return await requests.layout.locate(_public_key(requests, call, name), requests.deadline(call))
 
 
 def _place(replica: Replica, key: DocumentKey, parameter: str, name: str) -> Entry:
@@ -62,6 +65,12 @@ def _place(replica: Replica, key: DocumentKey, parameter: str, name: str) -> Ent
     return replace(place, id=(origin, _LAST_SEQUENCE, 0))  # sorts after the message
 
 
+def _require_last(key: DocumentKey, message_id: str, replica: Replica) -> None:
+    last = history.before(replica, key, history.END, 1)
+    if [entries[0].key for entries in last] != [message_id]:
+        raise EditError("conflict", f"message {message_id} is not the last one")
+
+
 class ConversationApi:
     def __init__(self, requests: ChatRequests, scanner: Scanner, replies: Replies) -> None:
         self._requests = requests
@@ -72,7 +81,6 @@ class ConversationApi:
         self._pruner = Pruner(requests.service)
         requests.service.change_listeners.append(FollowUps(requests.service, self._pruner).on_commit)
         self._listing = ConversationListing(requests, scanner)
-        self.plan_add_message = MessageRecords(requests, self._pruner, replies).plan
 
     async def _key(self, call: Call, name: str = "") -> DocumentKey:
         return await conversation_key(self._requests, call, name)
@@ -100,7 +108,7 @@ class ConversationApi:
             return Versioned(list(map(conversation.render, page)), replica.version(key))
 
         required = self._requests.requirement(call, key)
-        job = partial(self._service.on_replica, partition_of(key.id), read, need=Need(key, selection))
+        job = partial(self._service.on_replica, key.partition, read, need=Need(key, selection))
         served = await self._requests.consistency.read(key, required, job)
         return {"messages": served.value, **envelope(served, required)}
 
@@ -126,25 +134,11 @@ class ConversationApi:
         served = await self._changes.poll(key, after, limit, wait_time(call), at_level)
         return {**served.value.response(), **envelope(served, requests.requirement(call, key))}
 
-    async def _write(
-        self,
-        call: Call,
-        key: DocumentKey,
-        edit: Callable[[Editor], object],
-        subject: str,
-        selection: Selection,
-        guard: Guard | None = None,
-    ) -> Response:
-        """Only `messages_max` bounds a conversation. With a limit in bytes, long messages would fill it for good."""
-        needs_pruning = False
-
-        def edit_and_look(editor: Editor) -> None:
-            nonlocal needs_pruning
-            edit(editor)
-            needs_pruning = bool(deleted_branches.pending(editor.document))
-
-        written = await self._requests.write(call, key, edit_and_look, subject, selection, unlimited=True, guard=guard)
-        if not needs_pruning:
+    async def _write(self, call: Call, write: ConversationWrite) -> Response:
+        """Commit the write and start its pruning. A deletion waits for that."""
+        key = write.key
+        written = await self._requests.commit(call, key, write.write())
+        if not write.needs_pruning:
             return written
         pruning = self._pruner.start(key)
         if call.plan.method != "DELETE":
@@ -152,12 +146,10 @@ class ConversationApi:
         await asyncio.wait([pruning], timeout=call.plan.timeout_s / 2)  # a very long branch goes on in the background
         return {**written, "session": await self._current_session(call, key)}
 
-    async def _fenced(
-        self, call: Call, key: DocumentKey, write: Callable[[Guard | None], Awaitable[Response]], user: str, author: str = ""
-    ) -> Response:
-        """A user's own message is never refused."""
+    def _fence(self, call: Call, key: DocumentKey, user: str, author: str = "") -> ErasureFence:
+        """The fence for the conversation's owner and `user`. A user's own message is never refused."""
         owner = user_in(ids.conversation_name(key))
-        return await write_unless_erased(self._requests, call, write, {user, owner} - {author}, key, owner)
+        return ErasureFence(self._requests, call, {user, owner} - {author}, key, owner)
 
     async def _current_session(self, call: Call, key: DocumentKey) -> str:
         """A session token that covers the conversation as it is now."""
@@ -165,27 +157,26 @@ class ConversationApi:
         served = await self._requests.consistency.read(key, self._requests.requirement(call, key), read)
         return served.session
 
-    async def add_message(self, call: Call) -> Response:
-        new = call.read_body(NEW_MESSAGE)
-        key = await self._key(call, new.conversation)
+    def _message_write(self, call: Call, key: DocumentKey, new: model.NewMessage) -> MessageWrite:
         addition = MessageAddition(key, persona_name(call), new.id or new_id(call), new, self._keep)
+        return MessageWrite(addition, self._fence(call, key, new.user or "", new.author), self._pruner, self._replies)
 
-        def write_behind(fence: Guard | None) -> Awaitable[Response]:
-            def guard(replica: Replica) -> None:
-                if fence is not None:
-                    fence(replica)
-                addition.find_path(replica)
+    def plan_add_message(self, call: Call) -> MessageWrite | None:
+        """The write of a record. None if the conversation may have to move first."""
+        new = call.read_body(_NEW_MESSAGE)
+        key = self._requests.layout.locate_at_once(_public_key(self._requests, call, new.conversation))
+        return None if key is None else self._message_write(call, key, new)
 
-            return self._write(call, key, addition.edit, addition.subject, addition.selection, guard)
-
-        write = partial(self._fenced, call, key, write_behind, new.user or "", new.author)
-        if new.reply_to is not None or new.alternative_to is not None:
-            written = await self._write_after_cause(call, key, write)
-        else:
-            written = await write()
-        if new.streaming:
-            await self._replies.expect_tokens(addition.reply_key)
-        return {**addition.response, **written}
+    async def add_message(self, call: Call) -> Response:
+        new = call.read_body(_NEW_MESSAGE)
+        key = await self._key(call, new.conversation)
+        message = self._message_write(call, key, new)
+        commit = partial(message.fence.run, partial(self._requests.commit, call, key, message.write()))
+        has_cause = new.reply_to is not None or new.alternative_to is not None
+        written = await (self._write_after_cause(call, key, commit) if has_cause else commit())
+        if (follow_up := message.on_commit()) is not None:
+            await follow_up
+        return {**message.response, **written}
 
     async def import_messages(self, call: Call) -> Response:
         batch = call.read_body(_IMPORT)
@@ -201,7 +192,7 @@ class ConversationApi:
 
         keys = [name for message in batch.messages for name in (message.id, message.reply_to, message.alternative_to)]
         selection = Selection().add(MESSAGES, keys=keys, newest=1)
-        written = await self._write(call, key, edit, batch.user or "", selection)
+        written = await self._write(call, ConversationWrite(key, edit, batch.user or "", selection))
         return {"imported": imported, **written}
 
     async def _write_after_cause(self, call: Call, key: DocumentKey, write: Callable[[], Awaitable[Response]]) -> Response:
@@ -224,7 +215,7 @@ class ConversationApi:
         message_id = required_id(call, "a message's ID")
         edit = partial(conversation.edit, message_id=message_id, change=change, now=time.time())
         selection = Selection().add(MESSAGES, keys=[message_id], newest=1 if change.branch else 0)
-        return await self._write(call, await self._key(call), edit, "", selection)
+        return await self._write(call, ConversationWrite(await self._key(call), edit, "", selection))
 
     async def delete_message(self, call: Call) -> Response:
         message_id = required_id(call, "a message's ID")
@@ -233,35 +224,31 @@ class ConversationApi:
             alternative = check_name("alternative", call.plan.text("alternative"))
             edit = partial(conversation.delete_alternative, message_id=message_id, alternative_id=alternative, now=time.time())
         selection = Selection().add(MESSAGES, keys=[message_id], newest=1)
-        return await self._write(call, await self._key(call), edit, "", selection)
+        return await self._write(call, ConversationWrite(await self._key(call), edit, "", selection))
 
     async def pop_message(self, call: Call) -> Response:
         key = await self._key(call)
         message_id = required_id(call, "a message's ID")
-
-        def require_last(replica: Replica) -> None:
-            last = history.before(replica, key, history.END, 1)
-            if [entries[0].key for entries in last] != [message_id]:
-                raise EditError("conflict", f"message {message_id} is not the last one")
-
         edit = partial(conversation.delete, message_id=message_id)
-        return await self._write(call, key, edit, "", Selection().add(MESSAGES, keys=[message_id]), require_last)
+        selection = Selection().add(MESSAGES, keys=[message_id])
+        return await self._write(call, ConversationWrite(key, edit, "", selection, [partial(_require_last, key, message_id)]))
 
     async def describe(self, call: Call) -> Response:
         change = call.read_body(_CONVERSATION_EDIT)
-        key = await self._key(call)
-        user = change.user or ""
-        write = partial(self._write, call, key, partial(conversation.describe, edit=change), user, Selection())
-        return await self._fenced(call, key, write, user)
+        return await self._write_fenced(call, await self._key(call), partial(conversation.describe, edit=change), change.user or "")
 
     async def patch_metadata(self, call: Call) -> Response:
         change = call.read_body(_CONVERSATION_EDIT)
         key = await self._key(call)
         user = change.user or ""
-        write = partial(self._write, call, key, partial(conversation.patch_metadata, edit=change), user, Selection())
+        edit = partial(conversation.patch_metadata, edit=change)
         if user_in(ids.conversation_name(key)):  # an erased one is not found
-            return await write()
-        return await self._fenced(call, key, write, user)
+            return await self._write(call, ConversationWrite(key, edit, user, Selection()))
+        return await self._write_fenced(call, key, edit, user)
+
+    async def _write_fenced(self, call: Call, key: DocumentKey, edit: Callable[[Editor], object], user: str) -> Response:
+        fence = self._fence(call, key, user)
+        return await fence.run(partial(self._write, call, ConversationWrite(key, edit, user, Selection(), [fence.check])))
 
     async def delete(self, call: Call) -> Response:
         return await self._requests.write(call, await self._key(call), Editor.delete)

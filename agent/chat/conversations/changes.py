@@ -21,7 +21,6 @@ from agent.core.clocks.vector import descends, merge
 from agent.core.crdt.document import Document
 from agent.core.crdt.entries import Entry, Kind
 from agent.core.crdt.partial import Selection
-from agent.core.replication.partitions import partition_of
 from agent.documents.interface.jobs import Need, Replica
 from agent.documents.interface.routes import ReadResult
 from agent.documents.interface.scans import Reader, Scanner, changes_between
@@ -124,7 +123,7 @@ class ConversationChanges:
                     await asyncio.wait_for(changed.wait(), end - loop.time())
                 # Skipping the other documents' changes keeps the next read of the log short.
                 state = changed.before or service.state
-                after = merge(served.value.seen, state.clock(partition_of(key.id), key.collection).seen)
+                after = merge(served.value.seen, state.clock(key.partition, key.collection).seen)
 
     async def difference(self, key: DocumentKey, after: dict[str, int], *, announced: bool = True) -> Versioned[Delta] | None:
         """What has changed beyond `after`. None if the change log cannot tell, or if another branch has been selected.
@@ -132,7 +131,7 @@ class ConversationChanges:
         Webhooks read without `announced`. They get all branches, but neither streaming replies nor messages that have only moved here.
         """
         service = self._service
-        partition = partition_of(key.id)
+        partition = key.partition
 
         def read_clocks(replica: Replica) -> tuple[dict[str, int], dict[str, int]]:
             return replica.clock(key.collection).seen, replica.version(key)
@@ -156,7 +155,7 @@ class ConversationChanges:
             return Versioned(_restart(replica, key, limit), replica.version(key))
 
         latest = Selection().add(MESSAGES, newest=limit + 1)
-        return await self._service.on_replica(partition_of(key.id), restart, need=Need(key, latest))
+        return await self._service.on_replica(key.partition, restart, need=Need(key, latest))
 
 
 def _delta(document: Document, seen: dict[str, int], messages: set[str], has_other: bool, announced: bool) -> Delta:

@@ -13,7 +13,6 @@ from agent.chat.personas.model import COLLECTION
 from agent.chat.search import message_index
 from agent.core.crdt.entries import EntryId
 from agent.core.crdt.partial import Selection
-from agent.core.replication.partitions import partition_of
 from agent.documents.interface.jobs import Need, Phase
 from agent.documents.interface.service import Changed, DocumentService, NotOwnerError, State
 from agent.documents.keys import DocumentKey
@@ -30,7 +29,7 @@ class FollowUps:
         self._unchecked: set[DocumentKey] = set()
 
     def on_commit(self, changed: Changed | None, before: State) -> None:
-        index = self._service.worker.engine.store.indexes.get(COLLECTION)
+        index = self._service.index_of(COLLECTION)
         if not isinstance(index, PersonaIndex):
             return
         while index.awaiting_rank:
@@ -60,13 +59,13 @@ class FollowUps:
             with suppress(ApiError, NotOwnerError):
                 while after is not None:
                     check = partial(message_index.check_next, key=key, after=after)
-                    after = await self._service.on_replica(partition_of(key.id), check, Phase.WRITE)
+                    after = await self._service.on_replica(key.partition, check, Phase.WRITE)
         self._checking.remove(key)
 
     async def _rank(self, key: DocumentKey) -> None:
         """If it fails, the conversation keeps the rank of its last change."""
         with suppress(ApiError, NotOwnerError):
             try:
-                await self._service.on_replica(partition_of(key.id), partial(recency.rank, key=key), Phase.WRITE, Need(key, Selection()))
+                await self._service.on_replica(key.partition, partial(recency.rank, key=key), Phase.WRITE, Need(key, Selection()))
             finally:
                 self._ranking.discard(key)

@@ -18,7 +18,6 @@ from agent.core.clocks.hybrid import physical_ms
 from agent.core.clocks.vector import merge
 from agent.core.crdt.document import Document
 from agent.core.crdt.partial import Selection
-from agent.core.replication.partitions import partition_of
 from agent.documents.interface.jobs import Replica
 from agent.documents.interface.owners import Operation
 from agent.documents.interface.routes import Response
@@ -65,7 +64,7 @@ def _names_of_user(reader: Reader, query: ConversationQuery) -> list[str]:
 def _names_in_range(reader: Reader, query: ConversationQuery, is_spread: bool) -> list[str]:
     """The start of the range under each prefix of the spread layout, and of the one in the first layout."""
     prefixes = [ids.PREFIXES[partition] for partition in query.partitions] if is_spread else []
-    if partition_of(query.prefix) in query.partitions:
+    if DocumentKey(COLLECTION, query.prefix).partition in query.partitions:
         prefixes.append("")
     ranges = [(prefix + query.prefix, prefix + query.after) for prefix in prefixes]
     return first_ids(reader, COLLECTION, ranges, query.limit + 1)
@@ -100,7 +99,7 @@ class ConversationListing:
 
         if query.prefix:
             persona, _, name_prefix = ids.parse(query.prefix)
-            partitions = [partition_of(name_prefix)] if user_in(name_prefix) else None
+            partitions = [ids.home_partition(name_prefix)] if user_in(name_prefix) else None
             parts = await self._requests.layout.gather(persona, partitions, _LIST, share, deadline)
         else:
             parts = await self._requests.scatter(_LIST, share, deadline)

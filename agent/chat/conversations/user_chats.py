@@ -1,5 +1,6 @@
 """A user's conversations across personas: the most recent ones, and a search of their messages."""
 
+from collections.abc import Callable
 from functools import partial
 from typing import Final
 
@@ -7,27 +8,33 @@ import msgspec
 from msgspec import Raw, Struct
 from msgspec.structs import replace
 
-from agent.chat.conversations.conversation_model import MESSAGES
+from agent.chat.conversations import recency
+from agent.chat.conversations.conversation_model import LEASE_FIELD, MESSAGES
 from agent.chat.conversations.listing import PAGE_MAX, Summary, summarize
-from agent.chat.conversations.recent_chats import Place, RecentChats
 from agent.chat.personas import ids
-from agent.chat.personas.layout import ChatRequests
+from agent.chat.personas.layout import ChatRequests, describe_layout
 from agent.chat.personas.model import COLLECTION, CONTENT_LENGTH_MAX, ChatScope
 from agent.chat.personas.ownership import index_subject
 from agent.chat.personas.routing import user_in
 from agent.chat.search.message_search import Match, MessageSearch
 from agent.core.clocks.vector import merge
 from agent.core.crdt.partial import Selection
-from agent.core.replication.partitions import partition_of
+from agent.documents.interface import ranked
+from agent.documents.interface.jobs import DocumentCache, Replica
 from agent.documents.interface.owners import Operation
+from agent.documents.interface.ranked import Ranked
 from agent.documents.interface.routes import Response, envelope, path_name
 from agent.documents.interface.scans import Reader, Scanner, documents_of_subject
-from agent.documents.interface.service import Versioned
+from agent.documents.interface.service import DocumentService, Versioned
+from agent.documents.interface.terms import backfill
 from agent.documents.keys import DocumentKey, check_name
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import bad
 
 MATCHES_MAX: Final = 100
+SUMMARY_OVERHEAD_BYTES: Final = 800
+Place = tuple[float, str]
+"""Sorts the most recent conversation first: the negated time of its last message, and its public ID."""
 
 
 class ChatQuery(Struct, frozen=True, array_like=True):
@@ -86,6 +93,67 @@ def _parse_scope(text: str) -> ChatScope | None:
 def _documents_of_user(reader: Reader, user: str) -> set[str]:
     named_for_user = set() if "/" in user else documents_of_subject(reader, COLLECTION, index_subject(user))
     return documents_of_subject(reader, COLLECTION, user) | named_for_user
+
+
+def _wanted_rows(reader: Reader, user: str, after: Place | None, count: int, is_wanted: Callable[[str], bool]) -> list[Ranked]:
+    start = b"", ""
+    if after is not None:
+        negated_time, public_id = after
+        start = recency.rank_of(-negated_time), ids.spread(public_id, user).id
+    found: list[Ranked] = []
+    while len(found) < count and (rows := ranked.page(reader, COLLECTION, user, start, count)):
+        found += [row for row in rows if is_wanted(row.id)]
+        start = rows[-1].rank, rows[-1].id
+    return found[:count]
+
+
+def _summarize(replica: Replica, key: DocumentKey) -> Versioned[Summary | None]:
+    return Versioned(summarize(replica, key), replica.version(key))
+
+
+class RecentChats:
+    """Reads a page of a user's most recent conversations from the list that `recency.py` maintains.
+
+    A page is requested again after each turn, when only one of its conversations has changed. So the summaries are cached.
+    """
+
+    def __init__(self, service: DocumentService, scanner: Scanner) -> None:
+        self._service = service
+        self._scanner = scanner
+        self._cache: DocumentCache[Versioned[Summary | None]] = DocumentCache(service.config.cache // 8)
+
+    async def is_indexed(self, share: list[int]) -> bool:
+        """False until the conversations of an earlier release have been spread and indexed."""
+        is_built = await self._service.on_replicas(share, lambda replicas: not backfill.pending(replicas, COLLECTION), fresh=True)
+        return is_built and describe_layout(self._service) == "by_user"
+
+    async def joined(self, share: list[int], user: str) -> set[str]:
+        """The stored IDs of the documents that hold the user's entries, except the user's own."""
+        found = await self._scanner.run(share, partial(ranked.visited_by, collection=COLLECTION, subject=user))
+        return {name for names in found for name in names}
+
+    async def owned(
+        self, share: list[int], user: str, after: Place | None, count: int, is_wanted: Callable[[str], bool]
+    ) -> Versioned[list[Summary]]:
+        found = await self._scanner.run(share, partial(_wanted_rows, user=user, after=after, count=count, is_wanted=is_wanted))
+        rows = {DocumentKey(COLLECTION, row.id): row for some in found for row in some}
+        known = {}
+        for key, row in rows.items():
+            cached = self._cache.get(key)
+            if cached and cached.version == row.version:
+                known[key] = cached
+        missing = [key for key in rows if key not in known]
+        read = await self._service.inspect_each(missing, _summarize, Selection().add(MESSAGES, newest=1))
+        deleted = {key.id for key, result in zip(missing, read.value, strict=True) if result.value is None}
+        if deleted:  # since the scan; a short page would look like the last
+            return await self.owned(share, user, after, count, lambda name: name not in deleted and is_wanted(name))
+        for key, result in zip(missing, read.value, strict=True):
+            assert result.value is not None
+            summary = replace(result.value, time=recency.time_of(rows[key].rank))
+            known[key] = Versioned(summary, result.version)
+            if result.version == rows[key].version and LEASE_FIELD not in summary.json:  # a lease runs out without a write
+                self._cache.put(key, known[key], len(summary.json) + SUMMARY_OVERHEAD_BYTES)
+        return Versioned([one.value for one in known.values() if one.value], merge(*(one.version for one in known.values())))
 
 
 class UserChatApi:
@@ -155,7 +223,7 @@ class UserChatApi:
     def _in_scope(self, query: ChatQuery, found: set[str]) -> list[DocumentKey]:
         names = set(filter(query.covers, found))
         holder_of = self._service.holder_of
-        names.update(name for name in query.group_chats if holder_of(partition_of(name)) in query.partitions)
+        names.update(name for name in query.group_chats if holder_of(DocumentKey(COLLECTION, name).partition) in query.partitions)
         return [DocumentKey(COLLECTION, name) for name in sorted(names)]
 
     async def _recent_here(self, query: ChatQuery, peer: str) -> RecentPart:

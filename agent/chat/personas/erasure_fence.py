@@ -19,64 +19,58 @@ from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError
 
 T = TypeVar("T")
-Guard = Callable[[Replica], None]
 USER_ERASED: Final = "user_erased"
 
 
-def _is_after_erasure(replica: Replica, conversation: DocumentKey, user: str, owner: str) -> bool:
-    """Whether the conversation is new, or is the user's own and has been written since."""
-    if not replica.version(conversation):
-        return True
-    return user == owner and user not in replica.erasing and replica.load(conversation).exists
+class ErasureFence:
+    """The fence of one request's write about these users. `owner` is the `USER` of a conversation `USER/…`."""
 
+    def __init__(
+        self, requests: ChatRequests, call: Call, users: Collection[str], conversation: DocumentKey | None = None, owner: str = ""
+    ) -> None:
+        self._requests = requests
+        self._call = call
+        self._conversation = conversation
+        self._owner = owner
+        is_fenced = requests.config.erasure_fence and not token_user(call.plan)  # a token has its own check
+        self._unchecked = set(filter(None, users)) if is_fenced else set()
+        self._erased: dict[str, float] = {}
 
-def refuse_recently_erased(replica: Replica, users: Collection[str], fence_s: float) -> None:
-    """The fence without its exceptions, for a write that can be repeated through `write_unless_erased`."""
-    for user in users:
-        if fence_s and erased_since(replica, user, time.time() - fence_s) is not None:
-            raise EditError(USER_ERASED, f"{user} has just been erased")
+    def check(self, replica: Replica) -> None:
+        """The write's guard."""
+        for user in self._unchecked:
+            erased_at = erased_since(replica, user, time.time() - self._requests.config.erasure_fence)
+            if erased_at is not None and not self._is_after_erasure(replica, user):
+                self._erased[user] = erased_at
+                raise EditError(USER_ERASED, f"{user} has just been erased, and has not written since; see chat.erasure_fence")
 
+    async def run(self, write: Callable[[], Awaitable[T]]) -> T:
+        """Make a write that `check` guards. Repeat it if a refused user turns out to have written in another partition."""
+        while True:
+            try:
+                return await write()
+            except ApiError as error:
+                if error.code != USER_ERASED or not self._erased:
+                    raise
+                user, erased_at = self._erased.popitem()
+                if not await self._has_returned(user, erased_at):
+                    raise
+                self._unchecked.discard(user)
 
-async def _has_returned(requests: ChatRequests, user: str, erased_at: float, deadline: float) -> bool:
-    try:
-        by_owner = await requests.scatter(HAS_WRITTEN, partial(WrittenQuery, COLLECTION, user, erased_at), deadline)
-        return any(by_owner)
-    except ApiError as error:
-        if error.code != "not_implemented":
-            raise
-    return True  # an owner runs version 0.4, and cannot tell
+    def _is_after_erasure(self, replica: Replica, user: str) -> bool:
+        """Whether the conversation is new, or is the user's own and has been written since."""
+        if self._conversation is None:
+            return False
+        if not replica.version(self._conversation):
+            return True
+        return user == self._owner and user not in replica.erasing and replica.load(self._conversation).exists
 
-
-async def write_unless_erased(
-    requests: ChatRequests,
-    call: Call,
-    write: Callable[[Guard | None], Awaitable[T]],
-    users: Collection[str],
-    conversation: DocumentKey | None = None,
-    owner: str = "",
-) -> T:
-    """Make a write about these users, which must run the guard that it is given. `owner` is the `USER` of a conversation `USER/…`."""
-    fence_s = requests.config.erasure_fence
-    if not fence_s or not any(users) or token_user(call.plan):
-        return await write(None)
-    unchecked = set(filter(None, users))
-    erased: dict[str, float] = {}
-
-    def guard(replica: Replica) -> None:
-        for user in unchecked:
-            erased_at = erased_since(replica, user, time.time() - fence_s)
-            if erased_at is None or (conversation is not None and _is_after_erasure(replica, conversation, user, owner)):
-                continue
-            erased[user] = erased_at
-            raise EditError(USER_ERASED, f"{user} has just been erased, and has not written since; see chat.erasure_fence")
-
-    while True:
+    async def _has_returned(self, user: str, erased_at: float) -> bool:
+        query = partial(WrittenQuery, COLLECTION, user, erased_at)
         try:
-            return await write(guard)
+            by_owner = await self._requests.scatter(HAS_WRITTEN, query, self._requests.deadline(self._call))
+            return any(by_owner)
         except ApiError as error:
-            if error.code != USER_ERASED or not erased:
+            if error.code != "not_implemented":
                 raise
-            user, erased_at = erased.popitem()
-            if not await _has_returned(requests, user, erased_at, requests.deadline(call)):
-                raise
-            unchecked.discard(user)
+        return True  # an owner runs version 0.4, and cannot tell

@@ -13,7 +13,7 @@ from functools import lru_cache
 from typing import Final, NamedTuple
 
 from agent.chat.personas.model import COLLECTION
-from agent.core.replication.partitions import partition_of
+from agent.core.replication.partitions import PARTITIONS, partition_of
 from agent.documents.keys import FIRST_PUBLIC as FIRST_PUBLIC
 from agent.documents.keys import PREFIXES as PREFIXES
 from agent.documents.keys import DocumentKey
@@ -24,6 +24,7 @@ from agent.documents.keys import range_below as range_below
 CONVERSATIONS: Final = "conversations"
 MEMORIES: Final = "memories"
 RELATIONSHIPS: Final = "relationships"
+ALL_PARTITIONS: Final = range(PARTITIONS)
 
 
 class Parts(NamedTuple):
@@ -32,9 +33,14 @@ class Parts(NamedTuple):
     name: str
 
 
+def home_partition(name: str) -> int:
+    """The partition that holds the spread documents of a user, or of a conversation `USER/…`."""
+    return partition_of(name)
+
+
 def spread(public_id: str, home: str) -> DocumentKey:
     """The key of a document in the partition of `home`, which is a user or a conversation."""
-    return DocumentKey(COLLECTION, PREFIXES[partition_of(home)] + public_id)
+    return DocumentKey(COLLECTION, PREFIXES[home_partition(home)] + public_id)
 
 
 @lru_cache(maxsize=256)  # one write asks many times
@@ -50,6 +56,12 @@ def conversation_name(key: DocumentKey) -> str:
         return ""
     parts = parse(key.id)
     return parts.name if parts.section == CONVERSATIONS else ""
+
+
+def possible_partitions(public_key: DocumentKey) -> list[int]:
+    """Where a document may be, in either layout."""
+    home = home_partition(conversation_name(public_key) or public_key.id)
+    return list(dict.fromkeys([home, public_key.partition]))
 
 
 def conversation_id(persona: str, conversation: str) -> str:

@@ -127,9 +127,11 @@ class PersonaLayout(Layout):
         await self.settle(key.id, [key.id], deadline)
         return ids.spread(key.id, conversation)
 
-    def has_moved(self, persona: str) -> bool:
-        """Whether the persona's conversations are known to be in their users' partitions."""
-        return partition_of(persona) in self._moved and self.is_spread
+    def locate_at_once(self, key: DocumentKey) -> DocumentKey | None:
+        """Where a conversation is stored. None unless its persona's conversations are known to be in their users' partitions."""
+        if key.partition not in self._moved or not self.is_spread:
+            return None
+        return ids.spread(key.id, ids.conversation_name(key))
 
     def stored_prefix(self, collection: str, prefix: str) -> str:
         return "" if collection == COLLECTION and self.is_spread else prefix
@@ -144,10 +146,10 @@ class PersonaLayout(Layout):
         return self.unless_spread(write) if ids.conversation_name(key) else write
 
     def unless_spread(self, write: Write) -> Write:
-        return write.guarded_by(lambda replica: self.restart_if_spread())
+        """Guard a write that was planned in the first layout. If a move can have begun since, the request starts again."""
+        return write.guarded_by(self._restart_if_spread)
 
-    def restart_if_spread(self) -> None:
-        """Call in a write that was planned in the first layout. If a move can have begun since, the request starts again."""
+    def _restart_if_spread(self, replica: Replica) -> None:
         if self.is_spread:
             raise NotOwnerError
 

@@ -5,6 +5,7 @@ visits every persona.
 """
 
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Final
 
 from msgspec import Struct
@@ -14,7 +15,6 @@ from agent.chat.personas import ids
 from agent.chat.personas.model import COLLECTION
 from agent.core.crdt.editor import Editor
 from agent.core.crdt.partial import Selection
-from agent.core.replication.partitions import partition_of
 from agent.core.stored_names import (
     FlagPrefix,
     InternalCollection,
@@ -56,17 +56,12 @@ def indexing_conversation(key: DocumentKey, edit: Callable[[Editor], object]) ->
     conversation = ids.conversation_name(key)
     if "/" not in conversation or edit is Editor.delete:
         return edit
-
-    def edit_and_mark(editor: Editor) -> None:
-        edit(editor)
-        add_marker(editor, conversation)
-
-    return edit_and_mark
+    return partial(_edit_and_mark, edit, conversation)
 
 
-def add_marker(editor: Editor, conversation: str) -> None:
-    """Call after an edit of a spread conversation."""
-    if "/" in conversation and editor.document.exists and not editor.document.markers(MarkerPath.CHAT_OWNER):
+def _edit_and_mark(edit: Callable[[Editor], object], conversation: str, editor: Editor) -> None:
+    edit(editor)
+    if editor.document.exists and not editor.document.markers(MarkerPath.CHAT_OWNER):
         editor.mark(MarkerPath.CHAT_OWNER, b"", index_subject(conversation))
 
 
@@ -99,7 +94,7 @@ def persona_documents(replica: Replica, subject: str) -> list[DocumentKey]:
         names += id_scans.between(replica, COLLECTION, *ids.range_below(name))
         if "/" in subject and id_scans.has_stored(replica, COLLECTION, name):  # it names one document
             names.append(name)
-    if replica.partition == partition_of(subject):
+    if replica.partition == ids.home_partition(subject):
         names += id_scans.with_marker(replica, index_subject(subject))
         if subject.startswith(_HIDDEN_USERS) and _is_reindexing(replica):
             prefix = ids.PREFIXES[replica.partition].removesuffix("/")

@@ -20,7 +20,6 @@ from agent.chat.personas.model import COLLECTION
 from agent.chat.personas.ownership import MoveProgress, move_progress, progress_flag
 from agent.chat.spreading import parcels
 from agent.chat.spreading.parcels import Parcel
-from agent.core.replication.partitions import partition_of
 from agent.documents.interface.jobs import PREFETCH_DOCUMENTS, Need, Phase, Replica
 from agent.documents.interface.owners import Operation
 from agent.documents.interface.scans import Reader, Scanner, id_scans
@@ -77,7 +76,7 @@ class Mover:
             if not self._has_caught_up:
                 await self._catch_up()
                 continue
-            targets = {partition_of(parcel.target) for parcel in packed}
+            targets = {parcel.partition for parcel in packed}
             deadline = self._requests.loop.time() + INSTALL_S
             await self._requests.forwarder.scatter(targets, _INSTALL, partial(_share, packed), deadline)
             await service.transact(sources[0], partial(parcels.drop, parcels=packed), needs)
@@ -92,17 +91,11 @@ class Mover:
         self._has_caught_up = True
 
     async def _install(self, shipment: Shipment, peer: str) -> bool:
-        worker = self._service.worker
-
-        def install() -> bool:
-            replicas = [worker.engine.store.replica(partition_of(parcel.target)) for parcel in shipment.parcels]
-            for replica, parcel in zip(replicas, shipment.parcels, strict=True):
-                parcels.install(replica, parcel)
-            return True
-
         await self._service.wait_verified()
-        needs = [Need(DocumentKey(COLLECTION, parcel.target)) for parcel in shipment.parcels]
-        return await worker.submit(install, Phase.WRITE, needs, fresh=True)
+        targets = [DocumentKey(COLLECTION, parcel.target) for parcel in shipment.parcels]
+        install = partial(_install_all, shipment)
+        await self._service.on_replicas([key.partition for key in targets], install, Phase.WRITE, list(map(Need, targets)), fresh=True)
+        return True
 
     # -- the sweep
 
@@ -123,7 +116,7 @@ class Mover:
             return
         for key in changed:
             if key.collection == COLLECTION and not ids.is_spread(key.id):
-                self._untouched.discard(partition_of(key.id))
+                self._untouched.discard(key.partition)
 
     def _is_sweeper(self) -> bool:
         """Two replicas would store everything twice, so the others wait for the reachable one with the lowest ID."""
@@ -201,7 +194,12 @@ def _changed(reader: Reader, after: int) -> list[tuple[int, str]]:
 
 
 def _share(packed: list[Parcel], partitions: list[int]) -> Shipment:
-    return Shipment([parcel for parcel in packed if partition_of(parcel.target) in partitions])
+    return Shipment([parcel for parcel in packed if parcel.partition in partitions])
+
+
+def _install_all(shipment: Shipment, replicas: list[Replica]) -> None:
+    for replica, parcel in zip(replicas, shipment.parcels, strict=True):
+        parcels.install(replica, parcel)
 
 
 def _load_progress(replica: Replica) -> MoveProgress:

@@ -49,6 +49,11 @@ class Parcel(Struct, frozen=True, array_like=True):
     erasures: dict[str, float] = {}
     """When the source's partition last erased each subject concerned."""
 
+    @property
+    def partition(self) -> int:
+        """That of its target."""
+        return DocumentKey(COLLECTION, self.target).partition
+
     def owners_of(self, entry: Entry) -> set[str]:
         """The subjects whose erasure removes the entry."""
         conversation = ids.conversation_name(DocumentKey(COLLECTION, self.target))

@@ -34,6 +34,10 @@ class DocumentEndpoint(Endpoint[str]):
     partition_by: Callable[[Call], str] | None = None
     """Finds the name that selects the request's partition once documents are spread. See `Extension.home_of`."""
 
+    @property
+    def is_read(self) -> bool:
+        return self.method == "GET" or self.is_query
+
 
 CONSISTENCY: Final = (
     Parameter("level", "eventual, causal, bounded or strong"),

@@ -3,21 +3,27 @@
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
 from typing import NamedTuple
 
 from agent.core.clocks.session_token import decode_token, encode_token
+from agent.core.crdt.editor import EditError
 from agent.documents.api.records import Answer, Declined, WriteRecord
-from agent.documents.api.requests import Response
+from agent.documents.api.requests import Requests, Response, sender_of
+from agent.documents.engine.jobs import UnfinishedError
 from agent.documents.keys import DocumentKey
-from agent.documents.replica import Write
-from agent.documents.service import DocumentService, Versioned
+from agent.documents.replica import Replica, Write
+from agent.documents.service import Versioned
 from agent.documents.store import NotOwnerError
 from agent.runtime.api import wire
+from agent.runtime.api.call import BufferedCall, Call
 from agent.runtime.api.errors import NO, ApiError
+from agent.runtime.api.plan import CallPlan, Route
+from agent.runtime.api.user_request import TOKEN_PARAMETER
 
 
 class PlannedWrite(ABC):
-    """What an application makes of a record."""
+    """A request's write, and the work that follows it. The record and the general route run the same one."""
 
     key: DocumentKey
     response: Response
@@ -25,20 +31,32 @@ class PlannedWrite(ABC):
 
     @abstractmethod
     def write(self) -> Write:
-        """Raises ApiError."""
+        """The edit and its guards, for `Requests.prepare`."""
 
     @abstractmethod
     def on_commit(self) -> Awaitable[object] | None:
         """Start the work that follows the write. The response waits for what this returns."""
 
 
-Planner = Callable[[WriteRecord, str], PlannedWrite | None]
-"""Receives a record and its route's label. None or an exception leaves the request to the general route."""
-
-
 class RecordRoute(NamedTuple):
-    label: str
-    plan: Planner
+    method: str
+    route: Route
+    plan: Callable[[Call], PlannedWrite | None]
+    """None or an exception leaves the request to the general route."""
+
+
+def _call_of(record: WriteRecord, route: RecordRoute) -> Call:
+    parameters = {TOKEN_PARAMETER: record.token} if record.token else {}
+    call = BufferedCall(CallPlan(sender_of(record.idempotency_key), route.method, route.route, record.name, parameters, 0.0))
+    call.body = record.body
+    return call
+
+
+def _guard_in_one_step(guard: Callable[[Replica], None], replica: Replica) -> None:
+    try:
+        guard(replica)
+    except UnfinishedError:
+        raise EditError("conflict", "further steps would delay the other records of the frame") from None
 
 
 class _Started(NamedTuple):
@@ -47,8 +65,9 @@ class _Started(NamedTuple):
 
 
 class RecordWriter:
-    def __init__(self, service: DocumentService, routes: Mapping[str, RecordRoute]) -> None:
-        self._service = service
+    def __init__(self, requests: Requests, routes: Mapping[str, RecordRoute]) -> None:
+        self._requests = requests
+        self._service = requests.service
         self._routes = routes
 
     async def write(self, records: list[WriteRecord], peer: str) -> list[Answer]:
@@ -86,12 +105,16 @@ class RecordWriter:
         return answers
 
     def _start(self, record: WriteRecord) -> _Started | None:
-        route = self._routes.get(record.handler)
         try:
-            planned = None if route is None else route.plan(record, route.label)
+            route = self._routes[record.handler]
+            call = _call_of(record, route)
+            planned = route.plan(call)
             if planned is None or not self._meets_level(planned.key.collection, record.session):
                 return None
-            return _Started(planned, self._service.submit_write(planned.key, planned.write()))
+            write = self._requests.prepare(call, planned.key, planned.write())
+            if write.guard is not None:
+                write = write._replace(guard=partial(_guard_in_one_step, write.guard))
+            return _Started(planned, self._service.submit_write(planned.key, write))
         except Exception:  # the general route meets the same fault, and reports it to this request alone
             return None
 

@@ -12,24 +12,25 @@ from agent.core.clocks.session_token import decode_token
 from agent.core.crdt.conditions import Conditions, etag
 from agent.core.crdt.editor import EditError, Editor
 from agent.core.crdt.partial import Selection
+from agent.core.http.head import RequestHead, parse_request_head
 from agent.core.replication.partitions import partition_of
 from agent.documents.config import LEVELS, Level
 from agent.documents.consistency.levels import Consistency, ReadResult, Requirement
 from agent.documents.forwarding.forwarder import Forwarder, Operation
 from agent.documents.keys import DocumentKey, check_name
-from agent.documents.layout import Layout
 from agent.documents.replica import Replica, Write
 from agent.documents.service import DocumentService
 from agent.documents.status import Status
 from agent.documents.subjects.revocation import guard_of
 from agent.runtime.api.call import Call
-from agent.runtime.api.errors import bad
-from agent.runtime.api.plan import TIMEOUT_S_MAX, CallPlan
+from agent.runtime.api.errors import NO, ApiError, bad
+from agent.runtime.api.plan import TIMEOUT_S_MAX, CallPlan, Sender
 
 T = TypeVar("T")
 Q = TypeVar("Q")
 Response = dict[str, object]
 _UNCONDITIONAL: Final = Conditions()
+_NO_HEADERS: Final = RequestHead(1, [], 0, b"GET", b"/")
 
 
 def path_name(call: Call) -> str:
@@ -51,6 +52,18 @@ def conditions_of(call: Call) -> Conditions:
     return Conditions(header(b"if-match"), header(b"if-none-match"))
 
 
+def sender_of(idempotency_key: str, conditions: Conditions = _UNCONDITIONAL) -> Sender:
+    """The headers of a request that another agent has forwarded."""
+    head = _NO_HEADERS
+    if conditions:
+        headers = ((b"If-Match", conditions.if_match), (b"If-None-Match", conditions.if_none_match))
+        lines = b"".join(b"%b: %b\r\n" % (name, value) for name, value in headers if value is not None)
+        head = parse_request_head(b"GET / HTTP/1.1\r\nHost: owner\r\n%b\r\n" % lines)
+    sender = Sender(head)
+    sender.idempotency = idempotency_key
+    return sender
+
+
 def wait_time(call: Call, default: float = 0.0) -> float:
     return call.plan.seconds("wait", default, TIMEOUT_S_MAX)
 
@@ -69,22 +82,61 @@ def _level(plan: CallPlan, parameter: str) -> Level | None:
     return level
 
 
-def fingerprint_of(route_label: str, content: bytes) -> bytes:
-    return blake2b(route_label.encode() + content, digest_size=4).digest()
-
-
 def write_of(call: Call, edit: Callable[[Editor], object], subject: str = "", selection: Selection | None = None) -> Write:
-    """The edit with the request's idempotency key."""
+    """Make a write of an edit, with the request's idempotency key and the check of its user token."""
     plan = call.plan
     fingerprint = b""
     if plan.sender.idempotency:
         options = b"".join([plan.parameters.get(name, b"") for name in ("id", "ttl", "subject", "alternative")])
         options += encode(conditions) if (conditions := conditions_of(call)) else b""
-        fingerprint = fingerprint_of(plan.route.label, options + call.body)
+        fingerprint = blake2b(plan.route.label.encode() + options + call.body, digest_size=4).digest()
     return Write(edit, subject and check_name("subject", subject), plan.sender.idempotency, fingerprint, selection, guard=guard_of(plan))
 
 
+def _edit_if_unchanged(edit: Callable[[Editor], object], conditions: Conditions, tags: Response, editor: Editor) -> None:
+    """Apply the edit if the document meets If-Match and If-None-Match, and put its new entity tag into `tags`."""
+    editor.document.entries_below(())  # the tag covers all of them
+    if header := conditions.unmet(etag(editor.document)):
+        raise EditError("compare_failed", f"the condition in {header} is false")
+    edit(editor)
+    if edit is not Editor.delete and editor.document.exists:
+        tags["etag"] = etag(editor.document)
+
+
+class Layout:
+    """Decides where a document is stored: under its public ID, unless an application spreads its own with a subclass. See `keys`."""
+
+    @property
+    def is_spread(self) -> bool:
+        return False
+
+    async def spread_if_unused(self) -> None:
+        """Called before each request that may concern spread documents."""
+        return
+
+    async def spread(self, deadline: float) -> None:
+        """Begin at an operator's request. Raises ApiError."""
+        raise ApiError(409, "conflict", "this store has nothing to spread", NO)
+
+    async def locate(self, key: DocumentKey, deadline: float) -> DocumentKey:
+        """Where a document with this public ID is stored."""
+        return key
+
+    def stored_prefix(self, collection: str, prefix: str) -> str:
+        """What the stored IDs start with when the public ones start with `prefix`. `is_listed` selects among them."""
+        return prefix
+
+    def is_listed(self, key: DocumentKey, prefix: str) -> bool:
+        return True
+
+    def prepare(self, key: DocumentKey, write: Write) -> Write:
+        """Add what a write to this key needs."""
+        return write
+
+
 class Requests:
+    """Reads and writes for a request, at its consistency level and with its idempotency key, user token and conditions."""
+
     def __init__(self, service: DocumentService, status: Status, consistency: Consistency, forwarder: Forwarder) -> None:
         self.service = service
         self.status = status
@@ -147,22 +199,22 @@ class Requests:
         is_conditional: bool = False,
         guard: Callable[[Replica], None] | None = None,
     ) -> Response:
+        """Commit an edit, and return the response's envelope. The options are those of `Write`."""
+        write = Write(edit, subject, selection=selection, unlimited=unlimited, guard=guard)
+        return await self.commit(call, key, write, is_conditional=is_conditional)
+
+    def prepare(self, call: Call, key: DocumentKey, write: Write) -> Write:
+        """Add what the request and the layout require of a write. A record passes through here too, so both routes have the same guards."""
+        requested = write_of(call, write.edit, write.subject, write.selection)
+        return self.layout.prepare(key, requested._replace(unlimited=write.unlimited).guarded_by(write.guard))
+
+    async def commit(self, call: Call, key: DocumentKey, write: Write, *, is_conditional: bool = False) -> Response:
         required = self.requirement(call, key)
         conditions = conditions_of(call)
         tags: Response = {}
-
-        def edit_if_unchanged(editor: Editor) -> None:
-            editor.document.entries_below(())  # the tag covers all of them
-            if header := conditions.unmet(etag(editor.document)):
-                raise EditError("compare_failed", f"the condition in {header} is false")
-            edit(editor)
-            if edit is not Editor.delete and editor.document.exists:
-                tags["etag"] = etag(editor.document)
-
-        write = write_of(call, edit_if_unchanged, subject) if conditions else write_of(call, edit, subject, selection)
-        write = self.layout.prepare(key, write.guarded_by(guard))
-        if unlimited:
-            write = write._replace(unlimited=True)
+        if conditions:
+            write = write._replace(edit=partial(_edit_if_unchanged, write.edit, conditions, tags), selection=None)
+        write = self.prepare(call, key, write)
         if is_conditional or conditions:
             served = await self.consistency.write_conditional(key, required, write)
         else:

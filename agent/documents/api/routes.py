@@ -2,7 +2,6 @@
 
 import asyncio
 import secrets
-import traceback
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Final
@@ -11,13 +10,12 @@ from urllib.parse import quote
 from msgspec import Struct
 
 from agent.core.crdt.conditions import Conditions
-from agent.core.http.head import RequestHead, parse_request_head
 from agent.core.replication.partitions import partition_of
 from agent.documents.api.endpoints import DocumentEndpoint
 from agent.documents.api.extension import Extension
 from agent.documents.api.record_writer import RecordRoute, RecordWriter
 from agent.documents.api.records import WRITE_RECORDS, Declined, RecordSender
-from agent.documents.api.requests import Requests, Response, conditions_of, path_name, wait_time
+from agent.documents.api.requests import Requests, Response, conditions_of, path_name, sender_of, wait_time
 from agent.documents.api.watches import Watches
 from agent.documents.changes.streams import ChangeStreams
 from agent.documents.forwarding.forwarder import Forwarder, Operation
@@ -29,13 +27,13 @@ from agent.runtime.api import wire
 from agent.runtime.api.call import BufferedCall, Call
 from agent.runtime.api.declaration import Api
 from agent.runtime.api.errors import NO, UNKNOWN, ApiError
-from agent.runtime.api.plan import CallPlan, Route, Sender
+from agent.runtime.api.plan import CallPlan, Route
 from agent.runtime.api.server import ApiServer
+from agent.runtime.api.tasks import RequestTasks
 from agent.runtime.api.user_request import TOKEN_PARAMETER
 from agent.runtime.log import Logger
 
 Handler = Callable[[Call], Awaitable[Response]]
-STORAGE_GRACE_S: Final = 0.5
 WARNING_INTERVAL_S: Final = 60.0
 
 
@@ -77,15 +75,6 @@ class ForwardedRequest(Struct, frozen=True, array_like=True):
 
 
 _REQUEST: Final = Operation("request", ForwardedRequest, Reply)
-_NO_HEADERS: Final = RequestHead(1, [], 0, b"GET", b"/")
-
-
-def _head_with(conditions: Conditions) -> RequestHead:
-    if not conditions:
-        return _NO_HEADERS
-    headers = ((b"If-Match", conditions.if_match), (b"If-None-Match", conditions.if_none_match))
-    lines = b"".join(b"%b: %b\r\n" % (name, value) for name, value in headers if value is not None)
-    return parse_request_head(b"GET / HTTP/1.1\r\nHost: owner\r\n%b\r\n" % lines)
 
 
 class Routes:
@@ -112,16 +101,16 @@ class Routes:
         self._service = service
         self._log = log
         self._loop = asyncio.get_running_loop()
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = RequestTasks(log, "documents_request_failed")
         self._routes: dict[str, tuple[DocumentEndpoint, Route]] = {}
         self._warn_at: dict[str, float] = {}
         self._handlers: dict[str, Handler] = {}
         self._records = RecordSender(forwarder, self._start_task, log)
         self._record_routes: dict[str, RecordRoute] = {}
         forwarder.handle(_REQUEST, self._serve_forwarded)
-        if service is not None:
-            forwarder.handle(WRITE_RECORDS, RecordWriter(service, self._record_routes).write)
-            serve_causes(forwarder, service)
+        if requests is not None:
+            forwarder.handle(WRITE_RECORDS, RecordWriter(requests, self._record_routes).write)
+            serve_causes(forwarder, requests.service)
 
     def serve(self, api: Api[DocumentEndpoint], owners: Mapping[str, object]) -> None:
         """Add routes. `owners` holds the objects that their handlers name, and is empty on a client."""
@@ -134,7 +123,7 @@ class Routes:
                 owner, _, name = endpoint.handler.partition(".")
                 self._handlers[endpoint.handler] = getattr(owners[owner], name)
                 if endpoint.has_records:
-                    self._record_routes[endpoint.handler] = RecordRoute(route.label, getattr(owners[owner], f"plan_{name}"))
+                    self._record_routes[endpoint.handler] = RecordRoute(endpoint.method, route, getattr(owners[owner], f"plan_{name}"))
 
     def _start(self, endpoint: DocumentEndpoint, call: Call) -> None:
         if endpoint.is_live and self.watches.serve_from_memory(endpoint.handler, call):
@@ -147,36 +136,26 @@ class Routes:
 
     def _start_task(self, endpoint: DocumentEndpoint, call: Call, earlier: Declined) -> None:
         """The general route. `earlier` is the outcome of the request's record."""
-        task = self._loop.create_task(self._respond(endpoint, call, earlier))
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-
-        def cancel() -> None:
-            task.cancel()
-
-        call.on_gone = cancel
+        respond = partial(self._respond, endpoint, call, earlier)
+        on_timeout = partial(self._timeout_error, endpoint, call)
+        self._tasks.start(call, respond, is_read=endpoint.is_read, ends_with_client=True, on_timeout=on_timeout)
 
     async def _respond(self, endpoint: DocumentEndpoint, call: Call, earlier: Declined) -> None:
-        applied = NO if endpoint.method == "GET" or endpoint.is_query else UNKNOWN
+        """Answer the request, and tell the client of a failure whether it may have been applied and whether to retry."""
         try:
-            async with asyncio.timeout(call.plan.timeout_s + wait_time(call) + STORAGE_GRACE_S):
-                await self._answer(endpoint, call)
+            await self._answer(endpoint, call)
         except ApiError as error:
-            if applied == NO and error.applied == UNKNOWN:
+            if endpoint.is_read and error.applied == UNKNOWN:
                 error.applied = NO
             if earlier is Declined.MAY_HAVE_RUN and error.status >= 429:
                 error.applied = UNKNOWN
             if self._service is not None:
                 self._service.mark_if_lasting(error)
-            call.fail(error)
-        except TimeoutError:
-            partition = self._partition_of(endpoint, call)
-            if partition is None:
-                partition = self._forwarder.home()
-            call.fail(await timeout_error(self._forwarder, partition, applied))
-        except Exception:
-            self._log.error("documents_request_failed", text=traceback.format_exc())
-            call.fail(ApiError(500, "internal", "the request failed; see the agent's log", applied))
+            raise
+
+    async def _timeout_error(self, endpoint: DocumentEndpoint, call: Call, applied: str) -> ApiError:
+        partition = self._partition_of(endpoint, call)
+        return await timeout_error(self._forwarder, self._forwarder.home() if partition is None else partition, applied)
 
     async def _answer(self, endpoint: DocumentEndpoint, call: Call) -> None:
         conditions = conditions_of(call)
@@ -218,19 +197,18 @@ class Routes:
         return b"Pilotfish-Ignored-Parameters: %b\r\n" % names.encode()
 
     async def _dispatch_subject(self, endpoint: DocumentEndpoint, call: Call) -> Reply:
-        """Only this agent is known to reach its own external stores; an owner may not."""
-
-        async def body() -> bytes:
-            return (await self._dispatch(endpoint, call)).body
-
+        """Extend an export or erasure to this agent's external stores, which an owner may not reach."""
         subject = check_name("subject", path_name(call))
         timeout_s = call.plan.timeout_s / 2
         if endpoint.handler == "subjects.erase":
             await self.external.erase_local(subject, timeout_s)
         is_first_page = endpoint.handler == "subjects.export" and not call.plan.text("after")
         if is_first_page:
-            return Reply(await self.external.extend_export(subject, body(), timeout_s))
-        return Reply(await body())
+            return Reply(await self.external.extend_export(subject, self._body_of(endpoint, call), timeout_s))
+        return Reply(await self._body_of(endpoint, call))
+
+    async def _body_of(self, endpoint: DocumentEndpoint, call: Call) -> bytes:
+        return (await self._dispatch(endpoint, call)).body
 
     @property
     def _is_spread(self) -> bool:
@@ -284,11 +262,11 @@ class Routes:
     def _rebuild(self, request: ForwardedRequest) -> Call:
         """Turn a forwarded request into a call that its handler can read."""
         endpoint, route = self._routes[request.handler]
-        sender = Sender(_head_with(request.conditions))
-        sender.idempotency = request.idempotency_key
         parameters = {name: value for name, value in request.parameters.items() if name != "timeout"}
-        call = BufferedCall(CallPlan(sender, endpoint.method, route, request.name, parameters, request.timeout_s))
-        call.plan.fails_fast = request.fails_fast
+        sender = sender_of(request.idempotency_key, request.conditions)
+        plan = CallPlan(sender, endpoint.method, route, request.name, parameters, request.timeout_s)
+        plan.fails_fast = request.fails_fast
+        call = BufferedCall(plan)
         call.body = request.body
         return call
 
@@ -318,14 +296,13 @@ class Routes:
         if partition is not None and not self._forwarder.serves(partition):
             await self._requests.service.refresh()  # the sender may know more than this agent
             return await self._dispatch(endpoint, call)
-        is_read = endpoint.method == "GET" or endpoint.is_query
         try:
             reply = await self._run_handler(endpoint, call)
         except ApiError as error:
-            if was_spread == layout.is_spread or not (is_read or error.applied == NO):
+            if was_spread == layout.is_spread or not (endpoint.is_read or error.applied == NO):
                 raise
             raise NotOwnerError from None
-        if is_read and was_spread != layout.is_spread:
+        if endpoint.is_read and was_spread != layout.is_spread:
             raise NotOwnerError
         return reply
 

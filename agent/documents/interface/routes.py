@@ -8,9 +8,7 @@ A `Watcher` lets the client's own agent serve a route's long polls, and a `Plann
 from agent.documents.api.endpoints import AFTER, API, CONSISTENCY, ID, LIMIT, PREFIX, WAIT, DocumentEndpoint
 from agent.documents.api.extension import Extension
 from agent.documents.api.record_writer import PlannedWrite
-from agent.documents.api.records import WriteRecord
-from agent.documents.api.requests import Requests, Response, envelope, fingerprint_of, path_name, wait_time, write_of
+from agent.documents.api.requests import Layout, Requests, Response, envelope, path_name, wait_time, write_of
 from agent.documents.api.responses import DocumentWritten, Page, Served
 from agent.documents.api.watches import Watcher
 from agent.documents.consistency.levels import Consistency, ReadResult, Requirement
-from agent.documents.layout import Layout

@@ -9,4 +9,4 @@ from agent.documents.erasure.recent import erased_since
 from agent.documents.erasure.records import erasure_state
 from agent.documents.subjects.erased_users import ErasedUsers
 from agent.documents.subjects.external import Due, ExternalStore, ExternalStores, Report
-from agent.documents.subjects.revocation import Issued, guard_of, parse_issued, token_user
+from agent.documents.subjects.revocation import guard_of, token_user

@@ -37,15 +37,10 @@ _CHECK: Final = Operation("token.check", Issued, bool)
 
 
 def _issued(plan: CallPlan) -> Issued | None:
-    """None for a request without a user token."""
+    """The user and age of the request's token, or None if it has none. Raises ApiError."""
     if TOKEN_PARAMETER not in plan.parameters:
         return None
-    return parse_issued(plan.text(TOKEN_PARAMETER))
-
-
-def parse_issued(parameter: str) -> Issued:
-    """Raises ApiError."""
-    issued_at, _, user = parameter.partition("/")
+    issued_at, _, user = plan.text(TOKEN_PARAMETER).partition("/")
     try:
         return Issued(user, float(issued_at))
     except ValueError:

@@ -14,7 +14,6 @@ from agent.core.clocks.vector import descends
 from agent.core.crdt.document import Document
 from agent.core.crdt.editor import EditError
 from agent.core.crdt.entries import Change, is_covered
-from agent.core.replication.partitions import partition_of
 from agent.core.yjs.admission import Admission
 from agent.documents.interface.changes import Broadcasts, ChangeStream, ChangeStreams, Notice, OwnerTooOldError, Topic
 from agent.documents.interface.jobs import Need, Replica, Write
@@ -145,9 +144,9 @@ async def _call(forwarder: Forwarder, key: DocumentKey, operation: Operation[Q, 
     deadline = asyncio.get_running_loop().time() + wait_s + TIMEOUT_S
     try:
         async with asyncio.timeout_at(deadline + RETRY_S):
-            return await forwarder.call(partition_of(key.id), operation, query, deadline)
+            return await forwarder.call(key.partition, operation, query, deadline)
     except TimeoutError:
-        raise await timeout_error(forwarder, partition_of(key.id)) from None
+        raise await timeout_error(forwarder, key.partition) from None
 
 
 class Following:
@@ -302,7 +301,7 @@ class YjsDocuments:
     def follow(self, collection: str, name: str, follower: Follower) -> Following:
         """Raises ApiError."""
         key = self.key(collection, name)
-        return Following(self._forwarder, self._streams[partition_of(key.id)], key, follower)
+        return Following(self._forwarder, self._streams[key.partition], key, follower)
 
     async def remove_user(self, collection: str, name: str, user: str, time: float) -> None:
         """Raises ApiError."""

@@ -15,7 +15,6 @@ from msgspec.json import Decoder
 from agent.core.crdt.document import Document
 from agent.core.crdt.editor import EditError, Editor
 from agent.core.crdt.entries import Change, Entry, Kind
-from agent.core.replication.partitions import partition_of
 from agent.core.yjs.versions import SUFFIX, RoomVersion
 from agent.documents.interface.jobs import Need, Replica, Write
 from agent.documents.interface.owners import Forwarder, Operation, R
@@ -91,7 +90,7 @@ class YjsVersions:
         return await self._call(_DELETE, Query(room, name), deadline)
 
     async def _call(self, operation: Operation[Query, R], query: Query, deadline: float) -> R:
-        return await self._forwarder.call(partition_of(query.room[1]), operation, query, deadline)
+        return await self._forwarder.call(DocumentKey(*query.room).partition, operation, query, deadline)
 
 
 class _Owner:

@@ -23,6 +23,7 @@ from agent.documents.forwarding.forwarder import Forwarder
 from agent.documents.partitions.partition import Partition
 from agent.documents.scanner import Scanner
 from agent.documents.status import Status
+from agent.runtime.api.plan import Route
 from tests.integration.chat_lifecycle.deployment import eventually
 from tests.integration.chat_lifecycle.model import Chat, Version
 from tests.integration.documents.test_persona_cost import CountingDatabase, call
@@ -73,7 +74,7 @@ def test_plain_messages_are_committed_as_records(tmp_path):
                 {"id": "again", "author": "mira", "user": "ann", "alternative_to": "reply", "content": "Who asks?"},
             ]
             records = [WriteRecord("add", b"mira", body["id"], b"", b"", encode({"conversation": "ann/1", **body})) for body in bodies]
-            writer = RecordWriter(conversations._service, {"add": RecordRoute("add", conversations.plan_add_message)})
+            writer = RecordWriter(conversations._requests, {"add": RecordRoute("POST", Route("add", None), conversations.plan_add_message)})
             assert [decode(answer)["id"] for answer in await writer.write(records, "")] == ["plain", "reply", "reply"]
 
     asyncio.run(scenario())

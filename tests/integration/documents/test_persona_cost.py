@@ -15,7 +15,7 @@ from agent.chat.personas.layout import ChatRequests
 from agent.chat.personas.relationships import Relationships
 from agent.chat.replies.live import Replies
 from agent.chat.spreading.mover import Mover
-from agent.documents.api.routes import _NO_HEADERS
+from agent.documents.api.requests import _NO_HEADERS
 from agent.documents.api.subjects import SubjectApi
 from agent.documents.consistency.levels import Consistency
 from agent.documents.erasure import removal

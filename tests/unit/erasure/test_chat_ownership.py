@@ -83,10 +83,8 @@ def test_other_documents_get_no_marker(node):
     for key in (conversation("party"), ids.relationship_key("inn", "ann/1")):
         write(node, key)
         assert markers(node, key) == 0
-    party = conversation("party")
-    assert node.write(party, lambda editor: ownership.add_marker(editor, "party"))
     write(node, conversation("ann/1"), lambda editor: None)
-    assert markers(node, party) == markers(node, conversation("ann/1")) == 0
+    assert markers(node, conversation("ann/1")) == 0
 
 
 def test_a_deletion_stays_recognizable_so_that_it_can_go_in_steps():

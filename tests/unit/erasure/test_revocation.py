@@ -6,8 +6,9 @@ import pytest
 from msgspec.msgpack import decode, encode
 
 from agent.core.crdt.editor import EditError
-from agent.documents.subjects.revocation import Issued, guard_of, parse_issued, refuse_revoked, token_user
+from agent.documents.subjects.revocation import Issued, guard_of, refuse_revoked, token_user
 from agent.runtime.api.errors import ApiError
+from agent.runtime.api.user_request import TOKEN_PARAMETER
 from tests.unit.erasure.stores import HOME, request_erasure, run
 from tests.unit.tokens.requests import call_of, refused
 
@@ -19,10 +20,10 @@ def plan_of(user, issued_at):
 
 
 def test_the_parameter_names_the_user_and_the_time():
-    assert parse_issued("12.5/ann") == Issued("ann", 12.5) == decode(encode(["ann", 12.5]), type=Issued)
+    assert Issued("ann", 12.5) == decode(encode(["ann", 12.5]), type=Issued)
     assert token_user(plan_of("ann", 12.5)) == "ann"
     with refused(400):
-        parse_issued("ann")
+        token_user(call_of(f"POST personas/mira/messages?{TOKEN_PARAMETER}=ann").plan)
 
 
 def test_a_backends_request_is_not_checked(agent):

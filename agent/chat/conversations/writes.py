@@ -1,0 +1,96 @@
+"""The writes to a conversation, with their guards and the work that follows them."""
+
+import time
+from collections.abc import Awaitable, Callable, Sequence
+
+from agent.chat.conversations import branches, deleted_branches, history
+from agent.chat.conversations import conversation_model as conversation
+from agent.chat.conversations.conversation_model import MESSAGES
+from agent.chat.conversations.pruning import Pruner
+from agent.chat.personas import model
+from agent.chat.personas.erasure_fence import ErasureFence
+from agent.chat.replies.live import Replies, ReplyKey
+from agent.core.crdt.editor import Editor
+from agent.core.crdt.partial import Selection
+from agent.documents.interface.jobs import Replica, Write
+from agent.documents.interface.routes import PlannedWrite, Response
+from agent.documents.keys import DocumentKey
+
+Guard = Callable[[Replica], None]
+
+
+class MessageAddition:
+    """Appends a message or an alternative to a conversation, and drops the oldest messages beyond `keep`."""
+
+    def __init__(self, key: DocumentKey, persona: str, message_id: str, new: model.NewMessage, keep: int) -> None:
+        self.key = key
+        self.new = new
+        self.subject = new.user or new.author
+        self.response: Response = {"id": new.alternative_to or message_id}
+        if new.alternative_to:
+            self.response["alternative"] = message_id
+        keys = [message_id, new.reply_to, new.alternative_to]
+        self.selection = Selection().add(MESSAGES, keys=keys, oldest=1 if keep else 0, newest=1 if new.branch else 0)
+        self._persona = persona
+        self._id = message_id
+        self._keep = keep
+        self._time = time.time()
+        self._path: branches.Path | None = None
+
+    @property
+    def reply_key(self) -> ReplyKey:
+        return ReplyKey(self.key, self.new.alternative_to or self._id, self._id)
+
+    def find_path(self, replica: Replica) -> None:
+        """Find the branch of the message that this one replies to. Call it in the write's job, before `edit`."""
+        if self.new.reply_to:
+            self._path = history.path_through(replica, self.key, self.new.reply_to)
+
+    def edit(self, editor: Editor) -> None:
+        if dropped := conversation.add(editor, self._persona, self._id, self.new, self._keep, self._time, self._path):
+            self.response["dropped"] = dropped
+
+
+class ConversationWrite:
+    """Edits a conversation, and finds out whether the messages of deleted branches remain to be pruned."""
+
+    def __init__(
+        self, key: DocumentKey, edit: Callable[[Editor], object], subject: str, selection: Selection, guards: Sequence[Guard] = ()
+    ) -> None:
+        self.key = key
+        self.needs_pruning = False
+        self._edit = edit
+        self._subject = subject
+        self._selection = selection
+        self._guards = guards
+
+    def write(self) -> Write:
+        """Only `messages_max` bounds a conversation. With a limit in bytes, long messages would fill it for good."""
+        return Write(self._apply, self._subject, selection=self._selection, unlimited=True, guard=self._check)
+
+    def _check(self, replica: Replica) -> None:
+        for guard in self._guards:
+            guard(replica)
+
+    def _apply(self, editor: Editor) -> None:
+        self._edit(editor)
+        self.needs_pruning = bool(deleted_branches.pending(editor.document))
+
+
+class MessageWrite(ConversationWrite, PlannedWrite):
+    """Adds a message, whether its request is a record or takes the general route."""
+
+    def __init__(self, addition: MessageAddition, fence: ErasureFence, pruner: Pruner, replies: Replies) -> None:
+        super().__init__(addition.key, addition.edit, addition.subject, addition.selection, [fence.check, addition.find_path])
+        self.response = addition.response
+        self.fence = fence
+        self._addition = addition
+        self._pruner = pruner
+        self._replies = replies
+
+    def on_commit(self) -> Awaitable[object] | None:
+        if self.needs_pruning:
+            self._pruner.start(self.key)
+        if self._addition.new.streaming:
+            return self._replies.expect_tokens(self._addition.reply_key)
+        return None
