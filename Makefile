@@ -83,6 +83,10 @@ RELEASE_DIRS := $(RELEASES:%=.cache/release-%)
 compat: $(VENV)/.dev .cache/conda.stamp $(TYPESCRIPT)/node_modules/.package-lock.json releases ## check public names, stored data, rolling upgrades and the SDK against each release
 	COMPAT_RELEASES="$(RELEASE_DIRS)" $(PYTEST) --dist worksteal $(ARGS) $(or $(TESTS),tests/compat)
 
+RELEASE ?= $(lastword $(RELEASES))
+test-released: test-tools .cache/release-$(RELEASE)/.installed ## run the previous release's own API and SDK tests against this agent; RELEASE=f5518d06
+	$(BIN)/python -m tests.compat.released_suite .cache/release-$(RELEASE) -n $(WORKERS) --dist loadgroup $(ARGS)
+
 # One at a time, even under --jobs, because the first may have to fetch the history.
 releases: ## install the supported releases into .cache
 	@for release in $(RELEASE_DIRS); do $(MAKE) --silent $$release/.installed || exit; done

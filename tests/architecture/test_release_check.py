@@ -32,7 +32,7 @@ FILES = {
     GUIDE: "PAGE = 'docs/guide.md'",
     REUSE: "from tests.unit import test_a",
 }
-EVERYTHING = ["static", "site", "dist", UNIT, GUIDE, REUSE, "test-kubernetes", "test-containers"]
+EVERYTHING = ["static", "site", "dist", UNIT, "test-released", GUIDE, REUSE, "test-kubernetes", "test-containers"]
 
 
 @pytest.fixture
@@ -54,9 +54,9 @@ def run(root, stages=STAGES):
 @pytest.mark.parametrize(
     ("changed", "repeated"),
     [
-        ("docs/results.md", ["static", "site"]),
-        ("docs/guide.md", ["static", "site", GUIDE]),
-        (UNIT, ["static", "site", UNIT, REUSE]),
+        ("docs/results.md", ["static", "site", "test-released"]),
+        ("docs/guide.md", ["static", "site", "test-released", GUIDE]),
+        (UNIT, ["static", "site", UNIT, "test-released", REUSE]),
         ("dist/wheel", ["dist"]),
         ("agent/main.py", EVERYTHING),
         ("agent/new.py", EVERYTHING),

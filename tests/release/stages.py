@@ -2,7 +2,7 @@
 
 The checks compile once, and run each test module once. A check is repeated when its inputs change:
 
-- `static` and `site`: any file.
+- `static`, `site` and `test-released`: any file.
 - `dist`: the packaged sources, including the README, or `dist/`.
 - `test-all` (the in-process folders), `compat`, and `test-wheel` (all other folders): each module runs again by itself. Its inputs are all
   files, except the test modules that it does not import and the pages that it does not name. A module with an unexpected skip also runs
@@ -12,7 +12,7 @@ The checks compile once, and run each test module once. A check is repeated when
 
 from tests.release.inputs import Checkout
 
-STAGES = ("static", "site", "dist", "test-all", "compat", "test-wheel", "test-kubernetes", "test-containers")
+STAGES = ("static", "site", "dist", "test-all", "compat", "test-released", "test-wheel", "test-kubernetes", "test-containers")
 BY_MODULE = ("test-all", "test-wheel", "compat")
 """Each test module of these stages is a check. Any other stage is a single check."""
 
