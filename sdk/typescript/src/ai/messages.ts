@@ -12,9 +12,9 @@ import type { Message, Persona } from "../personas.js";
 const APPROVAL = "approval-answer";
 export type Prose = "text" | "reasoning";
 
-/** Whether a chunk or part belongs to text or to reasoning, if to either. */
+/** Whether a chunk starts, extends or ends text or reasoning. Others, such as `reasoning-file`, are parts of their own. */
 export function proseOf(type: string): Prose | undefined {
-  return (["text", "reasoning"] as const).find((kind) => type === kind || type.startsWith(`${kind}-`));
+  return /^(text|reasoning)-(?:start|delta|end)$/.exec(type)?.[1] as Prose | undefined;
 }
 
 /** Turns a reply into chunks as it grows. */
@@ -61,7 +61,9 @@ export class Replay {
 
   *#other(part: Part): Generator<UIMessageChunk> {
     yield* this.#close(this.#implied);
-    if (part.type === "finish-step") yield* [...this.#close("text"), ...this.#close("reasoning")];
+    // Version 6 of the AI SDK forgets its open parts at the end of a step, and version 7 does not. No chunk needs that end, so it is left out.
+    if (part.type === "finish-step") return;
+    if (part.type === "reset-step") this.#openIds.text = this.#openIds.reasoning = undefined;
     const kind = proseOf(part.type);
     if (kind) this.#openIds[kind] = part.type.endsWith("-end") ? undefined : String(part.id);
     const call = { toolCallId: String(part.id), dynamic: true };

@@ -5,7 +5,8 @@ import { Conflict, InvalidRequest, NotFound, SidecarError } from "../errors.js";
 import { codePoints } from "../parts.js";
 import type { Message, Persona } from "../personas.js";
 import type { ReplyWriter } from "../reply_writer.js";
-import { type Prose, answersIn, proseOf, toUIMessage } from "./messages.js";
+import { answersIn, toUIMessage } from "./messages.js";
+import { Recorder } from "./recorder.js";
 
 export interface RespondOptions {
   persona: Persona;
@@ -32,10 +33,6 @@ interface Turn {
   history: Message[];
   writer: ReplyWriter;
 }
-
-const UNSTORED = new Set(["error", "abort", "tool-input-delta"]);
-/** These are stored only once output follows, so that a regeneration which fails at once leaves the former version selected. */
-const FRAMING = new Set(["start", "start-step", "text-start", "finish-step", "finish"]);
 
 async function readRequest(request: Request, user: string): Promise<ChatRequest> {
   const body = (await request.json().catch(() => null)) as ChatRequest | null;
@@ -84,37 +81,9 @@ async function startContinuation(options: RespondOptions, { id: chat, message }:
   return { history: [...earlier, { ...reply, parts }], writer };
 }
 
-class Recorder {
-  #hasFailed = false;
-  #hasOutput = false;
-  readonly #waiting: UIMessageChunk[] = [];
-  readonly #currentIds: Partial<Record<Prose, string>> = {};
-
-  constructor(private readonly writer: ReplyWriter) {}
-
-  add(chunk: UIMessageChunk): void {
-    this.#hasFailed ||= chunk.type === "error" || chunk.type === "abort";
-    if (UNSTORED.has(chunk.type) || ("transient" in chunk && chunk.transient)) return;
-    this.#waiting.push(chunk);
-    this.#hasOutput ||= !FRAMING.has(chunk.type);
-    if (this.#hasOutput) for (const waiting of this.#waiting.splice(0)) this.#write(waiting);
-  }
-
-  async end(): Promise<void> {
-    await (this.#hasFailed ? this.writer.interrupt() : this.writer.finish());
-  }
-
-  #write(chunk: UIMessageChunk): void {
-    const kind = proseOf(chunk.type);
-    if (kind && "delta" in chunk) {
-      if (chunk.id !== this.#currentIds[kind] || chunk.providerMetadata) this.writer.writePart({ ...chunk, delta: "" });
-      if (kind === "text") this.writer.write(chunk.delta);
-      else this.writer.writeReasoning(chunk.delta);
-    } else {
-      this.writer.writePart(chunk);
-    }
-    if (kind && "id" in chunk) this.#currentIds[kind] = chunk.id;
-  }
+/** A reply that was stopped before its first word does not, and providers refuse an empty message. */
+function saysAnything({ parts }: UIMessage): boolean {
+  return parts.some((part) => part.type !== "step-start" && !("text" in part && part.text === ""));
 }
 
 async function run({ persona, generate, onError = console.error }: RespondOptions, turn: Turn, send: (chunk: UIMessageChunk) => void) {
@@ -129,7 +98,7 @@ async function run({ persona, generate, onError = console.error }: RespondOption
   send({ type: "start", messageId: writer.id });
   try {
     const messages = await Promise.all(history.map((message) => toUIMessage(persona, message)));
-    const reader = (await generate({ messages: messages.filter(({ parts }) => parts.length), abortSignal: writer.signal })).getReader();
+    const reader = (await generate({ messages: messages.filter(saysAnything), abortSignal: writer.signal })).getReader();
     for (let next = await reader.read(); !next.done; next = await reader.read()) {
       const chunk = next.value.type === "start" ? { ...next.value, messageId: writer.id } : next.value;
       recorder.add(chunk);

@@ -2,6 +2,7 @@
 
 import { type ChatTransport, DefaultChatTransport, type HttpChatTransportInitOptions, type UIMessage, type UIMessageChunk } from "ai";
 import type { Message, Persona } from "../personas.js";
+import { sleep } from "../transport.js";
 import { Replay, answersIn, streamOf, toUIMessage } from "./messages.js";
 
 export interface TransportOptions extends Pick<HttpChatTransportInitOptions<UIMessage>, "api" | "headers" | "body" | "credentials" | "fetch"> {
@@ -22,6 +23,25 @@ export interface FollowedChat<M> {
 
 type Chunks = ReadableStream<UIMessageChunk>;
 
+/** A stream that a chat is reading. */
+interface Reading {
+  signal: AbortSignal | undefined;
+  /** Its abort is no request to stop the reply: the user has left the chat, or a resumed stream replaces it. */
+  isDetached: boolean;
+  /** Settles when the stream has ended, and a stop has been stored. */
+  done: Promise<unknown>;
+}
+
+/** How long a message waits for the stop before it. */
+const STOP_PATIENCE_S = 10;
+
+async function waitForStop(earlier: Reading | undefined): Promise<void> {
+  if (!earlier?.signal?.aborted) return;
+  const waiting = new AbortController();
+  await Promise.race([earlier.done, sleep(STOP_PATIENCE_S, waiting.signal)]);
+  waiting.abort(null);
+}
+
 async function replyIdIn(chunks: Chunks): Promise<string | undefined> {
   const reader = chunks.getReader();
   const { value: first } = await reader.read();
@@ -35,8 +55,8 @@ export class PilotfishChatTransport<M extends UIMessage = UIMessage> implements 
   readonly #limit: number | undefined;
   readonly #onError: (error: unknown) => void;
   readonly #http: DefaultChatTransport<M>;
-  /** Identifies the stream that each chat is reading. */
-  readonly #reading = new Map<string, symbol>();
+  /** By chat. */
+  readonly #reading = new Map<string, Reading>();
   /** Has an event, named like the chat, when such a stream ends. */
   readonly #ends = new EventTarget();
 
@@ -53,13 +73,17 @@ export class PilotfishChatTransport<M extends UIMessage = UIMessage> implements 
     });
   }
 
-  /** The request itself is never aborted, since its response names the reply to stop. */
+  /** The request itself is never aborted, since its response names the reply to stop. It follows an earlier stop, so its prompt has the stopped reply. */
   async sendMessages(options: Parameters<ChatTransport<M>["sendMessages"]>[0]): Promise<Chunks> {
-    const open = () => this.#http.sendMessages({ ...options, abortSignal: undefined });
+    const earlier = this.#reading.get(options.chatId);
+    const request = { ...options, messages: [...options.messages], abortSignal: undefined };
+    const open = () => waitForStop(earlier).then(() => this.#http.sendMessages(request));
     return (await this.#read(options.chatId, open, options.abortSignal))!;
   }
 
   reconnectToStream({ chatId, abortSignal }: { chatId: string; abortSignal?: AbortSignal }): Promise<Chunks | null> {
+    const earlier = this.#reading.get(chatId);
+    if (earlier?.signal?.aborted) earlier.isDetached = true;
     const open = async () => {
       const [last] = await this.#persona.history(chatId, { limit: 1 });
       return last?.status === "streaming" ? streamOf(this.#replay(chatId, last, abortSignal)) : null;
@@ -85,7 +109,9 @@ export class PilotfishChatTransport<M extends UIMessage = UIMessage> implements 
     watch().catch(this.#onError);
     return () => {
       ending.abort();
-      this.#reading.delete(chat.id); // `useChat` aborts its stream when the user leaves the chat, and the reply must go on
+      const reading = this.#reading.get(chat.id);
+      if (reading) reading.isDetached = true; // `useChat` aborts its stream when the user leaves the chat, and the reply must go on
+      this.#reading.delete(chat.id);
     };
   }
 
@@ -100,9 +126,12 @@ export class PilotfishChatTransport<M extends UIMessage = UIMessage> implements 
 
   /** A request that fails leaves the page as it is, so that the user can send the message again. */
   async #read(chatId: string, open: () => Promise<Chunks | null>, abortSignal: AbortSignal | undefined): Promise<Chunks | null> {
-    const reading = Symbol();
-    const isCurrent = () => this.#reading.get(chatId) === reading;
-    const release = () => isCurrent() && this.#reading.delete(chatId);
+    let settle = () => {};
+    const reading = { signal: abortSignal, isDetached: false, done: new Promise<void>((resolve) => (settle = resolve)) };
+    const release = () => {
+      settle();
+      return this.#reading.get(chatId) === reading && this.#reading.delete(chatId);
+    };
     const end = () => release() && this.#ends.dispatchEvent(new Event(chatId));
     this.#reading.set(chatId, reading);
     const chunks = await open().catch((error: unknown) => {
@@ -119,8 +148,7 @@ export class PilotfishChatTransport<M extends UIMessage = UIMessage> implements 
       const piped = all.pipeTo(writable, { signal: abortSignal }).catch(() => {}); // the chat reports a broken stream
       const replyId = await replyIdIn(opening);
       await piped;
-      // The AI SDK also aborts a stream that a newer one replaces, which is no request to stop.
-      if (abortSignal?.aborted && isCurrent() && replyId) await this.#persona.stopMessage(chatId, replyId);
+      if (abortSignal?.aborted && !reading.isDetached && replyId) await this.#persona.stopMessage(chatId, replyId);
     };
     void relay().catch(this.#onError).finally(end);
     return readable;

@@ -2,10 +2,10 @@ import assert from "node:assert/strict";
 import { after, test } from "node:test";
 import { setTimeout } from "node:timers/promises";
 
-import { AbstractChat, type ChatState, type UIMessage, convertToModelMessages, isToolUIPart, jsonSchema, streamText, tool } from "ai";
+import { AbstractChat, type ChatState, type UIMessage, type UIMessageChunk, convertToModelMessages, isToolUIPart, jsonSchema, streamText, tool } from "ai";
 import { MockLanguageModelV3 } from "ai/test";
 import { Sidecar } from "pilotfish-sdk";
-import { PilotfishChatTransport, type RespondOptions, respond } from "pilotfish-sdk/ai";
+import { PilotfishChatTransport, type RespondOptions, respond, toUIMessage } from "pilotfish-sdk/ai";
 import { UserClient } from "pilotfish-sdk/browser";
 
 const sidecar = new Sidecar({ timeout_s: 60 });
@@ -38,18 +38,39 @@ const model = new MockLanguageModelV3({
 });
 let purchases = 0;
 const inputSchema = jsonSchema<object>({ type: "object" });
-const tools = { buy: tool({ inputSchema, needsApproval: true, execute: async () => `receipt ${++purchases}` }) };
+const tools = {
+  buy: tool({ inputSchema, needsApproval: true, execute: async () => `receipt ${++purchases}` }),
+  research: tool({
+    inputSchema,
+    async *execute() {
+      for (let words = 1; words <= 500; words++) yield "a long word ".repeat(words * 2);
+    },
+  }),
+};
 const generate: RespondOptions["generate"] = async ({ messages, abortSignal }) => {
   const prompt = await convertToModelMessages(messages, { ignoreIncompleteToolCalls: true });
   return streamText({ model, tools, messages: prompt, abortSignal, onError() {} }).toUIMessageStream();
 };
-const backend: typeof fetch = (url, init) => respond(new Request(url, init), { persona, user: "una", generate });
+const route = (options: Partial<RespondOptions> = {}): typeof fetch => {
+  return (url, init) => respond(new Request(url, init), { persona, user: "una", generate, ...options });
+};
+
+/** A route whose reply has these chunks, after waiting for those that are promises. */
+function sending(chunks: object[]): typeof fetch {
+  async function start(controller: ReadableStreamDefaultController<UIMessageChunk>) {
+    for (const chunk of chunks) controller.enqueue((await chunk) as UIMessageChunk);
+    controller.close();
+  }
+  return route({ generate: () => new ReadableStream({ start }) });
+}
+
+const plain = (value: unknown) => JSON.parse(JSON.stringify(value));
 
 /** The class behind `useChat`, with plain state. */
 class Device extends AbstractChat<UIMessage> {
   leave = () => {};
 
-  constructor(id: string, { follows = true } = {}) {
+  constructor(id: string, { follows = true, backend = route() } = {}) {
     const transport = new PilotfishChatTransport({ api: "http://localhost/chat", fetch: backend, persona: client.persona("sage") });
     const state: ChatState<UIMessage> = {
       status: "ready",
@@ -130,7 +151,67 @@ test("an approval continues the same reply, once", async () => {
   assert.match(JSON.stringify(model.doStreamCalls.at(-1)?.prompt), /receipt 1/);
   const laptop = new Device("una/shop");
   await laptop.shows("Buy rope|output-available|Bought|Thanks|Welcome");
-  assert.deepEqual(JSON.parse(JSON.stringify(laptop.messages)), JSON.parse(JSON.stringify(phone.messages)));
+  assert.deepEqual(plain(laptop.messages), plain(phone.messages));
+});
+
+test("a stop counts although the next request follows at once", async () => {
+  const endless = (text: string) => [...says(text).slice(0, 2), new Promise(() => {})];
+  const phone = new Device("una/hasty");
+  const silent = [{ type: "reasoning-start", id: "r" }, new Promise(() => {})];
+  scripts.push(endless("Long"), endless("Longer"), silent, says("Short"));
+  void phone.sendMessage({ text: "A story" });
+  await phone.shows("A story|Long", "streaming");
+  void phone.stop();
+  void phone.regenerate();
+  await new Device("una/hasty").shows("A story|Longer", "streaming"); // so the agent has the text
+  await phone.stop();
+  void phone.sendMessage({ text: "Again" });
+  await phone.shows("A story|Longer|Again|", "streaming");
+  await phone.stop();
+  await phone.sendMessage({ text: "A short one" });
+  const history = await persona.history("una/hasty");
+  assert.deepEqual(history[1].alternatives?.map(({ status }) => status), ["stopped", "stopped"]);
+  assert.deepEqual(history.slice(3).map(({ content, status }) => status ?? content), ["stopped", "A short one", "Short"]);
+  const prompt = model.doStreamCalls.at(-1)?.prompt.map(({ content }) => (content[0] as { text: string }).text);
+  assert.deepEqual(prompt, ["A story", "Longer", "Again", "A short one"]);
+});
+
+test("a tool's progress reports do not fill the reply", async () => {
+  const phone = new Device("una/research", { follows: false });
+  scripts.push([calls("research")]);
+  await phone.sendMessage({ text: "Find out" });
+  const [, reply] = await persona.history("una/research");
+  assert.equal(reply.status, undefined);
+  assert.ok(JSON.stringify(reply).length < 300_000);
+  assert.deepEqual(plain(await toUIMessage(persona, reply)), plain(phone.messages[1]));
+});
+
+test("replaced data and metadata reach other devices, and only their last state counts", async () => {
+  let resume = (_: object) => {};
+  const pause = new Promise<object>((resolve) => (resume = resolve));
+  const draft = (data: string) => ({ type: "data-draft", id: "d", data });
+  const metadata = (messageMetadata: object) => ({ type: "message-metadata", messageMetadata });
+  const updates = Array.from({ length: 300 }, (_, n) => [draft("x".repeat(n * 60)), metadata({ usage: { n } }), metadata({ usage: { n: -n, m: n } })]);
+  const ending = [metadata({ usage: { n: 7 }, late: 1 }), { type: "finish", messageMetadata: { late: 2 } }];
+  const backend = sending([draft("first"), draft("second"), pause, ...says("Done"), ...updates.flat(), ...ending]);
+  const phone = new Device("una/drafts", { follows: false, backend });
+  const laptop = new Device("una/drafts");
+  const sent = phone.sendMessage({ text: "Write" });
+  while (!JSON.stringify(laptop.messages).includes("second")) await setTimeout(5);
+  resume({ type: "data-draft", data: "without an ID" });
+  await sent;
+  const [, reply] = await persona.history("una/drafts");
+  assert.ok(JSON.stringify(reply).length < 330_000);
+  assert.deepEqual(plain(await toUIMessage(persona, reply)), plain(phone.messages[1]));
+});
+
+test("chunks of later versions of the AI SDK do not cut a reply", async () => {
+  const unknown = [{ type: "reasoning-file", url: "data:," }, { type: "text-summary" }, { type: "custom", kind: "a.b" }];
+  const [start, delta, end] = says("Go");
+  const backend = sending([...unknown, { type: "finish-step" }, start, delta, { type: "finish-step" }, delta, end, ...says("north")]);
+  const body = JSON.stringify({ id: "una/later", message: { id: "q", role: "user", parts: [{ type: "text", text: "Where?" }] } });
+  await (await backend("http://localhost/chat", { method: "POST", body })).text();
+  await new Device("una/later").shows("Where?|GoGo|north");
 });
 
 test("other writers' replies are shown", async () => {
@@ -146,7 +227,7 @@ test("other writers' replies are shown", async () => {
 test("another user's chat and a system message are refused", async () => {
   async function status(id: string, role: string) {
     const body = JSON.stringify({ id, message: { id: "m", role, parts: [{ type: "text", text: "Hi" }] } });
-    return (await backend("http://localhost/chat", { method: "POST", body })).status;
+    return (await route()("http://localhost/chat", { method: "POST", body })).status;
   }
   assert.deepEqual([await status("unas/1", "user"), await status("una/1", "system"), await status("una/1", "assistant")], [403, 400, 404]);
 });
