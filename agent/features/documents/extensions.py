@@ -3,6 +3,7 @@
 from typing import Final
 
 from agent.chat.extension import ChatExtension
+from agent.chat.graph_items import GraphItemExtension
 from agent.rooms.storage.extension import RoomExtension
 
-EXTENSIONS: Final = (ChatExtension(), RoomExtension())
+EXTENSIONS: Final = (ChatExtension(), RoomExtension(), GraphItemExtension())

@@ -3,27 +3,27 @@
 import asyncio
 import json
 import operator
-import re
 import time
 from collections.abc import Callable, Iterable, Mapping
 from datetime import UTC, datetime
 from itertools import takewhile
 from typing import Any, Final
-from urllib.parse import quote
 
 from langgraph.store.base import BaseStore, GetOp, Item, ListNamespacesOp, MatchCondition, Op, PutOp, Result, SearchItem, SearchOp
 
+from pilotfish.adapters.graph_cache import ItemCache
+from pilotfish.adapters.graph_ids import document_id, id_prefix
+from pilotfish.adapters.graph_ranking import rank
 from pilotfish.sync import Sidecar
 from pilotfish.update import Update
 
 Namespace = tuple[str, ...]
-_RESERVED: Final = re.compile(r"[%/=\x00-\x1f\x7f-\x9f]")
 _EQUALITIES: Final = {"$eq": operator.eq, "$ne": operator.ne}
 _ORDERINGS: Final = {"$gt": operator.gt, "$gte": operator.ge, "$lt": operator.lt, "$lte": operator.le}
 
 
 class PilotfishStore(BaseStore):
-    """Works in blocking and asynchronous graphs. It has no embedding index and no TTLs.
+    """Works in blocking and asynchronous graphs. It ranks by words instead of embeddings, and has no TTLs.
 
     Export and erasure cover the namespaces that start with the user's ID. For other namespaces, `user_of` must return their user.
     """
@@ -34,6 +34,7 @@ class PilotfishStore(BaseStore):
         self._documents = sidecar.documents
         self._collection = collection
         self._user_of = user_of
+        self._cache = ItemCache(self._documents, collection)
 
     def batch(self, ops: Iterable[Op]) -> list[Result]:
         """As in LangGraph's own stores, the reads of a batch do not see its writes. Each write is atomic, but the batch is not."""
@@ -59,11 +60,11 @@ class PilotfishStore(BaseStore):
         raise ValueError(f"unknown operation: {type(op).__name__}")
 
     def _get(self, namespace: Namespace, key: str) -> Item | None:
-        snapshot = self._documents.document(self._collection, _document_id(namespace, key)).get()
-        return None if snapshot is None or snapshot.value is None else Item(**_item_fields(snapshot.value))
+        snapshot = self._documents.document(self._collection, document_id(namespace, key)).get()
+        return None if snapshot is None or snapshot.value is None else Item(**_item_fields(snapshot.value["item"]))
 
     def _write(self, namespace: Namespace, key: str, value: str | None) -> None:
-        document = self._documents.document(self._collection, _document_id(namespace, key))
+        document = self._documents.document(self._collection, document_id(namespace, key))
         if value is None:
             document.delete()
             return
@@ -74,37 +75,25 @@ class PilotfishStore(BaseStore):
         user = "" if self._user_of is None else self._user_of(namespace)
         document.update(Update().set("item", item), subject=user)  # one register, so that concurrent values never mix
 
-    def _scan(self, prefix: Namespace) -> list[SearchItem]:
-        snapshots = self._documents.scan(self._collection, prefix=_id_prefix(prefix))
-        latest = {snapshot.id: snapshot.value for snapshot in snapshots}
-        return [SearchItem(**_item_fields(value)) for value in latest.values() if value is not None]
-
     def _search(self, op: SearchOp) -> list[SearchItem]:
-        """Like a LangGraph store without an index, it does not rank by `query`."""
+        """The best matches of `query` come first. Without one, the last written do, as in LangGraph's durable stores."""
         conditions = (op.filter or {}).items()
-        items = self._scan(op.namespace_prefix)
+        items = self._cache.items(id_prefix(op.namespace_prefix))
         found = [item for item in items if all(_satisfies(item.value.get(name), wanted) for name, wanted in conditions)]
-        found.sort(key=lambda item: (item.namespace, item.created_at, item.key))
-        return found[op.offset : op.offset + op.limit]
+        found.sort(key=lambda item: (-item.fields["updated_at"], item.namespace, item.fields["key"]))
+        page = slice(op.offset, op.offset + op.limit)
+        if not op.query:
+            return [SearchItem(**_item_fields(item.fields)) for item in found[page]]
+        ranked = rank(op.query, [item.terms for item in found])
+        return [SearchItem(**_item_fields(found[index].fields), score=score) for index, score in ranked[page]]
 
     def _list_namespaces(self, op: ListNamespacesOp) -> list[Namespace]:
         conditions = op.match_conditions or ()
         pattern = next((condition.path for condition in conditions if condition.match_type == "prefix"), ())
-        namespaces = {item.namespace for item in self._scan(tuple(takewhile(lambda label: label != "*", pattern)))}
+        prefix = tuple(takewhile(lambda label: label != "*", pattern))
+        namespaces = {item.namespace for item in self._cache.items(id_prefix(prefix))}
         found = {namespace[: op.max_depth] for namespace in namespaces if all(_fits(namespace, condition) for condition in conditions)}
         return sorted(found)[op.offset : op.offset + op.limit]
-
-
-def _escape(label: str) -> str:
-    return _RESERVED.sub(lambda match: quote(match[0], safe=""), label)
-
-
-def _id_prefix(namespace: Namespace) -> str:
-    return "".join(f"{_escape(label)}/" for label in namespace)
-
-
-def _document_id(namespace: Namespace, key: str) -> str:
-    return f"{_id_prefix(namespace)}={_escape(key)}"
 
 
 def _encode(op: PutOp) -> str | None:
@@ -127,8 +116,7 @@ def _require_text_keys(value: object) -> None:
             _require_text_keys(member)
 
 
-def _item_fields(document: Mapping[str, Any]) -> dict[str, Any]:
-    item = document["item"]
+def _item_fields(item: Mapping[str, Any]) -> dict[str, Any]:
     times = {name: datetime.fromtimestamp(item[name], UTC) for name in ("created_at", "updated_at")}
     return {"namespace": tuple(item["namespace"]), "key": item["key"], "value": json.loads(item["value"]), **times}
 

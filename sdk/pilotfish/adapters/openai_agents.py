@@ -1,18 +1,20 @@
 """A session of the OpenAI Agents SDK that is a persona's conversation."""
 
+import asyncio
 import secrets
 import time
+from collections.abc import Coroutine
 from typing import Any, Final, cast
 
 from agents import TResponseInputItem
 from agents.memory import SessionABC, SessionSettings
 
 from pilotfish.conversations import Message
-from pilotfish.errors import TooLarge
-from pilotfish.personas import IMPORT_BYTES, IMPORT_MESSAGES, Persona
-from pilotfish.transport import json_body
+from pilotfish.errors import SidecarError
+from pilotfish.personas import Persona, _batches
 
 PAGE: Final = 500
+_PARALLEL_DELETIONS: Final = 16
 
 
 class PilotfishSession(SessionABC):
@@ -25,34 +27,55 @@ class PilotfishSession(SessionABC):
         self.session_settings = session_settings
         self._persona = persona
         self._user = user
+        self._lock = asyncio.Lock()
+        """Hides an addition of several requests from this session's other calls until it is whole."""
 
     async def get_items(self, limit: int | None = None) -> list[TResponseInputItem]:
         """The latest items, oldest first. A negative limit means all."""
         if limit is None and self.session_settings is not None:
             limit = self.session_settings.limit
         messages: list[Message] = []
-        while count := PAGE if limit is None or limit < 0 else min(limit - len(messages), PAGE):
-            page = await self._persona.history(self.session_id, count, before=messages[0].position if messages else "")
-            messages[:0] = page
-            if len(page) < count:
-                break
+        async with self._lock:
+            while count := PAGE if limit is None or limit < 0 else min(limit - len(messages), PAGE):
+                page = await self._persona.history(self.session_id, count, before=messages[0].position if messages else "")
+                messages[:0] = page
+                if len(page) < count:
+                    break
         return list(map(self._item_of, messages))
 
     async def add_items(self, items: list[TResponseInputItem]) -> None:
-        """Append all items or none. Raises TooLarge for more than one atomic batch holds."""
-        messages = [self._message_of(dict(item)) for item in items]
-        size = sum(len(json_body(message)) for message in messages)
-        if len(messages) > IMPORT_MESSAGES or (len(messages) > 1 and size > IMPORT_BYTES):
-            raise TooLarge(f"one call adds at most {IMPORT_MESSAGES} items and {IMPORT_BYTES} bytes; nothing was added", "too_large")
-        if messages:
-            await self._persona.import_messages(self.session_id, messages, user=self._user)
+        """Append all items or none. As in `SQLiteSession`, a cancellation takes effect once that is settled."""
+        if not items:
+            return
+        batches = list(_batches(self._message_of(dict(item)) for item in items))
+        async with self._lock:
+            await _uncancelled(self._add(batches))
 
     async def pop_item(self) -> TResponseInputItem | None:
-        message = await self._persona.pop_message(self.session_id)
+        async with self._lock:
+            message = await self._persona.pop_message(self.session_id)
         return None if message is None else self._item_of(message)
 
     async def clear_session(self) -> None:
-        await self._persona.delete_conversation(self.session_id)
+        async with self._lock:
+            await self._persona.delete_conversation(self.session_id)
+
+    async def _add(self, batches: list[list[dict[str, Any]]]) -> None:
+        """Each batch is atomic. If one of several fails, those that may have been stored are deleted."""
+        sent: list[str] = []
+        try:
+            for batch in batches:
+                sent += [message["id"] for message in batch]
+                await self._persona.import_messages(self.session_id, batch, user=self._user)
+        except SidecarError:
+            if len(batches) > 1:
+                await self._delete(sent[::-1])
+            raise
+
+    async def _delete(self, ids: list[str]) -> None:
+        for start in range(0, len(ids), _PARALLEL_DELETIONS):
+            group = ids[start : start + _PARALLEL_DELETIONS]
+            await asyncio.gather(*(self._persona.delete_message(self.session_id, message) for message in group))
 
     def _message_of(self, item: dict[str, Any]) -> dict[str, Any]:
         author = self._user if item.get("role") == "user" else self._persona.name
@@ -62,3 +85,17 @@ class PilotfishSession(SessionABC):
         """A message that another client wrote may have no payload."""
         plain = {"role": "assistant" if message.author == self._persona.name else "user", "content": message.content}
         return cast(TResponseInputItem, plain if message.payload is None else message.payload)
+
+
+async def _uncancelled(work: Coroutine[Any, Any, None]) -> None:
+    """Run the work to its end, and only then pass on a cancellation."""
+    task = asyncio.create_task(work)
+    cancellation = None
+    while not task.done():
+        try:
+            await asyncio.wait([task])
+        except asyncio.CancelledError as error:
+            cancellation = error
+    if cancellation is not None:
+        raise cancellation from task.exception()
+    task.result()

@@ -1,18 +1,22 @@
 """The Python adapters behave like their frameworks' own implementations, under generated and concurrent operations."""
 
 import asyncio
+import json
 import re
 from random import Random
 
 import agents
+import httpx
 import pytest
+from agents.extensions.memory import EncryptedSession
+from agents.memory import OpenAIResponsesCompactionSession
 from langgraph.func import entrypoint
 from langgraph.store.base import BaseStore, GetOp, Item, ListNamespacesOp, MatchCondition, PutOp, SearchOp
 from langgraph.store.memory import InMemoryStore
 from openai import AsyncOpenAI
 
 from pilotfish import AsyncSidecar, InvalidRequest, Sidecar, TooLarge
-from pilotfish.adapters import openai_agents
+from pilotfish.adapters import graph_cache, openai_agents
 from pilotfish.adapters.langgraph import PilotfishStore
 from pilotfish.adapters.openai_agents import PilotfishSession
 from tests.harness.agent import ROOT, AgentProcess
@@ -96,12 +100,65 @@ def test_a_runner_sends_the_same_prompt(with_sessions):
     assert found == expected and len(found) == 3
 
 
-def test_a_batch_that_cannot_be_atomic_is_refused(with_sessions):
-    async def scenario(session):
-        await session.add_items([{"role": "user", "content": "Hi"}] * 201)
+def lines(count, length=1):
+    return [{"role": ("user", "assistant")[number % 2], "content": f"{number} " + "x" * length} for number in range(count)]
 
-    with pytest.raises(TooLarge, match="nothing was added"):
-        with_sessions(scenario)
+
+def compacting_provider():
+    """Like OpenAI's, it returns the user's messages and a summary."""
+
+    def compact(request):
+        questions = [item["content"] for item in json.loads(request.content)["input"] if item.get("role") == "user"]
+        kept = [{"type": "message", "role": "user", "content": [{"type": "input_text", "text": text}]} for text in questions]
+        output = [*kept, {"id": "cmp_1", "type": "compaction", "encrypted_content": "summary"}]
+        return httpx.Response(200, json={"id": "resp_1", "object": "response.compaction", "created_at": 1, "output": output})
+
+    client = httpx.AsyncClient(transport=httpx.MockTransport(compact))
+    return AsyncOpenAI(base_url="http://127.0.0.1/v1", api_key="none", http_client=client)
+
+
+@pytest.mark.parametrize(("count", "length", "is_encrypted"), [(420, 1, False), (420, 1, True), (16, 150_000, False)])
+def test_compaction_keeps_a_long_chat(with_sessions, count, length, is_encrypted):
+    async def scenario(session):
+        if is_encrypted:
+            session = EncryptedSession("saga", session, "a key for tests")
+        await session.add_items(lines(count, length))
+        before = await session.get_items()
+        compacting = OpenAIResponsesCompactionSession("saga", session, client=compacting_provider(), compaction_mode="input")
+        await compacting.run_compaction({"force": True})
+        return before, await session.get_items()
+
+    expected, found = with_sessions(scenario)
+    assert found == expected and list(map(len, found)) == [count, count // 2 + 1]
+
+
+def test_a_long_addition_is_whole_when_read_or_cancelled_meanwhile(with_sessions):
+    async def scenario(session):
+        adding = asyncio.create_task(session.add_items(lines(450)))
+        seen = []
+        while not seen:
+            await asyncio.sleep(0)
+            seen = await session.get_items()
+        await adding
+        adding = asyncio.create_task(session.add_items(lines(450)))
+        await asyncio.sleep(0)
+        adding.cancel()
+        await asyncio.wait([adding])
+        return len(seen), adding.cancelled(), len(await session.get_items())
+
+    assert with_sessions(scenario) == ((450, True, 900),) * 2
+
+
+def test_a_long_addition_that_fails_adds_nothing(address):
+    async def scenario():
+        async with AsyncSidecar(address, timeout_s=60) as sidecar:
+            session = PilotfishSession(sidecar.persona("mira"), "ann/refused", user="ann")
+            await session.add_items(lines(2))
+            with pytest.raises(TooLarge, match="URLs"):
+                await session.add_items(lines(210) + lines(1, 1_100_000))
+            return await session.get_items()
+
+    assert asyncio.run(scenario()) == lines(2)
 
 
 def random_operation(random):
@@ -135,6 +192,65 @@ def test_a_store_agrees_with_memory(sidecar):
             tuple(map(MatchCondition, ("prefix", "suffix"), paths)), random.choice([None, 1]), 4, random.randrange(2)
         )
         assert ours.batch([listing]) == without_empty.batch([listing]), listing
+
+
+def test_a_search_without_a_query_is_ordered_as_in_sqlite(sidecar):
+    sqlite = pytest.importorskip("langgraph.store.sqlite")
+    random = Random(1)
+    ours = PilotfishStore(sidecar, "ordered")
+    with sqlite.SqliteStore.from_conn_string(":memory:") as theirs:
+        for number in range(60):
+            put = PutOp(("ann", random.choice("ab")), str(random.randrange(12)), random.choice([None, {"n": 1}, {"n": 2}, {"n": 2}]))
+            theirs.batch([put])
+            theirs.conn.execute("UPDATE store SET updated_at = datetime(updated_at, '-1 day')")  # its times are whole seconds
+            ours.batch([put])
+            search = SearchOp(put.namespace[: random.randint(1, 2)], random.choice([None, {"n": 2}]), 5, random.randrange(3))
+            found, expected = ([comparable(item) for item in store.batch([search])[0]] for store in (ours, theirs))
+            assert found == expected, number
+
+
+def test_a_search_returns_the_best_matches_and_the_newest(sidecar):
+    store = PilotfishStore(sidecar, "ranked")
+    facts = {"Am I allergic to peanuts?": "Has a peanut allergy", "How are my CATS?": "Owns a cat", "妹妹叫什么": "她的妹妹是小美"}
+    store.batch(PutOp(("ann",), str(number), {"fact": [{"text": text}]}) for number, text in enumerate(facts.values()))
+    store.batch(PutOp(("ann",), f"town {number}", {"text": "Has visited a town"}) for number in range(20))
+    store.put(("ann",), "newest", {"text": "Moves tomorrow"})
+    for number, query in enumerate(facts):
+        best, second, *_ = store.search(("ann",), query=query)
+        assert best.key == str(number) and best.score > second.score
+    page = store.search(("ann",), query="Which town?")
+    assert [item.key.split()[0] for item in page] == ["town"] * 7 + ["newest"] + ["town"] * 2
+    assert store.search(("ann",), query="Which town?", offset=6, limit=3) == page[6:9]
+
+
+def test_a_search_fetches_only_changes_and_misses_none(sidecar, monkeypatch):
+    reader, writer = PilotfishStore(sidecar, "cached"), PilotfishStore(sidecar, "cached")
+    writer.batch(PutOp(("dee",), str(number), {"n": [number]}) for number in range(20))
+    reader.search(("dee",))[0].value["n"].clear()
+    fetched, decode = [], graph_cache.StoredItem
+    monkeypatch.setattr(graph_cache, "StoredItem", lambda fields: fetched.append(fields["key"]) or decode(fields))
+    writer.put(("dee",), "0", {"n": ["new"]})
+    writer.delete(("dee",), "18")
+    assert [item.value["n"] for item in reader.search(("dee",), limit=3)] == [["new"], [19], [17]]
+    assert fetched == ["0"]
+    monkeypatch.setattr(graph_cache, "AGE_MAX_S", 0)
+    assert len(reader.search(("dee",), limit=99)) == 19 and len(fetched) == 20
+
+
+@pytest.mark.parametrize("user", ["eve", "VXNlcjo0Mg==", "ab/c+d=", "100%", "auth0|龍 1"])
+def test_export_and_erasure_cover_a_users_items_whatever_the_id(sidecar, user):
+    store = PilotfishStore(sidecar, "owned")
+    store.batch([PutOp((user, "facts"), "a/b", {}), PutOp((user,), "k", {}), PutOp((f"{user}2",), "k", {})])
+    assert len(store.search((user,))) == len(sidecar.documents.export(user).documents) == 2
+    assert sidecar.documents.erase(user, wait_s=50).complete
+    assert (store.search((user,)), len(store.search((f"{user}2",)))) == ([], 1)
+
+
+def test_erasure_spares_other_documents_below_the_escaped_id(sidecar):
+    other = sidecar.documents.document("plain", "fay%3D/notes")
+    other.put({"kept": True})
+    sidecar.documents.erase("fay=", wait_s=50)
+    assert other.get().value == {"kept": True}
 
 
 def test_concurrent_graphs_keep_every_key_and_whole_values_until_erasure(sidecar):
