@@ -157,6 +157,7 @@ def keys_changed(found: dict[str, Any]) -> RenderableType:
         Text(f"{found['op']}: acknowledged {found['acknowledged']} of {found['of']} {where}", style="" if everywhere else "yellow")
     ]
     parts.extend(Text(f"  {plain(name)}: {plain(error)}", style="red") for name, error in sorted(found["errors"].items()))
+    parts.extend(Text(f"  {plain(name)}: has left; if it returns, it needs the new keys", style="yellow") for name in found.get("left", ()))
     table = columns("fingerprint", "primary", "members", "primary on", right=("members", "primary on"))
     for row in found["keys"]:
         counts = (f"{row.get(name, '?')} of {found['of']}" for name in ("members", "sealing"))

@@ -329,9 +329,9 @@ class ClusterNode(ClusterState):
         """Query a member's current load. Raises TimeoutError, or ValueError for a malformed response."""
         return await member_queries.load_of(self, name, wait_s)
 
-    async def change_keys(self, operation: str, key: str = "") -> KeysChanged:
+    async def change_keys(self, operation: str, key: str = "", *, force: bool = False) -> KeysChanged:
         """Run list, install, use or remove on every member. Raises ValueError, whose message never contains the key."""
-        return await self.key_rotation.execute(operation, key)
+        return await self.key_rotation.execute(operation, key, force=force)
 
     def _act(self, method: str, arguments: tuple[str, ...]) -> tuple[str, ...] | Acting:
         if method == "echo":

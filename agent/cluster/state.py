@@ -1,6 +1,7 @@
 """The membership, gossip and RPC state that the components of a cluster node share."""
 
 import time
+from collections.abc import Callable
 from typing import Protocol
 
 from agent.cluster.config import ClusterConfig
@@ -62,6 +63,8 @@ class ClusterState:
         self.peers = peers
         self.events = events
         self.gateway: RegionGateway | None = None
+        self.absent_replicas: Callable[[], dict[str, str]] = dict
+        """The replicas whose return is expected, each with advice for the operator. Membership forgets them after an hour."""
 
     def facts_of(self, name: str) -> dict[str, Fact]:
         """Return the facts of this agent or a live peer by key. The result is empty for any other member."""

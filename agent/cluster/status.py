@@ -151,5 +151,6 @@ class KeysChanged(Acknowledgements):
     op: str
     scope: Literal["cluster", "local"]
     errors: dict[str, str]
+    left: list[str]
     keys: list[KeyUse]
     regions: NotRequired[dict[str, Acknowledgements]]

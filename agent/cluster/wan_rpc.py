@@ -64,6 +64,7 @@ class RegionKeys(Struct, frozen=True):
     errors: dict[str, str] = {}
     holders: dict[str, int] = {}
     sealing: dict[str, int] = {}
+    left: list[str] = []
 
 
 T = TypeVar("T", RegionPurged, RegionKeys, Load)

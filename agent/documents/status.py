@@ -59,6 +59,15 @@ class Status:
     def is_reachable(self, known: KnownReplica) -> bool:
         return known.heard_at > known.known_since and self._service.now() - known.heard_at < REACHABLE_S
 
+    def absent_replicas(self) -> dict[str, str]:
+        """By name, the lost replicas, with what an operator can do about each."""
+        absent = {}
+        for known in filter(self.is_lost, self._service.replicas):
+            progress = known.progress
+            name = progress.name if progress.region == self._service.region else known.label()
+            absent[name] = f"unreachable replica: start it, or run `pilotfish documents retire {progress.replica}` if it is gone for good"
+        return absent
+
     def is_lost(self, known: KnownReplica) -> bool:
         """Unreachable for longer than a failover takes. A replica that has reported only once is neither reachable nor lost."""
         polls = self._unreachable_polls.get(known.progress.replica, 0)

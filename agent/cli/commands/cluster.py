@@ -36,6 +36,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="key operation (default: show this agent's key fingerprints)",
     )
     keys.add_argument("key", nargs="?", default="", help="file containing the base64 key, or - for standard input")
+    keys.add_argument("--force", action="store_true", help="use or remove the key although members are down, which cuts them off")
     commands.add_parser("leave", parents=[common], help="leave the cluster; the agent keeps serving traffic")
     remove = commands.add_parser("remove", parents=[common], help="mark a permanently failed member as having left")
     remove.add_argument("member", help="member's agent ID")
@@ -86,7 +87,9 @@ def _keys(admin: Admin, args: argparse.Namespace) -> int:
         found = admin.get("/cluster/keys")
         text.print_result(args.json, found, lambda: text.keys(found))
         return 0
-    wish = {"op": args.op}
+    wish: dict[str, object] = {"op": args.op}
+    if args.force:
+        wish["force"] = True
     if args.op != "list":
         if not args.key:
             raise ValueError("a key file is required; use - for standard input")

@@ -99,7 +99,7 @@ class ClusterApi(AdminApi):
             expected = "none for list" if op == "list" else "base64 of 16, 24 or 32 bytes"
             raise RequestError(400, f"key: expected {expected}")  # do not echo the value: it may be a mistyped key
         try:
-            return json_response(await node.change_keys(op, key))
+            return json_response(await node.change_keys(op, key, force=body.get("force", False)))
         except ValueError as error:
             raise RequestError(400, f"{op}: {str(error).replace(key, '(key)') if key else error}") from None
 
@@ -168,7 +168,7 @@ async def _member(request: web.Request) -> str:
 
 
 async def _body(request: web.Request, kind: type[Body]) -> Body:
-    """Parse a JSON object whose values are strings. Raises RequestError."""
+    """Parse a JSON object whose values are strings and booleans. Raises RequestError."""
     names = kind.__annotations__.keys()
     try:
         body = await read_json(request)
@@ -177,6 +177,9 @@ async def _body(request: web.Request, kind: type[Body]) -> Body:
     if not isinstance(body, dict) or not body.keys() <= names:
         raise RequestError(400, f"the body: expected a JSON object of {', '.join(sorted(names))}")
     for name, value in body.items():
-        if not isinstance(value, str):
+        if kind.__annotations__[name] is bool:
+            if not isinstance(value, bool):
+                raise RequestError(400, f"{name}: expected true or false")
+        elif not isinstance(value, str):
             raise RequestError(400, f"{name}: expected text")
     return cast("Body", body)

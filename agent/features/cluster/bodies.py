@@ -13,6 +13,7 @@ KEY_OPERATIONS: Final = ("list", "install", "use", "remove")
 class KeyChange(TypedDict, total=False):
     op: Annotated[str, choice(KEY_OPERATIONS)]
     key: str
+    force: bool
 
 
 class MemberName(TypedDict, total=False):

@@ -74,6 +74,8 @@ class DocumentsFeature(Feature):
         self._forwarder = Forwarder(service, self.network, self._stats, agent.log)
         self._streams = ChangeStreams(self._forwarder, agent.log)
         apis = await self._start_store(service, Scanner(service, databases)) if service is not None else {}
+        if cluster is not None and service is not None:
+            cluster.absent_replicas = self._status.absent_replicas
         if self.network is not None and not config.data:
             self._spawn(self._forwarder.follow_owners())
         if discovery is not None:

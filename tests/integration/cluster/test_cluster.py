@@ -182,6 +182,26 @@ def test_rotation_waits_for_members_that_missed_a_step(tmp_path: Path) -> None:
         wait_until(lambda: not trouble(mesh, "c"), "c to be content with its file")
 
 
+@pytest.mark.slow
+def test_rotation_does_not_strand_a_dead_member() -> None:
+    with Mesh("a", "b", "c") as mesh:
+        mesh.wait_for(["a", "b", "c"], a="alive", b="alive", c="alive")
+        a = mesh.agents["a"]
+        mesh.agents["c"].kill()
+        mesh.wait_for(["a"], c="dead")
+        done = a.post("/cluster/keys", {"op": "install", "key": OTHER_KEY})
+        assert (done["acknowledged"], done["of"], list(done["errors"])) == (2, 3, ["c"])
+        status, answer = a.call("/cluster/keys", {"op": "use", "key": OTHER_KEY}, "POST")
+        assert status == 400 and b"would cut off c," in answer
+        assert a.call("/cluster/keys", {"op": "use", "key": OTHER_KEY, "force": "yes"}, "POST")[0] == 400
+        assert list(a.post("/cluster/keys", {"op": "use", "key": OTHER_KEY, "force": True})["errors"]) == ["c"]
+        status, answer = a.call("/cluster/keys", {"op": "remove", "key": KEY}, "POST")
+        assert status == 400 and b"would cut off c," in answer
+        a.post("/cluster/remove", {"member": "c"})
+        done = a.post("/cluster/keys", {"op": "remove", "key": KEY})
+        assert (done["acknowledged"], done["of"], done["errors"], done["left"]) == (2, 2, {}, ["c"])
+
+
 def test_members_answer_pings_and_keep_serving_after_leave() -> None:
     with Mesh("a", "b") as mesh:
         mesh.wait_for(["a", "b"], a="alive", b="alive")

@@ -240,6 +240,8 @@ def test_key_commands_reach_every_region_or_fail() -> None:
         wait_until(lambda: agents["a2"].get("/cluster/wan")["regions"] == {"us": None}, "us to be out of reach")
         told = agents["a2"].post("/cluster/keys", {"op": "install", "key": KEY})
         assert (told["acknowledged"], told["of"]) == (2, 2) and "gateway" in told["errors"]["region us"]
+        status, answer = agents["a2"].call("/cluster/keys", {"op": "use", "key": KEY}, "POST")
+        assert status == 400 and b"would cut off region us" in answer
 
 
 @pytest.mark.slow
