@@ -35,6 +35,7 @@ class RequestPrefix:
     """Of an idempotency key."""
 
     UNDO: Final = "\x01"
+    REISSUE: Final = "\x02"
 
 
 class InternalCollection:
@@ -79,5 +80,6 @@ class FlagPrefix:
     JOINING: Final = "joining"
     PERSONAS_MOVED: Final = "personas moved "
     SERVER: Final = "server "
+    STARTED: Final = "started "
     UNDECIDED: Final = "undecided"
     UPGRADE: Final = "upgrade"

@@ -62,6 +62,8 @@ class Write(NamedTuple):
     """The document may grow beyond `document_bytes_max`."""
     guard: "Callable[[Replica], None] | None" = None
     """Raises EditError to refuse the write."""
+    repeated_removes: Sequence[EntryId] = ()
+    """Entries that are gone here, and that the change removes at other replicas."""
 
     def guarded_by(self, guard: "Callable[[Replica], None] | None") -> "Write":
         """The write with a further guard."""
@@ -300,6 +302,10 @@ class Replica(ABC):
     def accept(self, change: Change, data: bytes) -> None:
         """Take a peer's change that follows the received clock. `data` is its encoding in the peer's log."""
 
+    def apply_received(self) -> None:
+        """Apply the accepted changes that wait only for other partitions."""
+        return
+
     @abstractmethod
     def accept_snapshot(self, end: SnapshotEnd, chunks: list[int]) -> None:
         """Take a peer's snapshot, whose chunks have been stored."""
@@ -358,7 +364,7 @@ class Replica(ABC):
 
         editor = self.inspect(key, edit) if key.id else edit(Document())
         removed_events = [entry.key for entry in editor.removes.values() if entry.kind == Kind.LOG]
-        lists_events = len(removed_events) <= REMOVED_EVENTS_MAX and not _is_part_of_deletion(editor)
+        lists_events = len(removed_events) <= REMOVED_EVENTS_MAX and not write.repeated_removes and not _is_part_of_deletion(editor)
         change = Change(
             *key,
             origin,
@@ -367,7 +373,7 @@ class Replica(ABC):
             editor.stamp,
             store.environment.wall_time(),
             list(editor.adds.values()),
-            list(editor.removes),
+            [*editor.removes, *write.repeated_removes],
             write.request,
             write.fingerprint,
             self._dependencies(collection),

@@ -63,6 +63,7 @@ class DocumentStats:
         self.qdrant_error = ""
         """Until a call to Qdrant succeeds again."""
         self.identity_changes = 0
+        self.reissued_changes = 0
         self.conflicts = 0
         self.forwarded = 0
         self.lost_sessions = 0

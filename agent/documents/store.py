@@ -8,6 +8,8 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import TYPE_CHECKING, ClassVar, Final, NamedTuple
 
+from msgspec.msgpack import encode
+
 from agent.core.clocks.hybrid import make
 from agent.core.crdt import expiry
 from agent.core.crdt.partial import Selection
@@ -23,7 +25,7 @@ from agent.documents.keys import DocumentKey
 from agent.documents.resolvers import load_resolver
 from agent.documents.stats import DocumentStats
 from agent.documents.storage import formats
-from agent.documents.storage.database import FLAGS_SCHEMA, ConfigurationError, Database, FormatChangedError, Row
+from agent.documents.storage.database import FLAGS_SCHEMA, PARTITIONED, ConfigurationError, Database, FormatChangedError, Row
 from agent.documents.storage.format_number import RELEASE, FormatNumber
 from agent.runtime.compiled import mypyc_attr
 
@@ -39,6 +41,7 @@ FAILOVER: Final = "failover"
 RESTORE: Final = "restore"
 UNDECIDED: Final = FlagPrefix.UNDECIDED
 """The flag of a new store until it knows which format its cluster uses."""
+_SET_FLAG: Final = "INSERT INTO @flags VALUES (?, ?) ON CONFLICT (name) DO UPDATE SET value = excluded.value"
 
 
 Changed = dict[DocumentKey, list[Edit] | None]
@@ -246,7 +249,30 @@ class Store(ABC):
         elif database.shared and region != self.region:
             raise ConfigurationError(f"the database belongs to region {region!r}, not {self.region!r}; each region needs its own")
         self.load_flags()
+        if self._note_start(0) and self.id == stored_id and self._needs_id_after_restart():
+            self.id = self._new_id()
+            database.execute("UPDATE @replica SET id = ?", self.id)
         return stored_id
+
+    def _note_start(self, server: int) -> bool:
+        """Record when a server started, in the transaction that opens the store. Returns whether it has restarted since the last record.
+
+        A restore that keeps the timeline looks like any other restart, so each one needs a new replica ID.
+        """
+        database = self.environment.databases[server]
+        name = f"{FlagPrefix.STARTED}{server}"
+        started = repr(database.started)
+        recorded = self.flags.get(name)
+        if not database.started or self.database.is_read_only or recorded == started:
+            return False
+        self.database.execute(_SET_FLAG, name, started)
+        self.flags = {**self.flags, name: started}
+        return recorded is not None
+
+    def _needs_id_after_restart(self) -> bool:
+        """False for an unpartitioned store without other replicas, whose listing cursors would not survive a new ID."""
+        ((roster,),) = self.database.query("SELECT roster FROM @replicator")
+        return self.format == PARTITIONED or len(roster) > len(encode({}))
 
     def refuse_older_releases(self) -> None:
         """Call in the batch that stores something which they would damage. It must not lock out agents that are still running."""
@@ -268,7 +294,7 @@ class Store(ABC):
         self.flags = {row[0]: row[1] for row in self.database.query("SELECT name, value FROM @flags")}
 
     def set_flag(self, name: str, value: str = "") -> None:
-        self.execute("INSERT INTO @flags VALUES (?, ?) ON CONFLICT (name) DO UPDATE SET value = excluded.value", name, value)
+        self.execute(_SET_FLAG, name, value)
         self.flags = {**self.flags, name: value}
 
     def clear_flag(self, name: str) -> None:

@@ -1,6 +1,6 @@
 """Messages between replicas. Tags and field order are the wire format; new fields go last and need defaults."""
 
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec import Struct
 
@@ -44,12 +44,32 @@ class Progress(Struct, frozen=True, array_like=True):
     """It held every change that any replica had acknowledged this long before its beat. None before version 0.4, or if unknown."""
 
 
+class Fingerprint(NamedTuple):
+    """Tells apart two changes that have the same origin and number."""
+
+    time: float
+    document: int
+    """A checksum of its ID."""
+
+
+class LogSample(Struct, frozen=True, array_like=True):
+    """Some of one origin's changes, by their sequence numbers."""
+
+    collection: str
+    origin: str
+    changes: dict[int, Fingerprint]
+    is_complete: bool = False
+    """It also has the logged changes before its last one."""
+
+
 class Subscribe(Struct, frozen=True, array_like=True, tag=1):
     """Requests every change beyond `seen`, except in the `excluded` collections. Replaces any earlier subscription."""
 
     stream: int
     seen: dict[str, dict[str, int]]
     excluded: list[str]
+    samples: list[LogSample] = []
+    """Of the subscriber's log, to reveal reused sequence numbers. Empty before version 0.6."""
 
 
 class Changes(Struct, frozen=True, array_like=True, tag=2):

@@ -398,6 +398,11 @@ class Partition(Replica):
     def ready_changes(self) -> Iterator[Change]:
         return self.inbox.ready(self.clocks, self._has_causes)
 
+    def apply_received(self) -> None:
+        if not self.snapshots:
+            for change in list(self.inbox.ready(self.clocks, lambda waiting: True)):
+                self.apply_waiting(change)
+
     def _has_causes(self, waiting: Waiting) -> bool:
         change = waiting.change
         held_until = self._store.held_until

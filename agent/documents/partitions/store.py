@@ -179,8 +179,11 @@ class PartitionedStore(Store):
         database.create_partitioned()
         location = database.locate(history)
         database.commit()
+        has_restarted = self._note_start(index)
         if self.flags.get(name, location) != location:
             self._recover(cause_of_move(self.flags[name], location))
+        elif has_restarted:
+            self.change_identity()
         if self.flags.get(name) != location:
             self.set_flag(name, location)
 

@@ -1,12 +1,13 @@
 """Takes in the stream from one peer. A snapshot is staged on disk until it is complete."""
 
 import zlib
+from collections.abc import Sequence
 
 from msgspec import MsgspecError, Raw
 from msgspec.msgpack import Decoder, encode
 
 from agent.core.replication.clock import EMPTY, is_next
-from agent.core.replication.messages import Changes, SnapshotChunk, SnapshotEnd, StreamMessage, Subscribe
+from agent.core.replication.messages import Changes, LogSample, SnapshotChunk, SnapshotEnd, StreamMessage, Subscribe
 from agent.documents.partitions.snapshots import discard_chunks
 from agent.documents.replica import Replica, decode_change
 from agent.runtime.peers.wire import RECORD_BYTES_MAX
@@ -24,10 +25,11 @@ class Receiver:
         self._staged: list[int] = []
         self._inflate = zlib.decompressobj(0)  # the stream's header states its window size
 
-    def subscription(self) -> Subscribe:
+    def subscription(self, samples: Sequence[LogSample] = ()) -> Subscribe:
         replica = self._replica
         excluded = [name for name in replica.config.collections if not replica.config.allows(name, replica.store.region)]
-        return Subscribe(self.stream, {name: clock.seen for name, clock in replica.received.items()}, excluded)
+        seen = {name: clock.seen for name, clock in replica.received.items()}
+        return Subscribe(self.stream, seen, excluded, list(samples))
 
     def receive(self, message: StreamMessage) -> bool:
         """False if something is missing before this message. The stream must then be replaced."""

@@ -7,8 +7,9 @@ from typing import Final
 from msgspec.msgpack import encode
 
 from agent.core.replication.clock import EMPTY
-from agent.core.replication.messages import Changes, Heartbeat, Message, Progress, StreamMessage, Subscribe
+from agent.core.replication.messages import Changes, Heartbeat, LogSample, Message, Progress, StreamMessage, Subscribe
 from agent.documents.replica import Replica
+from agent.documents.replication import forks
 from agent.documents.replication.receiver import Receiver
 from agent.documents.replication.sender import Sender
 
@@ -27,6 +28,10 @@ class Peer:
     unacknowledged_bytes: int = 0
     acknowledged_at: float = 0.0
     relayed: dict[str, Progress] = field(default_factory=dict)
+    forked: dict[forks.Source, int] = field(default_factory=dict)
+    """The sources whose changes differ from the peer's, each with the last number that both have used."""
+    is_compared: bool = False
+    """Our log has no unrepaired fork from the peer's, so its changes are safe to apply."""
 
 
 def peer_name(region: str, agent: str) -> str:
@@ -71,7 +76,7 @@ class Streams:
 
     def _peer(self, name: str) -> Peer:
         if name not in self.peers:
-            self.peers[name] = Peer(Receiver(self.replica))
+            self.peers[name] = Peer(Receiver(self.replica), is_compared=not self.replica.received)
         return self.peers[name]
 
     def _resubscribe(self, peer: Peer) -> None:
@@ -85,7 +90,7 @@ class Streams:
             self._on_subscribe(peer, region_of(name), message)
         elif isinstance(message, Heartbeat):
             self._on_heartbeat(peer, message)
-        elif message.stream == peer.receiver.stream:
+        elif message.stream == peer.receiver.stream and peer.is_compared:
             self._on_stream(peer, message)
 
     def _on_subscribe(self, peer: Peer, region: str, request: Subscribe) -> None:
@@ -93,15 +98,27 @@ class Streams:
             if peer.sender.stream == request.stream:
                 return
             peer.sender.close()
+            peer.sender = None
         replica = self.replica
         replica.begin()
         own = replica.origin
-        if any(seen.get(own, 0) > replica.received.get(name, EMPTY).seen.get(own, 0) for name, seen in request.seen.items()):
+        found = forks.find(replica, request.samples)
+        is_behind = any(seen.get(own, 0) > replica.received.get(name, EMPTY).seen.get(own, 0) for name, seen in request.seen.items())
+        if is_behind or any(fork.source.origin == own for fork in found):
             # The peer holds writes of ours that we lack: this store was rolled back, and must not reuse their numbers.
             replica.store.change_identity()
             replica.store.stats.identity_changes += 1
-        peer.sender = Sender(replica, region, request, self._snapshotting)
+        peer.is_compared = self._repair(peer, found)
+        if peer.is_compared:  # otherwise the peer's heartbeats notice that no stream has begun, and it subscribes again
+            peer.sender = Sender(replica, region, request, self._snapshotting)
         peer.relayed.clear()
+
+    def _repair(self, peer: Peer, found: list[forks.Fork]) -> bool:
+        """Reissue our branches, and send the peer what it needs to reissue its own. Returns whether ours are done."""
+        if any(fork.source not in peer.forked for fork in found):
+            self._resubscribe(peer)
+        peer.forked.update((fork.source, fork.end) for fork in found)
+        return all(forks.repair(self.replica, fork) for fork in found)
 
     def _on_heartbeat(self, peer: Peer, heartbeat: Heartbeat) -> None:
         receiver = peer.receiver
@@ -137,7 +154,8 @@ class Streams:
         for name, peer in self.peers.items():
             sender = peer.sender
             if peer.subscribe_due:
-                messages.append((name, encode(peer.receiver.subscription())))
+                samples = self._samples(name, peer)
+                messages.append((name, encode(peer.receiver.subscription(samples))))
             may_send = sender is not None and sender.has_work and (catch_up or not sender.is_catching_up)
             if sender is not None and may_send and (data := sender.next_message()):
                 messages.append((name, data))
@@ -145,6 +163,10 @@ class Streams:
                 messages.append((name, encode(self._heartbeat(peer, progress))))
             peer.subscribe_due = peer.heartbeat_due = False
         return messages
+
+    def _samples(self, name: str, peer: Peer) -> list[LogSample]:
+        allows = self.replica.config.allows
+        return [sample for sample in forks.samples(self.replica, peer.forked) if allows(sample.collection, region_of(name))]
 
     def _heartbeat(self, peer: Peer, progress: Sequence[Progress]) -> Heartbeat:
         news = [item for item in progress if peer.relayed.get(item.replica) != item]

@@ -109,6 +109,8 @@ class Database(ABC):
         self.in_transaction = False
         self.is_read_only = False
         """As of the latest connection."""
+        self.started = 0.0
+        """When the server started, or 0 without a server. Behind a pooler, nothing else reveals a failover."""
         self.waiting_since: float | None = None
         """When the call to a server or disk began that has not returned yet, by `time.monotonic`."""
         self._clock_offset = time.time() - time.monotonic()

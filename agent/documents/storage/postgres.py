@@ -130,8 +130,6 @@ class PostgresDatabase(Database):
         self._cursor: psycopg.Cursor[Row] | None = None
         self._calls: DirectCalls | None = None
         self._deferred: list[tuple[str, Row]] = []
-        self._started = 0.0
-        """When the server started. Behind a pooler, nothing else reveals a failover."""
 
     def connect(self) -> None:
         self.close()
@@ -144,7 +142,7 @@ class PostgresDatabase(Database):
         self._cursor = connection.cursor(binary=True)
         times = "extract(epoch FROM pg_postmaster_start_time())::float8, extract(epoch FROM clock_timestamp())::float8"
         is_read_only = "current_setting('transaction_read_only')::bool"
-        ((self._started, now, backend, self.is_read_only),) = self.query(f"SELECT {times}, pg_backend_pid(), {is_read_only}")
+        ((self.started, now, backend, self.is_read_only),) = self.query(f"SELECT {times}, pg_backend_pid(), {is_read_only}")
         is_direct = backend == connection.info.backend_pid  # a pooler reports an ID of its own
         if is_direct:
             connection.prepare_threshold = PREPARE_AFTER
@@ -192,7 +190,7 @@ class PostgresDatabase(Database):
             (row,) = self.query("SELECT system_identifier, left(pg_walfile_name(pg_current_wal_lsn()), 8) FROM pg_control_system()")
         except StorageError:
             self.query("SELECT 1")  # raises if the connection was the cause
-            return f"started:{self._started}"
+            return f"started:{self.started}"
         return ":".join(map(str, row))
 
     def locate(self, history: str) -> str:
@@ -259,7 +257,7 @@ class PostgresDatabase(Database):
             self.query(statement, *parameters)
 
     def read_batch(self, lookup: Lookup) -> list[Row]:
-        started = repr(self._started)
+        started = repr(self.started)
         if self._calls is None or self.in_transaction or self._deferred:
             return self.query(_READ, started, encode(lookup).decode())
         result = self._within_deadline(self._calls.run, _numbered(_READ), started.encode(), encode(lookup))
@@ -269,7 +267,7 @@ class PostgresDatabase(Database):
     def write_batch(self, rows: Rows) -> None:
         statement = _WRITE
         batch = encode((rows.positions, rows.removed, list(rows.entries.values()), list(rows.documents.values()), rows.changes))
-        parameters = [repr(self._started).encode(), batch]
+        parameters = [repr(self.started).encode(), batch]
         if rows.terms:
             statement = _WRITE_WITH_TERMS
             parameters.append(encode((list(rows.terms), rows.term_rows())))

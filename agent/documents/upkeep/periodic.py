@@ -69,6 +69,7 @@ class Upkeep:
         self._purged: object = None
         self._counted: object = None
         self._skew_logged_at = -SKEW_LOG_S
+        self._reissues_logged = 0
 
     def advertisement(self) -> Advertisement:
         state = self._service.state
@@ -279,6 +280,10 @@ class Upkeep:
         stats = self._service.stats
         for text in stats.failures.take_unlogged():
             self._service.log.error("documents_job_failed", text=text)
+        if reissued := stats.reissued_changes - self._reissues_logged:
+            self._reissues_logged += reissued
+            text = "a store was rolled back and reused its change numbers; this replica has sent the affected changes again"
+            self._service.log.warning("documents_fork_repaired", changes=reissued, text=text)
         if stats.skew is not None and self._loop.time() - self._skew_logged_at > SKEW_LOG_S:
             clock, ahead_s = stats.skew
             stats.skew = None

@@ -1,5 +1,6 @@
 """Replicas that are new, leaving, unreachable, behind a pooler, or restored."""
 
+import shutil
 import subprocess
 from contextlib import closing
 
@@ -9,6 +10,7 @@ import pytest
 from agent.cli.main import main
 from pilotfish import CompareFailed, Sidecar, Unavailable, Update
 from tests.harness.agent import AgentProcess
+from tests.harness.cluster.mesh import OTHER_KEY
 from tests.harness.documents.regions import DocumentRegions, impatiently
 from tests.harness.net.addresses import loopback_address
 from tests.harness.postgres.server import RUN_AS, PostgresServer, server_programs
@@ -123,6 +125,57 @@ def test_watch_resends_only_what_a_failover_has_changed(tmp_path):
             standby.start().query("SELECT pg_promote()")
             resent = next(documents.watch("saves", after=cursor))
             assert (resent.id, resent.value) == ("reverted", {"n": 1})
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("hides_restart", [False, True])
+def test_regions_converge_after_a_restore_that_keeps_the_timeline(tmp_path, hides_restart):
+    with PostgresServer() as server, DocumentRegions(tmp_path, "eu", "us", postgres={"eu": server.url()}) as regions:
+
+        def append(text):
+            regions.client("eu").documents.document("chats", "ann").update(Update().append("events", text))
+
+        def events(name):
+            return regions.client(name).documents.document("chats", "ann", consistency="eventual").get().value["events"]
+
+        regions.agents["eu"].kill()
+        server.stop()
+        subprocess.run(["cp", "-a", server.data, tmp_path / "backup"], check=True)
+        server.start()
+        regions.start("eu")
+        regions.wait_connected()
+        ((replica_id,),) = server.query("SELECT id FROM pilotfish_documents.replica")
+        append("lost")
+        wait_until(lambda: regions.client("us").documents.document("chats", "ann").get().value, "the write in us")
+        regions.agents["eu"].kill()
+        server.stop()
+        shutil.rmtree(server.data)
+        subprocess.run(["cp", "-a", tmp_path / "backup", server.data], check=True)
+        server.start()
+        if hides_restart:
+            server.query("DELETE FROM pilotfish_documents.flags WHERE name LIKE 'started %%'")
+            server.query("UPDATE pilotfish_documents.replica SET id = %s", [replica_id])
+        regions.cut()
+        eu = regions.start("eu")
+        append("new")
+        assert (regions.status("eu")["replica"] == replica_id) == hides_restart
+        regions.heal()
+        wait_until(lambda: events("eu") == events("us") == ["lost", "new"], "both writes in both regions")
+        if hides_restart:
+            assert wait_until(lambda: eu.event("documents_fork_repaired"), "the report")["changes"] == 1
+
+
+@pytest.mark.slow
+def test_key_rotation_waits_for_a_replica_that_membership_has_forgotten(tmp_path):
+    with DocumentRegions(tmp_path, "eu", "eu-2") as region:
+        staying = region.agents["eu"]
+        replica_id = region.status("eu-2")["replica"]
+        region.agents["eu-2"].kill()
+        wait_until(lambda: staying.call("/cluster/remove", {"member": "eu-2"}, "POST")[0] == 200, "eu-2 to be dead")
+        install = {"op": "install", "key": OTHER_KEY}
+        errors = wait_until(lambda: staying.post("/cluster/keys", install)["errors"], "the replica to be missed")
+        assert f"documents retire {replica_id}" in errors["eu-2"]
+        assert staying.call("/cluster/keys", {"op": "use", "key": OTHER_KEY}, "POST")[0] == 400
 
 
 def test_session_recovers_after_a_failover_that_loses_a_write():

@@ -194,7 +194,7 @@ class World:
         nodes = [node for node in self.nodes.values() if node.region == region and not node.paused]
         return next((node for node in nodes if node.store.format == UNPARTITIONED or partition_of(key.id) in node.store.owned), None)
 
-    def take_standby(self, region):
+    def take_standby(self, region, *, keeps_timeline=False):
         """Returns a function that fails the region over to its database as it is now."""
         path, standby = self.directory / region / FILE_NAME, sqlite3.connect(":memory:")
         with closing(sqlite3.connect(path)) as primary:
@@ -207,7 +207,7 @@ class World:
                     node.replicator.reset()
             with closing(sqlite3.connect(path)) as primary, closing(standby):
                 standby.backup(primary)
-            self.timelines[region] = self.timelines.get(region, 0) + 1
+            self.timelines[region] = self.timelines.get(region, 0) + (not keeps_timeline)
 
         return fail_over
 
