@@ -19,7 +19,7 @@ from agent.core.crdt.editor import Editor
 from agent.core.crdt.entries import Change, Entry, Kind
 from agent.core.replication.messages import Fingerprint, LogSample
 from agent.core.stored_names import RequestPrefix
-from agent.documents.cache import DocumentKey
+from agent.documents.keys import DocumentKey
 from agent.documents.replica import ERASURES, Replica, Write, decode_change
 
 LOOKUPS_PER_STATEMENT: Final = 32

@@ -108,7 +108,7 @@ class FakeNode:
         self.left = True
         self.rows = self.rows[:1]
 
-    async def change_keys(self, op: str, key: str) -> dict[str, Any]:
+    async def change_keys(self, op: str, key: str, *, force: bool) -> dict[str, Any]:
         if op == "install":
             self.keyring.append(key)
         elif op != "list" and key not in self.keyring:
