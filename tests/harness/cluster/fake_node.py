@@ -123,7 +123,8 @@ class FakeNode:
             {"fingerprint": fingerprint(key), "primary": at == 0, "members": 2, "sealing": 2 * (at == 0)}
             for at, key in enumerate(self.keyring)
         ]
-        return {"op": op, "scope": "cluster", "acknowledged": 2, "of": 3, "errors": {"web-3": "does not answer"}, "keys": keys}
+        errors = {"web-3": "does not answer"}
+        return {"op": op, "scope": "cluster", "acknowledged": 2, "of": 3, "errors": errors, "left": [], "keys": keys}
 
     def subscribe(self, callback: Callable[[dict[str, Any]], None]) -> Callable[[], None]:
         self._callbacks.append(callback)
