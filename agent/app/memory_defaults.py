@@ -35,6 +35,9 @@ COSTS: Final = {
     "consensus.snapshots.size": 2.5,
 }
 """Estimated resident bytes per configured byte, allowing for fragmentation and for snapshots in progress."""
+SEARCH_CACHE: Final = "chat.search_cache"
+SEARCH_CACHE_COST: Final = 1.5
+SEARCH_CACHE_MIN: Final = 4 * MIB
 
 _Section = TypeVar("_Section", bound=Struct)
 
@@ -59,8 +62,14 @@ def fit(settings: Settings, limit: int, in_file: Collection[str], in_environment
     defaults = Settings(consensus=ConsensusConfig(), objects=ObjectsConfig(), documents=DocumentsSection())
     paths = [path for path in COSTS if getattr(settings, path.partition(".")[0]) is not None and path not in in_environment]
     fixed = sum(attrgetter(path)(settings) * cost for path, cost in COSTS.items() if path in in_environment)
-    scale = max((limit - _reserved(settings) - fixed) / sum(attrgetter(path)(defaults) * COSTS[path] for path in paths), SCALE_MIN)
-    if not limit or scale >= 1:
+    wanted = sum(attrgetter(path)(defaults) * COSTS[path] for path in paths)
+    available = limit - _reserved(settings) - fixed
+    scale = max(available / wanted, SCALE_MIN)
+    if not limit:
+        return settings
+    if settings.documents is not None and settings.chat.search_cache == defaults.chat.search_cache and SEARCH_CACHE not in in_file:
+        settings = _fit_search_cache(settings, spare=available - wanted)
+    if scale >= 1:
         return settings
     floors = _floors(settings)
     for path in paths:
@@ -68,6 +77,13 @@ def fit(settings: Settings, limit: int, in_file: Collection[str], in_environment
         if path not in in_file and size == attrgetter(path)(defaults):
             settings = _replace(settings, path, min(size, max(int(size * scale) // MIB * MIB, floors.get(path, 0))))
     return settings
+
+
+def _fit_search_cache(settings: Settings, spare: float) -> Settings:
+    """It gets only what the other defaults leave, since search works without it."""
+    cost = SEARCH_CACHE_COST * (1 if settings.chat.embeddings is None else 2)
+    size = max(int(spare / cost) // MIB * MIB, SEARCH_CACHE_MIN)
+    return _replace(settings, SEARCH_CACHE, min(size, settings.chat.search_cache))
 
 
 def _reserved(settings: Settings) -> int:

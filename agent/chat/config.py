@@ -2,7 +2,18 @@
 
 from msgspec import Struct
 
-from agent.core.units import Count, Duration, Positive
+from agent.core.units import Count, Duration, Positive, Size
+
+
+class EmbeddingsConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """A server with OpenAI's ``/v1/embeddings``. Changes need a restart."""
+
+    upstream: str = ""
+    """The server's base URL, as an application would request it through this agent's proxy, such as ``http://embedder/v1``."""
+    model: str = ""
+    """The model to request there. A change embeds all texts again."""
+    wait: Duration = 0.09
+    """How long a search waits for its query's embedding before it matches words alone."""
 
 
 class ChatConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -16,6 +27,10 @@ class ChatConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """For this long after a user's erasure, such as `10m`, replies and memories about them are refused, unless they write again."""
     half_life: Duration = 604_800.0
     """The age at which a memory's recency counts half."""
+    search_cache: Size = 128 * 1024 * 1024
+    """Approximate memory for the word indexes of active users' chats. With `embeddings`, their vectors take up to as much again."""
+    embeddings: EmbeddingsConfig | None = None
+    """Lets prompts, recall by text and message search match by meaning as well as by words. Absent: only by words."""
     qdrant: str = ""
     """Moves similarity recall to Qdrant: a server's URL, or `local` for an in-memory index. Needs the `qdrant` extra."""
     qdrant_api_key: str = ""

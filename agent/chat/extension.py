@@ -10,6 +10,7 @@ from msgspec.json import Decoder, encode
 from agent.chat.conversations import branches
 from agent.chat.conversations.conversation_model import MESSAGES
 from agent.chat.conversations.stored_message import merge_versions
+from agent.chat.embeddings import vector_rows
 from agent.chat.index import PersonaIndex
 from agent.chat.memories.memory_model import is_memory, shared_key
 from agent.chat.personas import ids, ownership, routing
@@ -81,7 +82,7 @@ class ChatExtension(Extension):
         return False
 
     def drop_derived(self, replica: Replica, key: DocumentKey) -> bool:
-        return key.collection == COLLECTION and message_index.drop_some(replica, key)
+        return key.collection == COLLECTION and (message_index.drop_some(replica, key) or vector_rows.drop_some(replica, key))
 
     def can_push(self, key: DocumentKey, document: Document, added: list[Entry]) -> bool:
         """What leaves a document of the first layout may only have moved to its user's partition."""

@@ -2,23 +2,44 @@
 
 from collections import deque
 from functools import cached_property
+from typing import NamedTuple
 
 from agent.chat.conversations import branch_gaps, deleted_branches, recency
 from agent.chat.conversations.deleted_branches import DeletedBranches
+from agent.chat.embeddings import vector_rows
 from agent.chat.memories import memory_model
 from agent.chat.memories.memory_cache import MemoryCache
 from agent.chat.personas import ids, ownership
 from agent.chat.search import message_index
 from agent.core import words
 from agent.core.crdt.document import Document
-from agent.core.crdt.entries import Change, Entry, EntryId
+from agent.core.crdt.entries import Change, Entry, EntryId, Kind
 from agent.documents.interface.jobs import Replica, UnfinishedError
 from agent.documents.interface.terms import CollectionIndex, Term
 from agent.documents.keys import DocumentKey
 
 
+class Removal(NamedTuple):
+    """What a change or a snapshot has removed from a conversation."""
+
+    message_ids: list[str] | None
+    """None if they are unknown."""
+    is_retention: bool
+
+    @classmethod
+    def of(cls, document: Document, change: Change | None) -> "Removal | None":
+        """None for an edit, after which no message is gone."""
+        if change is None or change.removed_events is None or not document.exists:
+            return cls(None, is_retention=False)
+        written = {entry.key for entry in change.adds if entry.kind == Kind.LOG}
+        gone = [message_id for message_id in change.removed_events if message_id not in written]
+        return cls(gone, is_retention=bool(written)) if gone else None
+
+
 class PersonaIndex(CollectionIndex[Replica]):
     version = f"w{words.VERSION}or"  # the owners and the recency of conversations are indexed
+    keeps_vectors = False
+    """Set while messages are embedded. Retention then spares the vectors of the messages that stay."""
 
     @cached_property
     def awaiting_rebuild(self) -> deque[DocumentKey]:
@@ -38,6 +59,11 @@ class PersonaIndex(CollectionIndex[Replica]):
     @cached_property
     def deleted_elsewhere(self) -> deque[tuple[DocumentKey, DeletedBranches]]:
         """The branches that other replicas have just deleted. `FollowUps` takes them."""
+        return deque()
+
+    @cached_property
+    def deleted_from(self) -> deque[DocumentKey]:
+        """The conversations that have just lost messages, other than by retention. `Searches` takes them."""
         return deque()
 
     @cached_property
@@ -69,7 +95,18 @@ class PersonaIndex(CollectionIndex[Replica]):
                     self.awaiting_rank.append(key)
 
     def on_removal(self, replica: Replica, key: DocumentKey, document: Document, change: Change | None) -> None:
-        if self._has_only_search_terms(key) and message_index.drop_removed(replica, key, document, change):
+        removal = Removal.of(document, change) if ids.conversation_name(key) else None
+        if removal is None:
+            return
+        if not removal.is_retention:
+            self.deleted_from.append(key)
+        if self.covers(key.id) or (change is None and not document.exists and replica.load(key).is_being_deleted):
+            return  # its terms have been replaced, or the steps of its deletion call `drop_some`
+        if not document.exists or (removal.is_retention and not self.keeps_vectors):
+            replica.set_terms(key, [])  # this needs no read, and joins the batch's one statement
+            return
+        vector_rows.drop_messages(replica, key, removal.message_ids)
+        if message_index.drop_removed(replica, key, change):
             self.awaiting_check.append(key)
 
     def repair(self, replica: Replica, key: DocumentKey) -> bool:
@@ -83,7 +120,7 @@ class PersonaIndex(CollectionIndex[Replica]):
                 self.awaiting_rank.append(key)
         # Beside the oldest agents, this step follows every write. It must then not discard what searches have indexed.
         may_keep_terms = replica.admits_oldest_agents and self._has_only_search_terms(key)
-        return may_keep_terms and message_index.drop_invalid(replica, key)
+        return may_keep_terms and (message_index.drop_invalid(replica, key) or vector_rows.exist(replica, key))
 
     def _has_only_search_terms(self, key: DocumentKey) -> bool:
         return bool(ids.conversation_name(key)) and not self.covers(key.id)

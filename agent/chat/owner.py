@@ -16,33 +16,42 @@ from agent.chat.replies.api import ReplyApi
 from agent.chat.replies.live import Replies
 from agent.chat.replies.token_source import TokenSource
 from agent.chat.search.context_api import ContextApi
-from agent.chat.search.message_search import MessageSearch
+from agent.chat.search.searches import Searches
 from agent.chat.spreading.mover import Mover
 from agent.documents.interface.changes import Broadcasts
 from agent.documents.interface.routes import Requests
 from agent.documents.interface.scans import Scanner
 
 if TYPE_CHECKING:
+    from agent.chat.embeddings.embedder import Embedder
     from agent.chat.memories.qdrant import QdrantIndex
 
 
 class ChatOwner:
-    def __init__(self, config: ChatConfig, store: Requests, scanner: Scanner, broadcasts: Broadcasts) -> None:
+    def __init__(self, config: ChatConfig, store: Requests, scanner: Scanner, broadcasts: Broadcasts, embedder: "Embedder | None") -> None:
         service = store.service
         requests = ChatRequests(service, store.status, store.consistency, store.forwarder, config)
         store.layout = requests.layout  # the document API reaches conversations too
-        search = MessageSearch(service, scanner)
-        self._tasks = [asyncio.create_task(Mover(requests, scanner).run()), asyncio.create_task(search.rebuild())]
-        recall = Recall(requests, scanner, self._start_qdrant(requests) if config.qdrant else None)
+        searches = Searches(requests, scanner, embedder)
+        background_work = Mover(requests, scanner).run(), searches.messages.rebuild(), searches.run()
+        self._tasks = list(map(asyncio.create_task, background_work))
+        self._embedder = embedder
+        if embedder is not None:
+            from agent.chat.embeddings.indexer import EmbeddingIndexer
+
+            indexer = EmbeddingIndexer(service, scanner, embedder, searches.vectors)
+            store.status.contributors.append(indexer.add_status)
+            self._tasks.append(asyncio.create_task(indexer.run()))
+        recall = Recall(requests, scanner, self._start_qdrant(requests) if config.qdrant else None, searches.meaning_of)
         self._replies = Replies(service, broadcasts)
         TokenSource(store.forwarder, self._replies)
         token_batches.serve_batches(store.forwarder, self._replies)
         self.handlers: dict[str, object] = {
             "personas": PersonaApi(requests, Memories(requests, scanner), recall, Relationships(requests, scanner)),
-            "context": ContextApi(requests, scanner, search, recall),
+            "context": ContextApi(requests, searches, recall),
             "conversations": ConversationApi(requests, scanner, self._replies),
             "replies": ReplyApi(requests, self._replies),
-            "chats": UserChatApi(requests, scanner),
+            "chats": UserChatApi(requests, scanner, searches),
         }
         """The objects that `endpoints` names."""
 
@@ -59,3 +68,5 @@ class ChatOwner:
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
+        if self._embedder is not None:
+            await self._embedder.close()

@@ -65,8 +65,10 @@ class IndexName:
     GUESTS: Final = "guests"
     RANKS: Final = "ranks"
     MEMORIES: Final = "memories"
+    MEMORY_EMBEDDINGS: Final = "embedded memories"
     MEMORY_VECTORS: Final = "vectors"
     MEMORY_WORDS: Final = "words"
+    MESSAGE_EMBEDDINGS: Final = "embedded messages"
     MESSAGE_MANIFEST: Final = "messages"
     MESSAGE_POSTINGS: Final = "postings"
 
@@ -74,6 +76,7 @@ class IndexName:
 class FlagPrefix:
     """Of a flag, which one replica keeps for itself."""
 
+    EMBEDDED: Final = "embedded "
     ERASURE: Final = "erasure "
     FORMER_IDS: Final = "former ids"
     INDEX: Final = "index "

@@ -48,6 +48,9 @@ _START_BITS: Final = 0x1FF
 _ROOT_LENGTH: Final = 4
 _PREFIX_LENGTHS: Final = range(3, 13)
 QUERY_WORDS_MAX: Final = 64
+QUESTION_MARKS: Final = "?？؟"
+_SENTENCE: Final = re.compile(r"(?:[^.!?\n。！？؟।]|\.(?=\w)){1,200}\w{0,20}[.!?。！？؟।]*[*_\"”»」)]*\s*")
+_NAME: Final = re.compile(r"(?<=[^\W\d_][ ,]|, )[\"“]?([^\W\d_]{2,})")
 
 
 def _term(text: str) -> int:
@@ -138,6 +141,20 @@ def _stemmed_word(word: str, languages: tuple[str, ...]) -> Word:
     return Word(tuple(map(_term, [main, *sorted(others)])), _term(f"{main[:_ROOT_LENGTH]}-"), prefixes)
 
 
+def asks(text: str) -> bool:
+    return any(mark in text for mark in QUESTION_MARKS)
+
+
+def sentences_of(text: str) -> list[str]:
+    """Each has the punctuation and the space that follow it. A run-on sentence is cut after about 200 characters."""
+    return [sentence for sentence in _SENTENCE.findall(text) if not sentence.isspace()]
+
+
+def names_in(text: str) -> list[str]:
+    """The words that have a capital in mid-sentence."""
+    return [word for word in _NAME.findall(text) if word[0].isupper()]
+
+
 def analyze(text: str) -> Analysis:
     """For a text that is stored."""
     words, stop_words = _split(text)
@@ -145,7 +162,7 @@ def analyze(text: str) -> Analysis:
     first_person = sum(word in _FIRST_PERSON for word in stop_words)
     second_person = sum(word in _SECOND_PERSON for word in stop_words)
     traits = {
-        ASKS: any(mark in text for mark in "?？؟"),
+        ASKS: asks(text),
         ABOUT_SPEAKER: first_person > 0,
         ABOUT_LISTENER: second_person > first_person,
         HAS_DETAIL: _NAME_OR_NUMBER.search(text) is not None,
@@ -154,10 +171,10 @@ def analyze(text: str) -> Analysis:
     return Analysis([_word(word, languages) for word in words], [trait for trait, applies in traits.items() if applies])
 
 
-def query_words(text: str) -> list[Word]:
+def query_words(text: str, limit: int = QUERY_WORDS_MAX) -> list[Word]:
     """The different words that count. A query is often too short to tell its language, and one of only stop words may be a name."""
     words, stop_words = _split(text)
-    distinct = list(dict.fromkeys(words or stop_words))[:QUERY_WORDS_MAX]
+    distinct = list(dict.fromkeys(words or stop_words))[:limit]
     is_english = len(set(stop_words)) >= _ENGLISH_SIGNS_MIN and not other_languages([*words, *stop_words], _STOP_WORDS)
     languages = () if is_english else LATIN_LANGUAGES
     by_stem = {word.stems[0]: word for word in (_word(spelling, languages) for spelling in distinct)}

@@ -28,6 +28,18 @@ class CatchUp(TypedDict):
     applied: float
 
 
+class EmbeddingStatus(TypedDict):
+    """This agent's share. The counts begin with its start."""
+
+    model: str
+    pending: Count
+    """About how many conversations and memories may still lack vectors."""
+    embedded: Count
+    refused: Count
+    missed_queries: Count
+    error: str
+
+
 class ReplicaStatus(TypedDict):
     replica: str
     region: str
@@ -47,6 +59,7 @@ class ReplicaStatus(TypedDict):
     catch_up: NotRequired[CatchUp | None]
     failures: NotRequired[list[str]]
     qdrant_error: NotRequired[str]
+    embeddings: NotRequired[EmbeddingStatus]
     personas: NotRequired[Literal["unused", "by_persona", "moving", "by_user"]]
 
 

@@ -37,5 +37,6 @@ def test_search_scores_are_bm25_over_neighbours(seed):
     spellings = [tuple(random.sample(range(35), random.randint(1, 2))) for _ in range(random.randint(1, 5))]
     found = [(term, place, text.count(term)) for place, text in enumerate(texts) for term in set(text)]
     occurrences = Occurrences(*numpy.array(found, int).reshape(-1, 3).T)
-    scorer = Scorer(Texts(numpy.array(list(map(len, texts))), numpy.array(groups), numpy.zeros(len(texts), int)), occurrences)
+    zeros = numpy.zeros(len(texts), int)
+    scorer = Scorer(Texts(numpy.array(list(map(len, texts))), numpy.array(groups), zeros, zeros), occurrences)
     assert scorer.for_search(spellings).tolist() == pytest.approx(plain_scores(texts, groups, spellings))

@@ -11,12 +11,14 @@ from msgspec.structs import replace
 from agent.chat.conversations import recency
 from agent.chat.conversations.conversation_model import LEASE_FIELD, MESSAGES
 from agent.chat.conversations.listing import PAGE_MAX, Summary, summarize
+from agent.chat.embeddings.meaning import Meaning
 from agent.chat.personas import ids
 from agent.chat.personas.layout import ChatRequests, describe_layout
 from agent.chat.personas.model import COLLECTION, CONTENT_LENGTH_MAX, ChatScope
 from agent.chat.personas.ownership import index_subject
 from agent.chat.personas.routing import user_in
-from agent.chat.search.message_search import Match, MessageSearch
+from agent.chat.search.message_search import Match
+from agent.chat.search.searches import Searches
 from agent.core.clocks.vector import merge
 from agent.core.crdt.partial import Selection
 from agent.documents.interface import ranked
@@ -46,6 +48,7 @@ class ChatQuery(Struct, frozen=True, array_like=True):
     after: Place | None = None
     text: str = ""
     partitions: list[int] = []
+    meaning: Meaning | None = None
 
     def covers(self, document_id: str) -> bool:
         persona, section, name = ids.parse(document_id)
@@ -157,12 +160,13 @@ class RecentChats:
 
 
 class UserChatApi:
-    def __init__(self, requests: ChatRequests, scanner: Scanner) -> None:
+    def __init__(self, requests: ChatRequests, scanner: Scanner, searches: Searches) -> None:
         self._requests = requests
         self._service = requests.service
         self._scanner = scanner
         self._recent = RecentChats(requests.service, scanner)
-        self._search = MessageSearch(requests.service, scanner)
+        self._search = searches.messages
+        self._meaning_of = searches.meaning_of
         requests.forwarder.handle(_RECENT, self._recent_here)
         requests.forwarder.handle(_SEARCH, self._search_here)
 
@@ -202,7 +206,7 @@ class UserChatApi:
         if not 0 < len(text) <= CONTENT_LENGTH_MAX:
             raise bad("query", text, "the words to search for")
         query = await self._query(call, call.plan.number("limit", 20, MATCHES_MAX))
-        query = replace(query, text=text)
+        query = replace(query, text=text, meaning=await self._meaning_of([text]))
 
         async def read() -> Versioned[list[Match]]:
             parts = await self._requests.scatter(_SEARCH, lambda share: replace(query, partitions=share), required.deadline)
@@ -242,5 +246,5 @@ class UserChatApi:
         return RecentPart(sorted(by_id.values(), key=_place_of)[: query.limit + 1], merge(read.version, owned.version))
 
     async def _search_here(self, query: ChatQuery, peer: str) -> SearchPart:
-        found = await self._search.run(await self._keys(query), query.text, query.limit)
+        found = await self._search.run(await self._keys(query), query.user, query.text, query.meaning, query.limit)
         return SearchPart(found.value, found.version)

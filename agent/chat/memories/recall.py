@@ -3,6 +3,7 @@
 import asyncio
 import sys
 import time
+from collections import ChainMap
 from collections.abc import Iterable
 from functools import partial
 from importlib import import_module
@@ -12,6 +13,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from msgspec import Struct
 from msgspec.structs import replace
 
+from agent.chat.embeddings.meaning import Meaning, MeaningOf
 from agent.chat.memories import memory_model
 from agent.chat.memories.memory_model import Memory, StoredMemory, shared_key
 from agent.chat.memories.memory_scans import IndexScans
@@ -19,6 +21,7 @@ from agent.chat.memories.ranking import Ranking
 from agent.chat.memories.writes import read_stored
 from agent.chat.personas.layout import ChatRequests
 from agent.chat.personas.model import COLLECTION, Filter, RecallQuery
+from agent.chat.search.topics import topics_of
 from agent.core.clocks.vector import merge
 from agent.core.replication.partitions import partition_of
 from agent.core.words import query_words
@@ -40,6 +43,9 @@ SIMILARITY_WEIGHT: Final = 0.25
 INDEX_STEPS_MAX: Final = 8
 UNINDEXED_MAX: Final = 20_000
 """While the index is rebuilt, a recall reads up to this many memories instead."""
+SIMILAR_MIN: Final = 256
+SIMILAR_FILTERED: Final = 10_000
+"""How many of the memories that are nearest to a text get a similarity: at least, and before a filter."""
 COMBINED_CANDIDATES: Final = 4
 """Such a recall scores this many times its limit from each index."""
 
@@ -56,6 +62,8 @@ class PartQuery(Struct, frozen=True, array_like=True):
     partitions: list[int] = []
     is_for_prompt: bool = False
     """Scores by `Scorer.for_prompt`."""
+    meaning: Meaning | None = None
+    """Of `text`."""
 
 
 class RecallPart(Struct, frozen=True, array_like=True):
@@ -100,7 +108,8 @@ def _users_of(query: RecallQuery) -> list[str | None]:
 
 
 class Recall:
-    def __init__(self, requests: ChatRequests, scanner: Scanner, qdrant: "QdrantIndex | None") -> None:
+    def __init__(self, requests: ChatRequests, scanner: Scanner, qdrant: "QdrantIndex | None", meaning_of: MeaningOf) -> None:
+        self._meaning_of = meaning_of
         self._service = requests.service
         self._config = requests.config
         self._layout = requests.layout
@@ -110,15 +119,18 @@ class Recall:
         requests.forwarder.handle(_RECALL, self._part)
 
     async def recall(self, persona: str, query: RecallQuery, deadline: float) -> Versioned[list[Memory]]:
+        """A caller's own embedding takes the place of the text's."""
         users = _users_of(query)
         whole = PartQuery(persona, users, memory_model.pack(query.embedding), query.limit, time.time(), query.query, query.where)
+        if query.query and not query.embedding:
+            whole = replace(whole, meaning=await self._meaning_of([query.query]))
         return await self._gather(whole, deadline)
 
-    async def for_prompt(self, persona: str, user: str, text: str, limit: int, deadline: float) -> list[Memory]:
+    async def for_prompt(self, persona: str, user: str, text: str, meaning: Meaning | None, limit: int, deadline: float) -> list[Memory]:
         """The user's memories and the lore that deserve a place in a prompt."""
         if not limit:
             return []
-        whole = PartQuery(persona, [user, LORE], b"", limit, time.time(), text, {}, is_for_prompt=True)
+        whole = PartQuery(persona, [user, LORE], b"", limit, time.time(), text, {}, is_for_prompt=True, meaning=meaning)
         return (await self._gather(whole, deadline)).value
 
     async def _gather(self, whole: PartQuery, deadline: float) -> Versioned[list[Memory]]:
@@ -188,7 +200,8 @@ class Recall:
         from agent.chat.memories.text_search import MemoryScan
         from agent.chat.search.relevance import best_first
 
-        words = query_words(query.text or "")
+        topics = await asyncio.to_thread(topics_of, query.text or "") if query.is_for_prompt else []
+        words = [word for topic in topics for word in topic.words] or query_words(query.text or "")
         new_scan = partial(MemoryScan, words, memory_model.filter_hashes(query.where))
         count = query.limit * COMBINED_CANDIDATES if query.vector and words else query.limit
 
@@ -200,6 +213,7 @@ class Recall:
             unindexed = shared + await self._read_all(ranking, query.partitions)
         if not unindexed and not any(scan.names for scan in by_server):
             return Candidates([], {})
+        similarities = await self._similarities(ranking, query)
 
         def choose() -> tuple[Candidates, set[str] | None]:
             """Also returns the documents that pass the filter, if there is one."""
@@ -208,8 +222,10 @@ class Recall:
                 scan.include(other)
             if query.text is None:
                 scores = scan.ranks(ranking)
+            elif query.is_for_prompt:
+                scores = scan.prompt_scores(ranking, topics, similarities)
             else:
-                scores = scan.prompt_scores(ranking) if query.is_for_prompt else scan.search_scores()
+                scores = scan.search_scores(similarities)
             passes = scan.passing()
             best = {scan.names[row]: float(scores[row]) for row in best_first(scores * passes, count)}
             documents = [name for name in best if not name.startswith("/")]
@@ -221,6 +237,17 @@ class Recall:
         if query.vector:
             candidates.documents.extend(await self._nearest(ranking, query, count, passing))
         return candidates
+
+    async def _similarities(self, ranking: Ranking, query: PartQuery) -> list[dict[str, float]]:
+        """For each topic of the text, by document."""
+        if query.meaning is None:
+            return []
+        from agent.chat.embeddings import similar_memories
+
+        count = SIMILAR_FILTERED if query.where else max(query.limit * COMBINED_CANDIDATES, SIMILAR_MIN)
+        scan = partial(similar_memories.scan, persona=ranking.persona, user=ranking.user, meaning=query.meaning, count=count)
+        by_server = await self._scanner.run(query.partitions, scan, slow=ranking.user is None)
+        return [dict(ChainMap(*by_topic)) for by_topic in zip(*by_server, strict=True)]
 
     async def _is_indexed(self, partitions: list[int]) -> bool:
         """The memories of an earlier version get their rows in the background."""

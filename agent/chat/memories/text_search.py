@@ -5,13 +5,14 @@ high, `memory_cache` keeps the rows as `PackedRows`.
 """
 
 from collections.abc import Iterable, Mapping
-from itertools import compress
+from itertools import compress, zip_longest
 from typing import Final
 
 from agent.chat.memories.memory_model import score
 from agent.chat.memories.ranking import Ranking
 from agent.chat.search import relevance
 from agent.chat.search.relevance import Array, Occurrences, Scorer, Texts, numpy
+from agent.chat.search.topics import Topic
 from agent.core import words
 from agent.core.words import Word
 from agent.documents.interface.scans import Row
@@ -126,15 +127,23 @@ class MemoryScan:
         lengths = numpy.concatenate(self._lengths) / 2  # most words have two terms
         pairs, counts = numpy.unique(numpy.concatenate(self._found), return_counts=True)
         occurrences = Occurrences(pairs & 0xFFFFFFFF, places[pairs >> 32], counts)
-        return Scorer(Texts(lengths[order], groups, traits[order]), occurrences), places
+        depths = numpy.arange(len(groups)) - groups.searchsorted(groups)
+        return Scorer(Texts(lengths[order], groups, traits[order], depths), occurrences), places
 
-    def search_scores(self) -> Array:
+    def _by_row(self, similarities: Mapping[str, float]) -> Array:
+        return numpy.array([similarities.get(name, 0.0) for name in self.names])
+
+    def search_scores(self, similarities: list[dict[str, float]]) -> Array:
+        """`similarities` are by name, for each topic. Without embeddings there are none."""
         scorer, places = self._scorer()
-        return scorer.for_search([word.stems for word in self._query])[places]
+        scores = scorer.for_search([word.stems for word in self._query])[places]
+        return relevance.with_meaning(scores, self._by_row(similarities[0])) if similarities else scores
 
-    def prompt_scores(self, ranking: Ranking) -> Array:
+    def prompt_scores(self, ranking: Ranking, topics: list[Topic], similarities: list[dict[str, float]]) -> Array:
         scorer, places = self._scorer()
         ranks = self.ranks(ranking)
-        scores = scorer.for_prompt(self._query)[places]
+        closenesses = [relevance.closeness_of(self._by_row(one))[places.argsort()] for one in similarities[: len(topics)]]
+        rankings = [scorer.for_prompt(topic.words, closeness)[places] for topic, closeness in zip_longest(topics, closenesses)]
+        scores = relevance.interleave(rankings, [topic.weight for topic in topics], len(self.names))
         scores[relevance.best_first(ranks, UNMATCHED_MAX)] += _UNMATCHED_SCORE
         return scores * ranks

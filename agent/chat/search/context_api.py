@@ -9,6 +9,7 @@ from msgspec import Struct
 from msgspec.json import Decoder
 from msgspec.structs import asdict, replace
 
+from agent.chat.embeddings.meaning import Meaning
 from agent.chat.memories.recall import Recall
 from agent.chat.personas import ids
 from agent.chat.personas.layout import ChatRequests
@@ -16,21 +17,23 @@ from agent.chat.personas.model import COLLECTION
 from agent.chat.personas.request_names import persona_name
 from agent.chat.search.context_model import Context, ContextQuery, Fact, Passage, SimilarChat
 from agent.chat.search.excerpts import excerpt
-from agent.chat.search.message_search import MessageSearch
+from agent.chat.search.scopes import Scope
+from agent.chat.search.searches import Searches
 from agent.chat.search.speech import passage_of
+from agent.chat.search.topics import Topic, topics_of
+from agent.chat.search.word_cache import LOADING_WAIT_S
 from agent.core.replication.partitions import partition_of
-from agent.core.words import Word, query_words, terms_of
-from agent.documents.interface import terms
+from agent.core.words import terms_of
 from agent.documents.interface.owners import Operation
 from agent.documents.interface.routes import Response
-from agent.documents.interface.scans import Scanner
 from agent.documents.interface.service import Versioned
 from agent.documents.interface.subjects import guard_of
-from agent.documents.keys import DocumentKey, check_name
+from agent.documents.keys import check_name
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import bad
 
 if TYPE_CHECKING:
+    from agent.chat.embeddings.vectors import VectorSet
     from agent.chat.search.postings import Hit
 
 Quoted = TypeVar("Quoted", Fact, Passage)
@@ -39,6 +42,7 @@ MEMORY_BYTES: Final = 80
 """The size of a short memory, which determines how many are recalled."""
 BACKGROUND_SHARE: Final = 0.25
 """Of the passages' budget: the most that goes to messages which match no word of the query."""
+INLINE_LENGTH_MAX: Final = 1000
 _QUERY: Final = Decoder(ContextQuery)
 
 
@@ -46,6 +50,7 @@ class ChatsQuery(Struct, frozen=True, array_like=True):
     persona: str
     query: ContextQuery
     partitions: list[int]
+    meaning: Meaning | None = None
 
 
 _CHATS: Final = Operation("chats.context", ChatsQuery, Context)
@@ -60,7 +65,12 @@ def _take(candidates: "Iterator[tuple[Hit, int]]", room: int) -> "list[Hit]":
     return hits
 
 
-async def _shortened(quotes: list[Quoted], words: list[Word], budget_bytes: int) -> list[Quoted]:
+async def _topics(query: ContextQuery) -> list[Topic]:
+    is_long = len(query.query) > INLINE_LENGTH_MAX
+    return await asyncio.to_thread(topics_of, query.query) if is_long else topics_of(query.query)
+
+
+async def _shortened(quotes: list[Quoted], topics: list[Topic], budget_bytes: int) -> list[Quoted]:
     """As many as fill the budget."""
     bytes_max = min(QUOTE_BYTES_MAX, budget_bytes // 2)
 
@@ -69,7 +79,7 @@ async def _shortened(quotes: list[Quoted], words: list[Word], budget_bytes: int)
         room = budget_bytes
         for quote in quotes:
             if room > 0:
-                kept.append(replace(quote, content=excerpt(quote.content, words, bytes_max)))
+                kept.append(replace(quote, content=excerpt(quote.content, topics, bytes_max)))
                 room -= len(kept[-1].content.encode())
         return kept
 
@@ -78,11 +88,13 @@ async def _shortened(quotes: list[Quoted], words: list[Word], budget_bytes: int)
 
 
 class ContextApi:
-    def __init__(self, requests: ChatRequests, scanner: Scanner, search: MessageSearch, recall: Recall) -> None:
+    def __init__(self, requests: ChatRequests, searches: Searches, recall: Recall) -> None:
         self._requests = requests
         self._service = requests.service
-        self._scanner = scanner
-        self._search = search
+        self._search = searches.messages
+        self._words = searches.words
+        self._vectors = searches.vectors
+        self._meaning_of = searches.meaning_of
         self._recall = recall
         requests.forwarder.handle(_CHATS, self._search_here)
 
@@ -101,11 +113,14 @@ class ContextApi:
         return asdict(served.value)
 
     async def _read(self, persona: str, query: ContextQuery, deadline: float) -> Versioned[Context]:
+        topics = await _topics(query)
+        meaning = await self._meaning_of([topic.text for topic in topics]) if query.bytes else None
+        share_of = partial(ChatsQuery, persona, query, meaning=meaning)
         parts, memories = await asyncio.gather(
-            self._requests.layout.gather(persona, [partition_of(query.user)], _CHATS, partial(ChatsQuery, persona, query), deadline),
-            self._recall.for_prompt(persona, query.user, query.query, query.bytes // MEMORY_BYTES, deadline),
+            self._requests.layout.gather(persona, [partition_of(query.user)], _CHATS, share_of, deadline),
+            self._recall.for_prompt(persona, query.user, query.query, meaning, query.bytes // MEMORY_BYTES, deadline),
         )
-        shortened = partial(_shortened, words=query_words(query.query), budget_bytes=query.bytes)
+        shortened = partial(_shortened, topics=topics, budget_bytes=query.bytes)
         context = Context(
             lore=await shortened([Fact(one.id, one.content) for one in memories if one.user is None]),
             memories=await shortened([Fact(one.id, one.content) for one in memories if one.user is not None]),
@@ -116,40 +131,54 @@ class ContextApi:
 
     # -- this agent's partitions
 
-    async def _conversations(self, request: ChatsQuery) -> list[DocumentKey]:
-        """Those named `USER/…`. A request that asks for nothing only brings the index of its own conversation up to date."""
-        query = request.query
-        below_user = ids.conversation_id(request.persona, f"{query.user}/")
-        if not (query.bytes or query.fingerprints):
-            if not query.conversation:
-                return []
-            below_user += query.conversation.removeprefix(f"{query.user}/")
-        prefixes = [below_user, ids.spread(below_user, query.user).id]
-        by_server = await self._scanner.run(request.partitions, partial(terms.ids_with_prefixes, collection=COLLECTION, prefixes=prefixes))
-        return [DocumentKey(COLLECTION, name) for names in by_server for name in names]
-
     async def _search_here(self, request: ChatsQuery, peer: str) -> Context:
+        """Searches the conversations named `USER/…`. A request that asks for nothing only brings its conversation's index up to date."""
         query = request.query
-        words = query_words(query.query)
-        searched = (await self._search.segments(await self._conversations(request), terms_of(words), [])).value
-        if not searched:
+        (partition,) = request.partitions
+        scope = Scope.of_user(partition, request.persona, query.user)
+        if not (query.bytes or query.fingerprints):
+            if query.conversation:
+                await self._words.index_changes(scope, query.conversation.removeprefix(f"{query.user}/"))
             return Context()
-        from agent.chat.search import passages, postings, similar_chats
+        topics = await _topics(query)
+        corpus, vector_sets = await asyncio.gather(
+            self._words.corpus(scope, terms_of([word for topic in topics for word in topic.words])),
+            self._vector_sets(scope, request.meaning),
+        )
+        if not corpus.keys:
+            return Context()
+        from agent.chat.search import passages, similar_chats
 
-        def rank() -> "tuple[postings.Corpus, Iterator[tuple[Hit, int]], list[SimilarChat]]":
-            corpus = postings.Corpus(searched)
-            return corpus, passages.candidates(corpus, query, words), similar_chats.find(corpus, query)
+        def rank() -> "tuple[Iterator[tuple[Hit, int]], list[SimilarChat]]":
+            return passages.candidates(corpus, query, topics, request.meaning, vector_sets), similar_chats.find(corpus, query)
 
-        corpus, candidates, chats = await asyncio.to_thread(rank)
+        candidates, chats = await asyncio.to_thread(rank)
         found = await self._read_passages(candidates, query.bytes)
-        quoted = await _shortened(found, words, query.bytes)
+        found = await self._with_later_mentions(scope, query, topics, found)
+        quoted = await _shortened(found, topics, query.bytes)
         background_bytes = int(query.bytes * BACKGROUND_SHARE)
         room = query.bytes - sum(len(passage.content.encode()) for passage in quoted)
         if 0 < background_bytes <= room:
             hits = await asyncio.to_thread(passages.background, corpus, query)
             background = await self._read_background(hits, query.user, found)
-            quoted += await _shortened(background, words, background_bytes)
+            quoted += await _shortened(background, topics, background_bytes)
         return Context(passages=quoted, chats=chats)
+
+    async def _vector_sets(self, scope: Scope, meaning: Meaning | None) -> "list[VectorSet]":
+        return [] if meaning is None else await self._vectors.sets([scope], meaning.model, LOADING_WAIT_S)
+
+    async def _with_later_mentions(self, scope: Scope, query: ContextQuery, topics: list[Topic], found: list[Passage]) -> list[Passage]:
+        """The best passages are followed by what was said later about the people and things that they name."""
+        from agent.chat.search import later_mentions
+
+        statements = later_mentions.statements(found, topics[0].words)
+        if not statements:
+            return found
+        corpus = await self._words.corpus(scope, [term for one in statements for term in one.weights])
+        hits = await asyncio.to_thread(later_mentions.find, corpus, query, statements)
+        shown = await self._search.read_shown(hits)
+        mentions = [passage for hit, versions in shown if (passage := passage_of(ids.conversation_name(hit.key), versions))]
+        return later_mentions.merged(found, mentions, query.bytes)
 
     async def _read_background(self, hits: "list[Hit]", user: str, found: list[Passage]) -> list[Passage]:
         """The user's own messages among the hits. "Who am I?" has no word in common with "I'm Cleo", so no search finds that."""

@@ -15,8 +15,7 @@ import msgspec
 from msgspec import Struct
 
 from agent.core import words
-from agent.core.crdt.document import Document
-from agent.core.crdt.entries import Change, EntryId, Kind
+from agent.core.crdt.entries import Change, EntryId
 from agent.core.stored_names import IndexName
 from agent.documents.interface import terms
 from agent.documents.interface.jobs import Replica
@@ -87,22 +86,11 @@ def _write(replica: Replica, key: DocumentKey, old: Manifest, new: Manifest, pag
     terms.exchange(replica, key, [manifest.name, *dropped], [manifest, *pages])
 
 
-def drop_removed(replica: Replica, key: DocumentKey, document: Document, change: Change | None) -> bool:
-    """Drop the segments that hold removed messages. Call after a change, or with None a snapshot, has removed entries.
+def drop_removed(replica: Replica, key: DocumentKey, change: Change | None) -> bool:
+    """Drop the segments that hold removed messages. Call after a change, or with None a snapshot, has removed some.
 
     Returns whether the others have yet to be checked, since they may hold a removed message's text from before an edit.
     """
-    if change is None and not document.exists and replica.load(key).is_being_deleted:
-        return False  # its steps call `drop_some`
-    is_retention = False
-    if change is not None and change.removed_events is not None and document.exists:
-        written = {entry.key for entry in change.adds if entry.kind == Kind.LOG}
-        if written.issuperset(change.removed_events):
-            return False  # no message is gone
-        is_retention = bool(written)
-    if is_retention or not document.exists:
-        replica.set_terms(key, [])  # this needs no read, and joins the batch's one statement
-        return False
     drop_former(replica, key)
     (old,) = read_manifests(replica, [key])
     is_long = sum(segment.entries for segment in old.segments) > CHECKED_ENTRIES_MAX

@@ -93,7 +93,9 @@ class Indexer:
         """Those of the stored manifest that `store_more` has yet to write."""
         self._gap = 0
         """The gaps before this many segments have been indexed."""
-        self._has_validated = False
+        self._is_gapless = stored.version is not None and self._segments == stored.segments
+        """No entry lies between two segments of one origin."""
+        self._validations = 0
         self.is_current = stored.version == conversation.version and self._segments == stored.segments
 
     def searched(self) -> list[Searched]:
@@ -104,13 +106,25 @@ class Indexer:
         if self._gap <= len(self._segments):
             return self._index_gap(rows)
         indexed = sum(segment.messages for segment in self._segments)
-        if indexed == self._conversation.messages or self._has_validated:
+        if indexed == self._conversation.messages or self._validations == 2:
             self.is_current = True
-        else:  # an indexed message may have been replaced
-            self._segments = [segment for segment in self._segments if message_index.is_valid(rows, self.key, segment)]
-            self._has_validated = True
-            self._gap = 0
+        else:
+            self._drop_replaced(rows)
         return 0
+
+    def _drop_replaced(self, rows: Rows) -> None:
+        """Drop the segments in which a message has been replaced. That is mostly a recent one, so the full segments come second."""
+        are_full = bool(self._validations)
+        self._validations += 1
+        invalid = [one for one in self._segments if one.is_full == are_full and not message_index.is_valid(rows, self.key, one)]
+        for segment in invalid:
+            place = self._segments.index(segment)
+            self._is_gapless &= not self._is_inside_origin(place + 1)
+            self._segments.remove(segment)
+            self._gap = 0
+
+    def _is_inside_origin(self, gap: int) -> bool:
+        return 0 < gap < len(self._segments) and self._segments[gap - 1].origin == self._segments[gap].origin
 
     def _run_between(self, rows: Rows, start: int, end: int) -> Run:
         """The entries that follow the first `start` segments, and precede the segment at `end`."""
@@ -120,7 +134,7 @@ class Indexer:
 
     def _index_gap(self, rows: Rows) -> int:
         end = self._gap
-        run = self._run_between(rows, end, end)
+        run = Run([], 0) if self._is_gapless and self._is_inside_origin(end) else self._run_between(rows, end, end)
         if not run.entries:
             self._gap += 1
             return 0

@@ -16,10 +16,13 @@ from msgspec import Raw, Struct
 from agent.chat.conversations import branches
 from agent.chat.conversations import conversation_model as conversation
 from agent.chat.conversations.conversation_model import MESSAGES
+from agent.chat.embeddings.meaning import Meaning
+from agent.chat.embeddings.vector_cache import VectorCache
 from agent.chat.index import PersonaIndex
 from agent.chat.memories.recall import import_scoring
 from agent.chat.personas import ids
 from agent.chat.personas.model import COLLECTION
+from agent.chat.search.scopes import Scope
 from agent.core.clocks.vector import merge
 from agent.core.crdt.document import Document
 from agent.core.crdt.entries import Entry, EntryId
@@ -34,10 +37,12 @@ from agent.runtime.api.errors import ApiError
 
 if TYPE_CHECKING:
     from agent.chat.search.message_indexer import Indexer
-    from agent.chat.search.postings import Hit, Searched
+    from agent.chat.search.postings import Hit, Searched, Wanted
 
 HITS_PER_READ_MAX: Final = 100
 REBUILD_INTERVAL_S: Final = 2.0
+VECTORS_WAIT_S: Final = 1.0
+SIMILAR_TEXTS_MAX: Final = 512
 PREFIX_WEIGHT: Final = 0.5
 """The start of a word counts this share of a whole one."""
 
@@ -75,12 +80,13 @@ def _store(replica: Replica, indexers: "list[Indexer]") -> None:
 
 
 class MessageSearch:
-    def __init__(self, service: DocumentService, scanner: Scanner) -> None:
+    def __init__(self, service: DocumentService, scanner: Scanner, vectors: VectorCache) -> None:
+        self._vectors = vectors
         self._service = service
         self._scanner = scanner
         self._indexing: dict[DocumentKey, asyncio.Task[None]] = {}
 
-    async def run(self, keys: list[DocumentKey], text: str, limit: int) -> Versioned[list[Match]]:
+    async def run(self, keys: list[DocumentKey], user: str, text: str, meaning: Meaning | None, limit: int) -> Versioned[list[Match]]:
         """The keys must be in partitions that this agent serves. The last word may be unfinished."""
         words = query_words(text)
         if not words:
@@ -90,14 +96,21 @@ class MessageSearch:
         searched, version, _ = await self.segments(keys, stems, list(prefixes))
         if not searched:
             return Versioned([], version)
-        from agent.chat.search import postings, relevance
+        scopes = {Scope.for_user(key, user) for key in keys}
+        vector_sets = await self._vectors.sets(scopes, meaning.model, VECTORS_WAIT_S) if meaning is not None else []
+        from agent.chat.embeddings import vectors
+        from agent.chat.search import relevance
+        from agent.chat.search.corpus import Corpus
 
         def rank() -> "Iterator[Hit]":
-            corpus = postings.Corpus(searched)
-            scorer = corpus.scorer(postings.Wanted(stems, list(prefixes)))
+            corpus = Corpus().updated([], searched)
+            scorer = corpus.scorer(corpus.occurrences([*stems, *prefixes]))
             spellings = [word.stems for word in words]
             scores = (1 - PREFIX_WEIGHT) * scorer.for_search(spellings)
             scores += PREFIX_WEIGHT * scorer.for_search([*spellings[:-1], spellings[-1] + prefixes])
+            if meaning is not None:
+                nearest = vectors.nearest(vector_sets, vectors.queries_of(meaning)[0], SIMILAR_TEXTS_MAX, [])
+                scores = relevance.with_meaning(scores, corpus.similarities(nearest))
             return (corpus.hit(number, scores[number]) for number in relevance.best_first(scores))
 
         return Versioned(await self._best_matches(await asyncio.to_thread(rank), limit), version)
@@ -111,25 +124,27 @@ class MessageSearch:
                 with suppress(ApiError, NotOwnerError):
                     await self.segments([index.awaiting_rebuild.popleft()], [], [])
 
-    async def segments(self, keys: list[DocumentKey], terms: list[int], prefixes: list[int]) -> "Versioned[list[Searched]]":
-        """The current segments that have messages, with the pages of these terms."""
+    async def segments(
+        self, keys: list[DocumentKey], terms: list[int] | None, prefixes: list[int], loaded: frozenset[int] = frozenset()
+    ) -> "Versioned[list[Searched]]":
+        """The current segments that have messages, with the pages that are `Wanted`."""
+        await import_scoring()
+        from agent.chat.search.postings import Wanted
+
+        wanted = Wanted(terms, prefixes, loaded)
         by_partition = defaultdict(list)
         for key in keys:
             by_partition[partition_of(key.id)].append(key)
-        parts = [await self._current_segments(partition, some, terms, prefixes) for partition, some in by_partition.items()]
+        parts = [await self._current_segments(partition, some, wanted) for partition, some in by_partition.items()]
         searched = [one for part in parts for one in part.value if one.segment.messages]
         return Versioned(searched, merge(*(part.version for part in parts)))
 
-    async def _current_segments(
-        self, partition: int, keys: list[DocumentKey], terms: list[int], prefixes: list[int]
-    ) -> "Versioned[list[Searched]]":
+    async def _current_segments(self, partition: int, keys: list[DocumentKey], wanted: "Wanted") -> "Versioned[list[Searched]]":
         """Indexing goes on if the search times out, and the next search of these conversations waits for it."""
-        await import_scoring()
-        from agent.chat.search import message_indexer, postings
+        from agent.chat.search import message_indexer
 
         while earlier := {self._indexing[key] for key in keys if key in self._indexing}:
             await asyncio.wait(earlier)
-        wanted = postings.Wanted(terms, prefixes)
         (loaded,) = await self._scanner.run([partition], partial(message_indexer.load, keys=keys, wanted=wanted))
         read = await self._service.inspect_each(list(loaded.outdated), _version_and_count, Selection())
         indexers = [

@@ -1,28 +1,88 @@
 """Chooses the messages to quote in a prompt from a user's index."""
 
 from collections.abc import Iterator
+from itertools import zip_longest
 from typing import Final
 
+from agent.chat.embeddings import vectors
+from agent.chat.embeddings.meaning import Meaning
+from agent.chat.embeddings.vectors import VectorSet
 from agent.chat.search import relevance
 from agent.chat.search.context_model import ContextQuery
-from agent.chat.search.postings import Corpus, Hit, Wanted
-from agent.chat.search.relevance import numpy
+from agent.chat.search.corpus import Corpus
+from agent.chat.search.postings import Hit
+from agent.chat.search.relevance import CLOSE_TEXTS_MAX, PROMPT_WORDS_MAX, Array, Occurrences, numpy
+from agent.chat.search.topics import Topic
 from agent.core.words import ABOUT_SPEAKER, ASKS, Word, terms_of
 
 CANDIDATES_MAX: Final = 1024
+SHORTLIST_FROM: Final = 4096
+"""In a corpus with more messages, only those around the best matches of words and of meaning are scored."""
+SEEDS_MAX: Final = 192
+SEED_POSTINGS_MAX: Final = 50_000
 BACKGROUND_CANDIDATES_MAX: Final = 16
 """The index does not know authors, so about half of these are the persona's."""
 INTRODUCTIONS_MAX: Final = 4
 
 
-def candidates(corpus: Corpus, query: ContextQuery, words: list[Word]) -> Iterator[tuple[Hit, int]]:
+def _rarest(corpus: Corpus, words: list[Word]) -> list[Word]:
+    """Those that the corpus has. It leaves out very common ones as long as another remains, which bounds the postings to read."""
+    holders = relevance.most_holders([word.stems for word in words], corpus.holders)
+    relatives = corpus.holders([word.root for word in words])
+    order = numpy.lexsort((holders, holders == 0))
+    order = order[(holders + relatives)[order] > 0][: 2 * PROMPT_WORDS_MAX]
+    is_affordable = (holders + relatives)[order].cumsum() <= SEED_POSTINGS_MAX
+    return [words[index] for index in order[: max(is_affordable.sum(), 1)]]
+
+
+def _shortlist(corpus: Corpus, found: Occurrences, closeness: Array | None, is_excluded: Array) -> Array:
+    _, term_numbers, holders = numpy.unique(found.terms, return_inverse=True, return_counts=True)
+    rarities = relevance.rarity(holders, len(corpus.messages))
+    by_words = numpy.bincount(found.texts, rarities[term_numbers], len(corpus.messages))
+    by_words[is_excluded] = 0
+    seeds = relevance.best_first(by_words, SEEDS_MAX)
+    if closeness is not None:
+        seeds += relevance.best_first(closeness, SEEDS_MAX)
+    return corpus.around(numpy.array(seeds, int))
+
+
+def _scores(corpus: Corpus, topic: Topic, closeness: Array | None, is_excluded: Array) -> Array:
+    words = _rarest(corpus, topic.words)
+    found = corpus.occurrences(terms_of(words))
+    if len(corpus.messages) <= SHORTLIST_FROM:
+        scores = corpus.scorer(found).for_prompt(words, closeness)
+    else:
+        scores = numpy.zeros(len(corpus.messages))
+        numbers = _shortlist(corpus, found, closeness, is_excluded)
+        if len(numbers):
+            scores[numbers] = corpus.scorer(found, numbers).for_prompt(words, None if closeness is None else closeness[numbers])
+    scores[is_excluded] = 0.0
+    return scores
+
+
+def excluded(corpus: Corpus, query: ContextQuery) -> Array:
+    """Whether each message is empty, or the prompt has it already."""
+    is_excluded = corpus.messages["bytes"] == 0
+    is_excluded[relevance.find(corpus.messages["fingerprint"], query.fingerprints)] = True
+    return is_excluded
+
+
+def _closeness(corpus: Corpus, query: ContextQuery, vector_sets: list[VectorSet], vector: Array) -> Array:
+    nearest = vectors.nearest(vector_sets, vector, CLOSE_TEXTS_MAX, query.fingerprints)
+    return corpus.similarities(nearest._replace(similarities=relevance.closeness_of(nearest.similarities)))
+
+
+def candidates(
+    corpus: Corpus, query: ContextQuery, topics: list[Topic], meaning: Meaning | None, vector_sets: list[VectorSet]
+) -> Iterator[tuple[Hit, int]]:
     """With their sizes in bytes, the best first. Leaves out the texts that the prompt already has."""
-    if not words:
+    if not query.bytes:
         return iter(())
-    scores = corpus.scorer(Wanted(terms_of(words), [])).for_prompt(words)
-    scores[relevance.find(corpus.messages["fingerprint"], query.fingerprints)] = 0.0
+    is_excluded = excluded(corpus, query)
+    closenesses = [_closeness(corpus, query, vector_sets, vector) for vector in vectors.queries_of(meaning)] if meaning else []
+    rankings = [_scores(corpus, topic, closeness, is_excluded) for topic, closeness in zip_longest(topics, closenesses[: len(topics)])]
+    scores = relevance.interleave(rankings, [topic.weight for topic in topics], CANDIDATES_MAX)
     sizes = corpus.messages["bytes"]
-    scores[sizes == 0] = 0.0
     return ((corpus.hit(number, scores[number]), int(sizes[number])) for number in relevance.best_first(scores, CANDIDATES_MAX))
 
 
@@ -36,8 +96,7 @@ def background(corpus: Corpus, query: ContextQuery) -> list[Hit]:
     is_statement = messages["traits"] & relevance.trait_bit(ASKS) == 0
     is_personal = messages["traits"] & relevance.trait_bit(ABOUT_SPEAKER) != 0
     ranks = 1 + is_statement.astype(int) + (is_statement & is_personal)
-    ranks[messages["bytes"] == 0] = 0
-    ranks[relevance.find(messages["fingerprint"], query.fingerprints)] = 0
+    ranks[excluded(corpus, query)] = 0
     oldest_first = numpy.lexsort((messages["sequence"], messages["time"]))
     ranks = ranks[oldest_first]
     introductions = numpy.flatnonzero(ranks >= max(ranks.max(), 1))[:INTRODUCTIONS_MAX].tolist()

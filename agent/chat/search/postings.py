@@ -5,7 +5,6 @@ word. Prefixes have pages of their own, which are compressed: they are many, and
 """
 
 import zlib
-from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Iterable
 from itertools import chain
@@ -16,7 +15,7 @@ from agent.chat.conversations.stored_message import merge_versions
 from agent.chat.search import relevance
 from agent.chat.search.fingerprints import fingerprint
 from agent.chat.search.message_index import Segment
-from agent.chat.search.relevance import Array, Occurrences, Scorer, Texts, numpy
+from agent.chat.search.relevance import Array, numpy
 from agent.core import words
 from agent.core.crdt.entries import Entry, EntryId, Kind
 from agent.core.stored_names import IndexName
@@ -28,10 +27,9 @@ PAGE_POSTINGS: Final = 256
 """Pages of words hold up to this many on average."""
 PAGES_MIN: Final = 16
 """A segment that would have fewer has one, since a query would read most of them."""
-PAUSE_S: Final = 6 * 3600
 _POSTING: Final = numpy.dtype([("term", "<u4"), ("position", "<u2"), ("count", "<u2")])
 """`position` numbers the segment's messages."""
-_MESSAGE: Final = numpy.dtype(
+MESSAGE: Final = numpy.dtype(
     [("sequence", "<u8"), ("item", "<u4"), ("words", "<u4"), ("bytes", "<u4"), ("fingerprint", "<u4"), ("traits", "u1"), ("time", "<f4")]
 )
 DIRECTORY: Final = b"d"
@@ -42,11 +40,14 @@ Pages = dict[bytes, bytes]
 
 
 class Wanted(NamedTuple):
-    terms: list[int]
+    terms: list[int] | None
+    """None: all."""
     prefixes: list[int]
+    loaded: frozenset[int] = frozenset()
+    """The names of the segments whose pages the caller has already."""
 
     def page_keys(self, page_count: int) -> list[bytes]:
-        keys = {_page_key(_WORDS, term % page_count) for term in self.terms}
+        keys = {_page_key(_WORDS, term % page_count) for term in (range(page_count) if self.terms is None else self.terms)}
         keys |= {_page_key(_PREFIXES, term % page_count) for term in self.prefixes}
         return [DIRECTORY, *keys]
 
@@ -85,7 +86,7 @@ def build(key: DocumentKey, entries: list[Entry], *, is_full: bool) -> tuple[Seg
     page_count = 1 << (len(postings) // PAGE_POSTINGS).bit_length()
     if page_count < PAGES_MIN:
         page_count = 1
-    messages = numpy.array(directory, _MESSAGE)
+    messages = numpy.array(directory, MESSAGE)
     word_count = int(messages["words"].sum())
     pages = {DIRECTORY: messages.tobytes(), **_paginate(_WORDS, postings, page_count)}
     for page_key, data in _paginate(_PREFIXES, _count(prefix_terms), page_count).items():
@@ -123,50 +124,20 @@ def select(segment: Segment, rows: list[Term], wanted: Wanted) -> Pages:
 def read(rows: Rows, segments: Iterable[Segment], wanted: Wanted) -> dict[int, Pages]:
     """By the segment's name. Leaves out the segments that have been removed meanwhile, or lack their directory, which is stored last."""
     names_by_pages = defaultdict(list)
+    loaded: dict[int, Pages] = {}
     for segment in segments:
-        names_by_pages[segment.pages].append(segment.name)
+        if segment.name in wanted.loaded:
+            loaded[segment.name] = {}
+        else:
+            names_by_pages[segment.pages].append(segment.name)
     found: dict[int, Pages] = defaultdict(dict)
     for page_count, names in names_by_pages.items():
         for name, key, data in terms.read(rows, names, wanted.page_keys(page_count)):
             found[name][key] = data or b""
-    return {name: pages for name, pages in found.items() if DIRECTORY in pages}
+    return loaded | {name: pages for name, pages in found.items() if DIRECTORY in pages}
 
 
-class Corpus:
-    """The messages of some segments, numbered in order. There must be one, and a conversation's segments must be adjacent."""
-
-    def __init__(self, searched: list[Searched]) -> None:
-        self._searched = searched
-        self.messages = numpy.frombuffer(b"".join([one.pages[DIRECTORY] for one in searched]), _MESSAGE)
-        sizes = numpy.array([one.segment.messages for one in searched])
-        self._starts = sizes.cumsum() - sizes
-        self._start_list: list[int] = self._starts.tolist()
-        numbers: dict[DocumentKey, int] = {}
-        self.conversations = numpy.repeat([numbers.setdefault(one.key, len(numbers)) for one in searched], sizes)
-        """For each message, an index into `keys`."""
-        self.keys = list(numbers)
-
-    def scorer(self, wanted: Wanted) -> Scorer:
-        pages = []
-        sources = []
-        for index, one in enumerate(self._searched):
-            for key, data in one.pages.items():
-                if key != DIRECTORY:
-                    pages.append(zlib.decompress(data) if key.startswith(_PREFIXES) else data)
-                    sources.append(index)
-        postings = numpy.frombuffer(b"".join(pages), _POSTING)
-        rows = relevance.find(postings["term"], wanted.terms + wanted.prefixes)
-        page_ends = numpy.fromiter(map(len, pages), int).cumsum() // _POSTING.itemsize
-        starts = self._starts[sources][page_ends.searchsorted(rows, "right")]
-        occurrences = Occurrences(postings["term"][rows], starts + postings["position"][rows], postings["count"][rows])
-        return Scorer(Texts(self.messages["words"], self._sittings(), self.messages["traits"]), occurrences)
-
-    def _sittings(self) -> Array:
-        """Numbers the runs of messages that belong together. A long pause ends one."""
-        is_new = (numpy.diff(self.conversations) != 0) | (numpy.diff(self.messages["time"]) > PAUSE_S)
-        return numpy.concatenate([[0], is_new.cumsum()])
-
-    def hit(self, number: int, score: float) -> Hit:
-        source = self._searched[bisect_right(self._start_list, number) - 1]
-        sequence, item, *_ = self.messages.item(number)
-        return Hit(source.key, (source.segment.origin, sequence, item), float(score))
+def decode(pages: Pages) -> Array:
+    """All postings of these pages."""
+    data = [zlib.decompress(page) if key.startswith(_PREFIXES) else page for key, page in pages.items() if key != DIRECTORY]
+    return numpy.frombuffer(b"".join(data), _POSTING)

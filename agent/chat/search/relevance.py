@@ -1,10 +1,11 @@
 """Scores memories or messages for a query.
 
 Scores are BM25, with statistics from the searched texts alone. An answer often lacks the words of its question, so a text also counts a
-share of the words of those just before and after it.
+share of the words of those just before and after it. With embeddings, its rank by meaning counts too.
 """
 
 import os
+from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
 from agent.core import words
@@ -24,6 +25,10 @@ COMMON_HOLDERS: Final = 128
 """A word in more texts than this, and in over 1% of all, marks no topic. Not spreading it saves most of the work."""
 PROMPT_WORDS_MAX: Final = 24
 """Only the rarest words of a long message select the quotes."""
+CLOSE_TEXTS_MAX: Final = 128
+CLOSE_SIMILARITY_MIN: Final = 0.1
+SEARCH_SIMILARITY_MIN: Final = 0.2
+"""A search returns no less similar text, unless it has one of the words."""
 _ALONE: Final = numpy.ones(1)
 _NEIGHBOURS: Final = numpy.array([0.2, 0.4, 1.0, 0.4, 0.2])
 _TOPIC: Final = numpy.ones(2 * REACH + 1)
@@ -44,6 +49,10 @@ _WEIGHTS: Final = {
     "depth": -0.15,
 }
 """A linear model of a quote's worth for its size. See docs/benchmarks/completions.md."""
+_MEANING_WEIGHTS: Final = {"meaning": 1.0, "nearby_meaning": 2.0}
+_WORD_FEATURES: Final = ("words", "roots", "topic", "has_word", "answers_match")
+_WORD_SHARE: Final = 0.35
+"""Beside meaning, the features that match words keep this much of their weights."""
 _DEPTH_MAX: Final = 30
 
 
@@ -55,6 +64,8 @@ class Texts(NamedTuple):
     """Ascending numbers. Texts of different groups, such as conversations, are no neighbours."""
     traits: Array
     """A bit for each of `words.TRAITS`."""
+    depths: Array
+    """How many texts precede each in its conversation or sitting."""
 
     def have(self, trait: int) -> Array:
         return self.traits & trait_bit(trait) != 0
@@ -66,6 +77,14 @@ class Occurrences(NamedTuple):
     terms: Array
     texts: Array
     counts: Array
+
+
+class Population(NamedTuple):
+    """Gives the rarity of words when the scored texts are only a shortlist."""
+
+    size: int
+    holders: Callable[[Array], Array]
+    """The number of texts that have each of some terms."""
 
 
 class _Matches(NamedTuple):
@@ -94,6 +113,49 @@ def find(terms: Array, wanted: list[int]) -> Array:
     return likely[ordered.take(ordered.searchsorted(terms[likely]), mode="clip") == terms[likely]]
 
 
+def ranges(starts: Array, sizes: Array) -> Array:
+    """All indexes of these ranges."""
+    return numpy.arange(sizes.sum()) + numpy.repeat(starts - (sizes.cumsum() - sizes), sizes)
+
+
+def rarity(holders: Array, count: int) -> Array:
+    """BM25's inverse document frequency."""
+    return numpy.log1p((count - holders + 0.5) / (holders + 0.5))
+
+
+def most_holders(spellings: list[tuple[int, ...]], holders: Callable[[Array], Array]) -> Array:
+    """For each word, the holders of its commonest term."""
+    if not spellings:
+        return numpy.zeros(0, int)
+    sizes = numpy.array(list(map(len, spellings)))
+    return numpy.maximum.reduceat(holders([term for word in spellings for term in word]), sizes.cumsum() - sizes)
+
+
+def interleave(rankings: list[Array], weights: list[float], limit: int) -> Array:
+    """Scores that merge the best of several rankings of the same texts. Each gets places in proportion to its weight."""
+    if len(rankings) == 1:
+        return rankings[0]
+    merged = numpy.zeros(len(rankings[0]))
+    for scores, weight in zip(rankings, weights, strict=True):
+        best = best_first(scores, limit)
+        merged[best] = numpy.maximum(merged[best], weight / numpy.arange(1, len(best) + 1))
+    return merged
+
+
+def with_meaning(search_scores: Array, similarities: Array) -> Array:
+    """A search's scores, of which words and meaning each give half."""
+    is_found = (search_scores > 0) | (similarities >= SEARCH_SIMILARITY_MIN)
+    return is_found * (search_scores + similarities.clip(0.0, 1.0)) / 2
+
+
+def closeness_of(similarities: Array) -> Array:
+    """How far each text's similarity exceeds that of all but the nearest texts. Models differ too much for a fixed scale."""
+    floor = CLOSE_SIMILARITY_MIN
+    if len(similarities) >= CLOSE_TEXTS_MAX:
+        floor = max(floor, numpy.partition(similarities, -CLOSE_TEXTS_MAX)[-CLOSE_TEXTS_MAX])
+    return (similarities - floor).clip(min=0.0)
+
+
 def _scaled(scores: Array) -> Array:
     return scores / (scores.max() or 1.0)
 
@@ -101,8 +163,9 @@ def _scaled(scores: Array) -> Array:
 class Scorer:
     """There must be at least one text."""
 
-    def __init__(self, texts: Texts, occurrences: Occurrences) -> None:
+    def __init__(self, texts: Texts, occurrences: Occurrences, population: Population | None = None) -> None:
         self._texts = texts
+        self._population = population
         self._occurrences = occurrences
         self._by_term = occurrences.terms.argsort()
         self._sorted_terms = occurrences.terms[self._by_term].astype(int)
@@ -116,7 +179,7 @@ class Scorer:
         terms = numpy.array([term for word in spellings for term in word], int)
         starts = self._sorted_terms.searchsorted(terms)
         sizes = self._sorted_terms.searchsorted(terms, "right") - starts
-        rows = self._by_term[numpy.arange(sizes.sum()) + numpy.repeat(starts - (sizes.cumsum() - sizes), sizes)]
+        rows = self._by_term[ranges(starts, sizes)]
         word_numbers = numpy.arange(len(spellings)).repeat(list(map(len, spellings))).repeat(sizes)
         _, firsts = numpy.unique(word_numbers * self._count + self._occurrences.texts[rows], return_index=True)
         return word_numbers[firsts], rows[firsts]
@@ -125,8 +188,12 @@ class Scorer:
         """`spellings` has the terms that stand for each word. With `words_max`, only the rarest words count."""
         found = self._occurrences
         word_numbers, rows = self._rows_of(spellings)
-        holders = numpy.bincount(word_numbers, minlength=len(spellings))
-        rarities = numpy.log1p((self._count - holders + 0.5) / (holders + 0.5))
+        if self._population is None:
+            holders = numpy.bincount(word_numbers, minlength=len(spellings))
+            rarities = rarity(holders, self._count)
+        else:
+            holders = most_holders(spellings, self._population.holders)
+            rarities = rarity(holders, self._population.size)
         if words_max is not None:
             by_rarity = holders.argsort(kind="stable")
             rarities[holders == 0] = 0.0
@@ -166,20 +233,37 @@ class Scorer:
         matches = self._matches(spellings)
         return self._bm25(matches, _NEIGHBOURS) * (self._bm25(matches, _ALONE) > 0)
 
-    def for_prompt(self, query: list[Word]) -> Array:
-        """From 0 to 1: how much each text deserves its room in a prompt. 0 if none near it has one of the words."""
+    def for_prompt(self, query: list[Word], closeness: Array | None = None) -> Array:
+        """From 0 to 1: how much each text deserves its room in a prompt. 0 if none near it has one of the words, or a similar meaning.
+
+        `closeness` comes from `closeness_of`.
+        """
         features = self.features(query)
-        worth: Array = sum(weight * features[name] for name, weight in _WEIGHTS.items())
-        return numpy.exp(worth - worth.max()) * (features["topic"] + features["roots"] > 0)
+        is_related = features["topic"] + features["roots"] > 0
+        weights = dict(_WEIGHTS)
+        if closeness is not None and closeness.any():
+            features |= self._meaning_features(closeness)
+            is_related |= features["nearby_meaning"] > 0
+            weights |= {name: _WORD_SHARE * weights[name] for name in _WORD_FEATURES} | _MEANING_WEIGHTS
+        worth: Array = sum(weight * features[name] for name, weight in weights.items())
+        return numpy.exp(worth - worth.max()) * is_related
+
+    def _meaning_features(self, closeness: Array) -> dict[str, Array]:
+        by_place = numpy.zeros(self._width)
+        by_place[self._places] = closeness
+        nearby = numpy.convolve(by_place, _NEIGHBOURS, "same")[self._places]
+        is_close = closeness > 0
+        _, ranks = numpy.unique(-closeness[is_close], return_inverse=True)
+        by_rank = numpy.zeros(self._count)
+        by_rank[is_close] = numpy.log(CLOSE_TEXTS_MAX / (ranks + 1)).clip(min=0.0)
+        return {"meaning": by_rank, "nearby_meaning": _scaled(nearby)}
 
     def features(self, query: list[Word]) -> dict[str, Array]:
         texts = self._texts
         stems = self._matches([word.stems for word in query], PROMPT_WORDS_MAX)
         roots = self._matches([(root,) for root in {word.root for word in query}], PROMPT_WORDS_MAX)
         own = _scaled(self._bm25(stems, _ALONE))
-        sizes = numpy.bincount(texts.groups)
-        depths = numpy.arange(self._count) - numpy.repeat(sizes.cumsum() - sizes, sizes)
-        answers = numpy.roll(texts.have(words.ASKS), 1) & (depths > 0)
+        answers = numpy.roll(texts.have(words.ASKS), 1) & (numpy.diff(texts.groups, prepend=-1) == 0)
         return {
             "words": _scaled(self._bm25(stems, _NEARBY)),
             "roots": _scaled(self._bm25(roots, _NEARBY)),
@@ -193,7 +277,7 @@ class Scorer:
             "has_detail": texts.have(words.HAS_DETAIL),
             "has_time": texts.have(words.HAS_TIME),
             "length": numpy.log1p(texts.lengths, dtype=float),
-            "depth": numpy.log1p(depths.clip(max=_DEPTH_MAX)),  # people bring their news at the start of a chat
+            "depth": numpy.log1p(texts.depths.clip(max=_DEPTH_MAX)),  # people bring their news at the start of a chat
         }
 
 

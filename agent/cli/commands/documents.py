@@ -222,6 +222,20 @@ def _upgrade(documents: Documents) -> int:
     return 0
 
 
+def _embedding_progress(status: dict[str, Any]) -> str:
+    parts = [
+        f"{status['pending']} chats and memories pending" if status["pending"] else "up to date",
+        f"{status['embedded']} texts embedded",
+    ]
+    if status["refused"]:
+        parts.append(f"{status['refused']} refused")
+    if status["missed_queries"]:
+        parts.append(f"{status['missed_queries']} searches by words alone")
+    if status["error"]:
+        parts.append(f"FAILING: {status['error']}")
+    return f"{status['model']}: {', '.join(parts)}"
+
+
 def _storage_lines(status: dict[str, Any]) -> list[str]:
     lines = []
     if has_single_log(status.get("format", 0)) and not status["joining"]:
@@ -233,6 +247,8 @@ def _storage_lines(status: dict[str, Any]) -> list[str]:
         lines.append("personas     one partition each: `pilotfish documents spread-personas` partitions them by user")
     if status.get("personas") == "moving":
         lines.append("personas     moving to their users' partitions")
+    if embeddings := status.get("embeddings"):
+        lines.append(f"embeddings   {_embedding_progress(embeddings)}")
     if status.get("joining"):
         lines.append("state        new or restored: requests wait until it has caught up with another replica")
     if copied := status.get("catch_up"):

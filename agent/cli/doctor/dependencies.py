@@ -54,6 +54,12 @@ def documents(found: dict[str, Any]) -> Iterator[Finding]:
         yield Finding(
             grave=False, what=f"document work has failed: {failure}", do="see `documents_job_failed` or `webhook_failed` in the agent's log"
         )
+    if error := status.get("embeddings", {}).get("error"):
+        yield Finding(
+            grave=False,
+            what=f"the embedding server is failing, so new texts are found by their words alone: {error}",
+            do="check the server, its service, and `chat.embeddings`",
+        )
     if error := status.get("qdrant_error"):
         yield Finding(
             grave=False,

@@ -1,6 +1,9 @@
 """The statements with which an application keeps an index of its own in the table of terms. All calls block."""
 
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import groupby
+from operator import itemgetter
 from typing import Final, Protocol, TypeVar
 
 from agent.core.crdt.entries import EntryId
@@ -25,6 +28,15 @@ _COUNT_ENTRIES: Final = (
 _ENTRIES_AFTER: Final = (
     "SELECT data FROM $entries WHERE {scope} AND collection = ? AND document = ? AND (origin, sequence, item) > (?, ?, ?) "
     "ORDER BY origin, sequence, item LIMIT ?"
+)
+
+_ENTRIES_BETWEEN: Final = (
+    "SELECT origin, sequence, item, data FROM $entries WHERE {scope} AND collection = ? AND document = ? "
+    "AND (origin, sequence, item) > (?, ?, ?) AND origin < ? ORDER BY origin, sequence, item LIMIT ?"
+)
+_ENTRY_IDS: Final = (
+    "SELECT origin, sequence, item FROM $entries WHERE {scope} AND collection = ? AND document = ? AND origin = ? "
+    "AND sequence BETWEEN ? AND ?"
 )
 
 
@@ -61,6 +73,24 @@ def pages_with_prefix(rows: Rows, name: int, prefix: bytes, page_rows: int) -> I
         after = page[-1][:2]
 
 
+def page_of_names(rows: Rows, names: list[int], after: tuple[int, bytes] | None, limit: int) -> tuple[list[Row], tuple[int, bytes] | None]:
+    """The name, key and data of some terms of ascending names, and the `after` of the next page if there is one. It skips empty keys."""
+    select = "SELECT name, key, data FROM $terms WHERE {scope} AND %s AND key > ? ORDER BY name, key LIMIT ?"
+    name, key = after or (names[0], b"")
+    some = [name] if key else names[bisect_left(names, name) :][:BATCH_VALUES]
+    page = rows.query(select % f"name IN ({_placeholders(some)})", *some, key, limit)
+    if len(page) == limit:
+        return page, (page[-1][0], bytes(page[-1][1]))
+    following = bisect_right(names, some[-1])
+    return page, (names[following], b"") if following < len(names) else None
+
+
+def data_of(rows: Rows, key: DocumentKey, name: int) -> list[bytes]:
+    """Of one document's terms with this name."""
+    select = "SELECT data FROM $terms WHERE document = ? AND collection = ? AND name + 0 = ? AND {scope}"
+    return [data for (data,) in rows.query(select, key.id, key.collection, name)]
+
+
 def first_of_each(rows: Rows, names: list[int], limit: int, *, descending: bool) -> list[Row]:
     """The index into `names`, key and document of each name's first terms."""
     selects = [_FIRST.format(index, "DESC" if descending else "ASC") for index in range(len(names))]
@@ -79,6 +109,13 @@ def exchange(replica: Replica, key: DocumentKey, dropped_names: Iterable[int], a
     for some in _batches(list(added)):
         values = [value for term in some for value in (replica.partition or 0, *key, *term)]
         replica.execute("INSERT INTO $terms VALUES " + ", ".join(["(?, ?, ?, ?, ?, ?)"] * len(some)), *values)
+
+
+def remove(replica: Replica, key: DocumentKey, name: int, keys: list[bytes]) -> None:
+    """Remove a document's terms with this name and one of these keys, in a write batch."""
+    for some in _batches(keys):
+        condition = f"name = ? AND key IN ({_placeholders(some)}) AND document = ?"
+        replica.execute(f"DELETE FROM $terms WHERE {condition} AND {{scope}}", name, *some, key.id)
 
 
 # -- the indexed documents
@@ -103,6 +140,23 @@ def versions(rows: Rows, collection: str, document_ids: list[str]) -> dict[str, 
 def entries_after(rows: Rows, key: DocumentKey, after: EntryId, limit: int) -> list[bytes]:
     """A document's encoded entries, in the order of their IDs."""
     return [data for (data,) in rows.query(_ENTRIES_AFTER, *key, *after, limit)]
+
+
+def entries_beyond(rows: Rows, key: DocumentKey, last_entries: list[EntryId], limit: int) -> list[bytes]:
+    """A document's encoded entries, except those up to the last one given for their origin. Both lists are in the order of the IDs."""
+    ends = [origin for origin, _, _ in last_entries] + ["\U0010ffff"]
+    selects = [f"SELECT * FROM ({_ENTRIES_BETWEEN}) AS range{index}" for index in range(len(ends))]
+    parameters = [value for after, end in zip([("", 0, 0), *last_entries], ends, strict=True) for value in (*key, *after, end, limit)]
+    return [data for *_, data in sorted(rows.query(" UNION ALL ".join(selects), *parameters))[:limit]]
+
+
+def existing_entries(rows: Rows, key: DocumentKey, entry_ids: list[EntryId]) -> set[EntryId]:
+    """Those that the document still has, and maybe others between them."""
+    found: set[EntryId] = set()
+    for origin, same_origin in groupby(sorted(entry_ids), itemgetter(0)):
+        sequences = [sequence for _, sequence, _ in same_origin]
+        found.update(map(tuple, rows.query(_ENTRY_IDS, *key, origin, sequences[0], sequences[-1])))
+    return found
 
 
 def count_entries(rows: Rows, key: DocumentKey, first: EntryId, last: EntryId) -> int:

@@ -11,6 +11,7 @@ from agent.framework.feature import Feature
 from agent.runtime.api.typed import TypedRoutes
 
 if TYPE_CHECKING:
+    from agent.chat.embeddings.embedder import Embedder
     from agent.chat.owner import ChatOwner
 
 
@@ -25,11 +26,20 @@ class ChatFeature(Feature):
         if requests := agent.get(DOCUMENT_REQUESTS):
             from agent.chat.owner import ChatOwner
 
-            self._owner = ChatOwner(agent.settings.chat, requests, agent.require(DOCUMENT_SCANNER), agent.require(BROADCASTS))
+            scanner = agent.require(DOCUMENT_SCANNER)
+            self._owner = ChatOwner(agent.settings.chat, requests, scanner, agent.require(BROADCASTS), self._embedder())
         routes = agent.require(DOCUMENT_ROUTES)
         routes.serve(endpoints.API, self._owner.handlers if self._owner else {})
         routes.watches.feeds["replies.follow"] = TokenFeeds(forwarder).park
         TypedRoutes(agent.require(API), token_batches.API, forwarder, agent.log)
+
+    def _embedder(self) -> "Embedder | None":
+        config = self.agent.settings.chat.embeddings
+        if config is None:
+            return None
+        from agent.chat.embeddings.embedder import Embedder
+
+        return Embedder(config, self.agent.addresses["egress"][0])
 
     async def abort(self) -> None:
         await self.stop()

@@ -1,9 +1,10 @@
 """Registers the `chat` feature."""
 
+from collections.abc import Iterator
 from importlib.util import find_spec
 from typing import TYPE_CHECKING
 
-from agent.chat.config import ChatConfig
+from agent.chat.config import ChatConfig, EmbeddingsConfig
 from agent.framework.spec import FeatureSpec
 
 if TYPE_CHECKING:
@@ -31,4 +32,24 @@ def validate(settings: "Settings") -> list[tuple[str, str]]:
         problems.append(("chat.qdrant", f"found {config.qdrant!r}, expected local or an http(s) URL"))
     elif config.qdrant and find_spec("qdrant_client") is None:
         problems.append(("chat.qdrant", "needs the Qdrant client: install Pilotfish with its `qdrant` extra"))
+    if config.embeddings is not None:
+        problems += _embedding_problems(settings, config.embeddings)
     return problems
+
+
+def _embedding_problems(settings: "Settings", config: EmbeddingsConfig) -> Iterator[tuple[str, str]]:
+    from agent.framework.upstream_url import is_routed
+
+    if not config.model:
+        yield "chat.embeddings.model", "found nothing, expected the name of an embedding model"
+    if not config.wait:
+        yield "chat.embeddings.wait", "found 0, expected a positive duration"
+    if settings.documents is None or settings.documents.role == "client":
+        return  # only owners call the server
+    if not settings.listen.egress:
+        yield "chat.embeddings", "is set, but `listen.egress`, through which it calls the server, is not"
+    if not is_routed(settings, config.upstream):
+        expected = "an http:// URL with a service's host, such as http://embedder/v1"
+        yield "chat.embeddings.upstream", f"found {config.upstream!r}, expected {expected}"
+    if settings.documents.policy("personas").indexes:
+        yield "chat.embeddings", "is set, but so is `documents.collections.personas.indexes`, whose upkeep would remove the vectors"

@@ -3,7 +3,6 @@
 import asyncio
 from functools import partial
 from typing import Final
-from urllib.parse import urlsplit
 
 import aiohttp
 
@@ -15,7 +14,7 @@ from agent.chat.completions.turn import Turn
 from agent.features.api.spec import API
 from agent.framework.feature import Feature
 from agent.proxy.telemetry import explain
-from agent.runtime.http_client import client_session
+from agent.runtime.http_client import through_own_proxy
 from pilotfish.cards import CardError
 
 CONNECT_S: Final = 5.0
@@ -46,17 +45,9 @@ class CompletionsFeature(Feature):
         self._api = CompletionsApi(agent.require(API), characters, config, self._proxy, verifier, agent.log)
 
     def _connect(self, upstream: str) -> ModelProxy:
-        address = self.agent.addresses["egress"][0]
-        connector: aiohttp.BaseConnector
-        if address.startswith("unix:"):
-            connector = aiohttp.UnixConnector(address.removeprefix("unix:"), limit=0)
-            address = "localhost"
-        else:
-            connector = aiohttp.TCPConnector(limit=0)
-        session = client_session(aiohttp.ClientTimeout(sock_connect=CONNECT_S, sock_read=SILENCE_S), connector=connector)
-        base = urlsplit(upstream)
-        url = base._replace(netloc=address, path=f"{base.path.rstrip('/')}/chat/completions")
-        return ModelProxy(session, url.geturl(), base.netloc, self._annotate)
+        timeout = aiohttp.ClientTimeout(sock_connect=CONNECT_S, sock_read=SILENCE_S)
+        server = through_own_proxy(self.agent.addresses["egress"][0], upstream, "chat/completions", timeout)
+        return ModelProxy(server.session, server.url, server.host, self._annotate)
 
     def _annotate(self, request_id: str, turn: Turn) -> None:
         """The record names the quotes without their text, which operators need not see and an erasure could not remove."""

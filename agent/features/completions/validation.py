@@ -1,15 +1,13 @@
 """Validates the `completions` section."""
 
-import re
 from collections.abc import Iterator
-from fnmatch import fnmatch
 from typing import Final
 
 from agent.chat.completions.config import CompletionsConfig
 from agent.framework.config import Settings
+from agent.framework.upstream_url import is_routed
 
 NAME_LENGTH_MAX: Final = 200
-_URL: Final = re.compile(r"http://(?P<authority>(?P<host>[\w.-]+)(:\d{1,5})?)(/[!-~]*)?", re.ASCII)
 
 
 def validate(settings: Settings) -> list[tuple[str, str]]:
@@ -17,21 +15,12 @@ def validate(settings: Settings) -> list[tuple[str, str]]:
     return list(_problems(settings, settings.completions))
 
 
-def _is_routed(settings: Settings, url: re.Match[str]) -> bool:
-    may_get_services = bool(settings.discovery.server) or settings.control is not None
-    if may_get_services or settings.egress.unmatched == "pass":
-        return True
-    patterns = [host.lower() for service in settings.services.values() for host in service.hosts]
-    return any(fnmatch(name.lower(), pattern) for name in (url["authority"], url["host"]) for pattern in patterns)
-
-
 def _problems(settings: Settings, config: CompletionsConfig) -> Iterator[tuple[str, str]]:
     if settings.documents is None:
         yield "completions", "is set, but `documents`, which stores the chats, is not"
     if not settings.listen.egress:
         yield "completions", "is set, but `listen.egress`, through which it calls the model, is not"
-    url = _URL.fullmatch(config.upstream)
-    if url is None or not _is_routed(settings, url):
+    if not is_routed(settings, config.upstream):
         yield "completions.upstream", f"found {config.upstream!r}, expected an http:// URL with a service's host, such as http://llm/v1"
     if not config.personas:
         yield "completions.personas", "found none, expected at least one"

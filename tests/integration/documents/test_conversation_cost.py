@@ -13,6 +13,7 @@ from agent.chat.conversations.api import ConversationApi
 from agent.chat.conversations.user_chats import UserChatApi
 from agent.chat.personas.layout import ChatRequests
 from agent.chat.replies.live import Replies
+from agent.chat.search.searches import Searches
 from agent.chat.spreading.mover import Mover
 from agent.core.replication.partitions import partition_of
 from agent.documents.api.record_writer import RecordRoute, RecordWriter
@@ -42,7 +43,7 @@ async def apis(folder):
             await requests.layout.spread_if_unused()
             for partition in service.partitions:
                 await mover.sweep(partition)
-            yield ConversationApi(requests, scanner, Replies(service, Mock())), UserChatApi(requests, scanner)
+            yield ConversationApi(requests, scanner, Replies(service, Mock())), UserChatApi(requests, scanner, Searches(requests, scanner))
 
 
 def request(name, **body):

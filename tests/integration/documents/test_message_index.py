@@ -9,25 +9,19 @@ from unittest.mock import Mock
 import pytest
 from msgspec.json import decode
 
-from agent.chat import (
-    conversation_model,
-    memory_cache,
-    memory_model,
-    memory_scans,
-    message_index,
-    message_indexer,
-    message_search,
-    postings,
-)
 from agent.chat.api import PersonaApi
 from agent.chat.config import ChatConfig
+from agent.chat.conversations import conversation_model
 from agent.chat.conversations.api import ConversationApi
 from agent.chat.conversations.user_chats import UserChatApi
 from agent.chat.index import PersonaIndex
+from agent.chat.memories import memory_cache, memory_model, memory_scans
 from agent.chat.memories.recall import Recall
 from agent.chat.memories.writes import Memories
 from agent.chat.personas.layout import ChatRequests
 from agent.chat.replies.live import Replies
+from agent.chat.search import message_index, message_indexer, message_search, postings
+from agent.chat.search.searches import Searches
 from agent.chat.spreading.mover import Mover
 from agent.core import words
 from agent.core.crdt.editor import EditError
@@ -62,10 +56,13 @@ class Chats:
     def __init__(self, requests, scanner):
         self.api = ConversationApi(requests, scanner, Replies(requests.service, Mock()))
         self.subjects = SubjectApi(requests, scanner, EXTENSIONS)
-        self._chats = UserChatApi(requests, scanner)
+        self.requests = requests
+        self.scanner = scanner
+        self.searches = Searches(requests, scanner)
+        self._chats = UserChatApi(requests, scanner, self.searches)
         self._service = requests.service
         self.message_search = self._chats._search
-        self.personas = PersonaApi(requests, Memories(requests, scanner), Recall(requests, scanner, None), Mock())
+        self.personas = PersonaApi(requests, Memories(requests, scanner), Recall(requests, scanner, None, self.searches.meaning_of), Mock())
 
     async def recall(self, user, text):
         response = await self.personas.recall(call("mira", user=user, query=text))

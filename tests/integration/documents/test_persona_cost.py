@@ -14,6 +14,7 @@ from agent.chat.memories.writes import Memories
 from agent.chat.personas.layout import ChatRequests
 from agent.chat.personas.relationships import Relationships
 from agent.chat.replies.live import Replies
+from agent.chat.search.searches import Searches
 from agent.chat.spreading.mover import Mover
 from agent.documents.api.requests import _NO_HEADERS
 from agent.documents.api.subjects import SubjectApi
@@ -55,8 +56,10 @@ def test_cost_does_not_grow_with_other_users(tmp_path, monkeypatch):
         async with running(database, cache=0) as service:
             status, forwarder, scanner = Status(service), Forwarder(service, None, service.stats, Mock()), Scanner(service, [database])
             requests = ChatRequests(service, status, Consistency(service, status, forwarder, None), forwarder)
-            personas = PersonaApi(requests, Memories(requests, scanner), Recall(requests, scanner, None), Relationships(requests, scanner))
-            conversations, chats = ConversationApi(requests, scanner, Replies(service, Mock())), UserChatApi(requests, scanner)
+            searches = Searches(requests, scanner)
+            recall = Recall(requests, scanner, None, searches.meaning_of)
+            personas = PersonaApi(requests, Memories(requests, scanner), recall, Relationships(requests, scanner))
+            conversations, chats = ConversationApi(requests, scanner, Replies(service, Mock())), UserChatApi(requests, scanner, searches)
             subjects, mover = SubjectApi(requests, scanner, EXTENSIONS), Mover(requests, scanner)
             await requests.layout.spread_if_unused()
             for partition in service.partitions:

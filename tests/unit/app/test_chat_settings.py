@@ -37,3 +37,16 @@ def test_former_keys_hide_secrets_under_both_names():
     assert (settings.chat.qdrant, settings.chat.qdrant_api_key) == ("https://hidden.example", "the-api-key")
     shown = str(redacted(settings))
     assert "hidden.example" not in shown and "the-api-key" not in shown
+
+
+def test_embeddings_work_under_both_names():
+    services = "services: {e: {hosts: [e], endpoints: ['127.0.0.1:1']}}\n"
+    embeddings = "{embeddings: {upstream: 'http://e/v1', model: m}}"
+    former = parse(f"{services}documents: {{data: d, personas: {embeddings}}}", {})
+    assert former.chat == parse(f"{services}documents: {{data: d}}\nchat: {embeddings}", {}).chat
+    assert former.chat.embeddings.model == "m"
+
+
+def test_embeddings_need_a_model_and_a_url():
+    problems = problems_of("documents: {data: d}\nchat: {embeddings: {upstream: 'https://e/v1'}}")
+    assert {path for path, _ in problems} == {"chat.embeddings.model", "chat.embeddings.upstream"}

@@ -32,6 +32,11 @@ def test_qdrant_client_is_reserved_for(limited):
     assert with_qdrant.cache.size == limited("documents: {data: d}", "200MiB").cache.size == 32 * MIB
 
 
+@pytest.mark.parametrize(("limit", "size_mib"), [("0", 128), ("2GiB", 128), ("400MiB", 64), ("256MiB", 4)])
+def test_search_cache_gets_what_the_others_leave(limited, limit, size_mib):
+    assert limited("documents: {data: d}", limit).chat.search_cache == size_mib * MIB
+
+
 @pytest.mark.parametrize(("text", "expected"), [("0", 0), ("1048576", MIB), ("256MiB", 256 * MIB)])
 def test_variable_overrides_the_cgroup(text, expected):
     assert process_limit({"PILOTFISH_MEMORY_LIMIT": text}) == expected

@@ -1,0 +1,113 @@
+"""Keeps the vectors of active users' messages in the owner's memory. The indexer adds what it stores, so a search reads no row."""
+
+import asyncio
+import time
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from agent.chat.embeddings import vector_rows
+from agent.chat.embeddings.meaning import Model
+from agent.chat.memories.recall import import_scoring
+from agent.chat.personas import ids
+from agent.chat.search.scopes import ActiveScopes, Scope
+from agent.documents.interface.scans import Scanner
+from agent.documents.interface.service import Changed, DocumentService, NotOwnerError, State
+from agent.documents.keys import DocumentKey
+from agent.runtime.api.errors import ApiError
+
+if TYPE_CHECKING:
+    from agent.chat.embeddings.vectors import VectorSet
+
+STEP_BYTES: Final = 4 * 1024 * 1024
+FOREIGN_LIFETIME_S: Final = 10.0
+"""Where another agent embeds this one's documents, vectors are read again after this long."""
+
+
+@dataclass(slots=True)
+class _Entry:
+    vectors: "VectorSet"
+    added: list[bytes] = field(default_factory=list)
+    """The records that `task` has yet to add."""
+    task: asyncio.Task[None] | None = None
+    created_at: float = field(default_factory=time.monotonic)
+
+
+class VectorCache:
+    def __init__(self, service: DocumentService, scanner: Scanner, capacity: int) -> None:
+        self._service = service
+        self._scanner = scanner
+        self.entries: ActiveScopes[_Entry] = ActiveScopes(capacity)
+        self.tasks: set[asyncio.Task[None]] = set()
+        service.change_listeners.append(self._on_commit)
+
+    def _on_commit(self, changed: Changed | None, before: State) -> None:
+        if changed is None:
+            self.entries.clear()
+
+    async def sets(self, scopes: Iterable[Scope], model: Model, wait_s: float) -> "list[VectorSet]":
+        """Those that are still loading `wait_s` after their first use are incomplete, and so are those that are too large."""
+        await import_scoring()
+        entries = [self._entry(scope, model) for scope in scopes]
+        if busy := [entry.task for entry in entries if entry.task is not None]:
+            remaining_s = max(entry.created_at for entry in entries) + wait_s - time.monotonic()
+            await asyncio.wait(busy, timeout=max(remaining_s, 0.0))
+        return [entry.vectors for entry in entries]
+
+    def _entry(self, scope: Scope, model: Model) -> _Entry:
+        from agent.chat.embeddings.vectors import VectorSet
+
+        state = self._service.state
+        is_foreign = not state.has_partitions and self._service.database.shared and not state.leads
+        if (entry := self.entries.peek(scope)) is not None:
+            is_outdated = is_foreign and time.monotonic() - entry.created_at > FOREIGN_LIFETIME_S
+            if is_outdated or entry.vectors.model.tag != model.tag:
+                self.entries.drop(scope)
+        is_new = self.entries.peek(scope) is None
+        entry = self.entries.use(scope, lambda: _Entry(VectorSet(model, [])))
+        if is_new:
+            self._start(scope, entry, is_new=True)
+        return entry
+
+    async def add(self, key: DocumentKey, model: Model, records: list[bytes]) -> None:
+        """Call after storing them. Unless a scope is still loading, its next search finds them."""
+        for scope in Scope.around(key) if ids.conversation_name(key) else ():
+            entry = self.entries.peek(scope)
+            if entry is not None and entry.vectors.model.tag == model.tag:
+                entry.added += records
+                if entry.task is None:
+                    await asyncio.wait([self._start(scope, entry, is_new=False)])
+
+    def _start(self, scope: Scope, entry: _Entry, *, is_new: bool) -> asyncio.Task[None]:
+        task = entry.task = asyncio.create_task(self._extend(scope, entry, is_new=is_new))
+        self.tasks.add(task)
+        task.add_done_callback(self.tasks.discard)
+        return task
+
+    async def _extend(self, scope: Scope, entry: _Entry, *, is_new: bool) -> None:
+        try:
+            if is_new:
+                await self._load(scope, entry)
+            while entry.added:
+                await self._absorb(scope, entry)
+        except (ApiError, NotOwnerError):
+            self.entries.drop(scope)  # the next search tries again
+        finally:
+            entry.task = None
+
+    async def _load(self, scope: Scope, entry: _Entry) -> None:
+        (keys,) = await self._scanner.run([scope.partition], scope.conversations)
+        names = sorted(map(vector_rows.messages_name, keys))
+        read = partial(vector_rows.message_page, model=entry.vectors.model, names=names)
+        after = (names[0], b"") if names else None
+        while after is not None and self.entries.peek(scope) is entry and entry.vectors.size <= self.entries.capacity:
+            ((records, after),) = await self._scanner.run([scope.partition], partial(read, after=after))
+            entry.added += records
+            if sum(map(len, entry.added)) > STEP_BYTES:
+                await self._absorb(scope, entry)
+
+    async def _absorb(self, scope: Scope, entry: _Entry) -> None:
+        records, entry.added = entry.added, []
+        entry.vectors = await asyncio.to_thread(entry.vectors.extended, records)
+        self.entries.resize(scope, entry, entry.vectors.size)

@@ -1,0 +1,95 @@
+"""Finds what was said later about the people and things that a quoted statement names.
+
+People state a fact in the words of the question, and its change in others: "I have a rabbit called Pim", and then "Pim died". Quoted
+alone, the first would make the model confidently wrong.
+"""
+
+from typing import Final, NamedTuple
+
+from agent.chat.search import passages, relevance
+from agent.chat.search.context_model import ContextQuery, Passage
+from agent.chat.search.corpus import Corpus
+from agent.chat.search.fingerprints import fingerprint
+from agent.chat.search.postings import Hit
+from agent.chat.search.relevance import Array, numpy
+from agent.core.words import Word, analyze, asks, names_in, sentences_of
+
+STATEMENTS_MAX: Final = 4
+PASSAGES_MAX: Final = 8
+"""Only this many of the best passages are searched for statements."""
+MENTIONS_PER_STATEMENT: Final = 2
+NAME_WEIGHT: Final = 4.0
+RARE_HOLDERS: Final = 4
+"""A word without a capital names something if only this many messages have it, or one in a thousand."""
+BUDGET_SHARE: Final = 0.15
+_SEARCHED_LENGTH_MAX: Final = 4000
+
+
+class Statement(NamedTuple):
+    fingerprint: int
+    time: float
+    weights: dict[int, float]
+    """By the terms that may name something."""
+
+
+def _weights(text: str, query: list[Word]) -> dict[int, float]:
+    """Of the sentences that state something in the query's words."""
+    asked = {word.root for word in query}
+    weights: dict[int, float] = {}
+    for sentence in sentences_of(text[:_SEARCHED_LENGTH_MAX]):
+        words = [] if asks(sentence) else analyze(sentence).words
+        if any(word.root in asked for word in words):
+            names = {word.root for word in analyze(" ".join(names_in(sentence))).words}
+            weights |= {word.stems[0]: NAME_WEIGHT if word.root in names else 1.0 for word in words if word.root not in asked}
+    return weights
+
+
+def statements(best_first: list[Passage], query: list[Word]) -> list[Statement]:
+    found = (Statement(fingerprint(one.content), one.time, _weights(one.content, query)) for one in best_first[:PASSAGES_MAX])
+    return [one for one in found if one.weights][:STATEMENTS_MAX]
+
+
+def _are_later(corpus: Corpus, numbers: Array, statement: Statement) -> Array:
+    """The index rounds times to minutes, so the order of the messages decides between equal ones."""
+    times = corpus.messages["time"][numbers]
+    time = numpy.float32(statement.time)
+    own = numbers[(corpus.messages["fingerprint"][numbers] == statement.fingerprint) & (times == time)]
+    return (times > time) | ((times == time) & (numbers > own.max(initial=-1)))
+
+
+def _mentions(corpus: Corpus, statement: Statement, is_excluded: Array) -> list[int]:
+    """A rare name counts most, and of its mentions the latest."""
+    rare_holders = max(RARE_HOLDERS, len(corpus.messages) // 1000)
+    found = corpus.occurrences(list(statement.weights))
+    is_later = _are_later(corpus, found.texts, statement) & ~is_excluded[found.texts]
+    scores: dict[int, float] = {}
+    for term, weight in statement.weights.items():
+        has_term = found.terms == term
+        holders = int(has_term.sum())
+        if weight == NAME_WEIGHT or holders <= rare_holders:
+            numbers = found.texts[has_term & is_later]
+            latest_first = numbers[numpy.lexsort((numbers, corpus.messages["time"][numbers]))][::-1]
+            for rank, number in enumerate(latest_first[:MENTIONS_PER_STATEMENT].tolist(), 1):
+                scores[number] = scores.get(number, 0.0) + weight * relevance.rarity(holders, len(corpus.messages)) / rank
+    return sorted(scores, key=scores.__getitem__, reverse=True)[:MENTIONS_PER_STATEMENT]
+
+
+def find(corpus: Corpus, query: ContextQuery, found: list[Statement]) -> list[Hit]:
+    """Those of the best statement first."""
+    is_excluded = passages.excluded(corpus, query)
+    numbers = [number for statement in found for number in _mentions(corpus, statement, is_excluded)]
+    return [corpus.hit(number, 0.0) for number in dict.fromkeys(numbers)]
+
+
+def merged(best_first: list[Passage], mentions: list[Passage], budget_bytes: int) -> list[Passage]:
+    """The mentions follow the first passages, so that they stay when the prompt has room for fewer. The first always counts."""
+    room = BUDGET_SHARE * budget_bytes
+    kept = []
+    for mention in mentions:
+        if room > 0:
+            kept.append(mention)
+            room -= len(mention.content.encode())
+    by_text: dict[str, Passage] = {}
+    for passage in [*best_first[:STATEMENTS_MAX], *kept, *best_first[STATEMENTS_MAX:]]:
+        by_text.setdefault(passage.content, passage)
+    return list(by_text.values())

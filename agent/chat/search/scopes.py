@@ -1,0 +1,106 @@
+"""Names the conversations that share an index in memory, and keeps the indexes of the active users."""
+
+import time
+from collections import OrderedDict
+from collections.abc import Callable
+from typing import Final, Generic, NamedTuple, TypeVar
+
+from agent.chat.personas import ids
+from agent.chat.personas.model import COLLECTION
+from agent.chat.personas.routing import user_in
+from agent.documents.interface import terms
+from agent.documents.interface.scans import Reader, id_scans
+from agent.documents.keys import PREFIXES, DocumentKey
+
+T = TypeVar("T")
+IDLE_S: Final = 900.0
+ENTRY_BYTES: Final = 4096
+
+
+class Scope(NamedTuple):
+    """The conversations of one partition whose public IDs start with a prefix that ends in `USER/`, or else a single conversation."""
+
+    partition: int
+    name: str
+    is_prefix: bool
+
+    @classmethod
+    def of_user(cls, partition: int, persona: str, user: str) -> "Scope":
+        return cls(partition, ids.conversation_id(persona, f"{user}/"), is_prefix=True)
+
+    @classmethod
+    def of_conversation(cls, key: DocumentKey) -> "Scope":
+        return cls(key.partition, key.id, is_prefix=False)
+
+    @classmethod
+    def around(cls, key: DocumentKey) -> "list[Scope]":
+        """All that include the conversation, the widest last."""
+        persona, _, name = ids.parse(key.id)
+        user = user_in(name)
+        return [cls.of_conversation(key), *([cls.of_user(key.partition, persona, user)] if user else [])]
+
+    @classmethod
+    def for_user(cls, key: DocumentKey, user: str) -> "Scope":
+        """The widest that has none of another user's private conversations."""
+        is_own = user_in(ids.conversation_name(key)) == user
+        return cls.around(key)[-1] if is_own else cls.of_conversation(key)
+
+    def conversations(self, reader: Reader) -> list[DocumentKey]:
+        """Includes deleted ones."""
+        if not self.is_prefix:
+            return [DocumentKey(COLLECTION, self.name)] if id_scans.has_stored(reader, COLLECTION, self.name) else []
+        prefixes = [self.name, PREFIXES[self.partition] + self.name]
+        return [DocumentKey(COLLECTION, name) for name in terms.ids_with_prefixes(reader, COLLECTION, prefixes)]
+
+
+class _Kept(NamedTuple, Generic[T]):
+    value: T
+    size: int
+    used_at: float
+
+
+class ActiveScopes(Generic[T]):
+    """A least-recently-used cache, bounded in bytes."""
+
+    def __init__(self, capacity: int) -> None:
+        self.capacity = capacity
+        self._size = 0
+        self._kept: OrderedDict[Scope, _Kept[T]] = OrderedDict()
+
+    def peek(self, scope: Scope) -> T | None:
+        kept = self._kept.get(scope)
+        return None if kept is None else kept.value
+
+    def use(self, scope: Scope, create: Callable[[], T]) -> T:
+        kept = self._kept.pop(scope, None)
+        if kept is None:
+            kept = _Kept(create(), 0, 0.0)
+        self._kept[scope] = kept._replace(used_at=time.monotonic())
+        self.resize(scope, kept.value, kept.size - ENTRY_BYTES)
+        return kept.value
+
+    def resize(self, scope: Scope, value: T, size: int) -> None:
+        """Does nothing if the value has been dropped."""
+        if self.peek(scope) is not value:
+            return
+        kept = self._kept[scope]
+        self._kept[scope] = kept._replace(size=max(size, 0) + ENTRY_BYTES)
+        self._size += self._kept[scope].size - kept.size
+        while self._size > self.capacity and len(self._kept) > 1:
+            self.drop(next(iter(self._kept)))
+
+    def drop(self, scope: Scope) -> None:
+        if (kept := self._kept.pop(scope, None)) is not None:
+            self._size -= kept.size
+
+    def drop_around(self, key: DocumentKey) -> None:
+        for scope in Scope.around(key):
+            self.drop(scope)
+
+    def drop_idle(self) -> None:
+        while self._kept and next(iter(self._kept.values())).used_at < time.monotonic() - IDLE_S:
+            self.drop(next(iter(self._kept)))
+
+    def clear(self) -> None:
+        self._kept.clear()
+        self._size = 0
