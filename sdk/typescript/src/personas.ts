@@ -271,6 +271,12 @@ export class Persona {
     }
   }
 
+  /** One step of `watch`, without waiting: what has changed since the cursor `after`, which may be nothing. */
+  changes(conversation: string, options: Options<{ after?: string; limit?: number }> = {}): Promise<ConversationChange> {
+    const [call, query] = splitOptions(options);
+    return this.#send<ConversationChange>("GET", "changes", { ...call, query: { ...query, conversation } });
+  }
+
   async *#changes(conversation: string, { after, limit, signal }: WatchOptions & { limit?: number }): AsyncGenerator<ConversationChange, void> {
     const fetchPage = (wait_s: number, watch: number) =>
       this.#send<ConversationChange>("GET", "changes", { query: { conversation, after, limit }, wait_s, watch, signal });

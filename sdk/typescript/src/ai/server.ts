@@ -5,10 +5,11 @@ import { Conflict, InvalidRequest, NotFound, SidecarError } from "../errors.js";
 import { codePoints } from "../parts.js";
 import type { Message, Persona } from "../personas.js";
 import type { ReplyWriter } from "../reply_writer.js";
+import { type FileOptions, storableChunks, storableMessage } from "./files.js";
 import { answersIn, toUIMessage } from "./messages.js";
 import { Recorder } from "./recorder.js";
 
-export interface RespondOptions {
+export interface RespondOptions extends Pick<FileOptions, "storeFile"> {
   persona: Persona;
   /** The user whom your backend has authenticated. The chat's ID must start with `USER/`. */
   user: string;
@@ -16,17 +17,23 @@ export interface RespondOptions {
   generate: (turn: { messages: UIMessage[]; abortSignal: AbortSignal }) => ReadableStream<UIMessageChunk> | Promise<ReadableStream<UIMessageChunk>>;
   /** The most messages that `generate` receives. Default: 100. */
   limit?: number;
+  /** Stored at the start of a chat that is still empty, such as a greeting. Give `useChat` the same `messages`, with the same IDs. */
+  initialMessages?: UIMessage[];
   /** On a serverless platform, its function that keeps work running after the page has gone. */
   waitUntil?: (work: Promise<void>) => void;
-  /** Receives the errors that occur after the response has begun. Default: `console.error`. */
+  /** Receives the errors that occur after the response has begun, and reports of files that were left out. Default: `console.error`. */
   onError?: (error: unknown) => void;
 }
+
+type Route = RespondOptions & FileOptions;
 
 interface ChatRequest {
   id: string;
   trigger: string;
-  /** The question, or the reply to continue. */
-  message: UIMessage;
+  /** The question, the reply to continue, or what precedes the reply to regenerate. Nothing precedes a greeting. */
+  message?: UIMessage;
+  /** The reply to regenerate, if the page has named it. */
+  replyId?: string;
 }
 
 interface Turn {
@@ -34,14 +41,30 @@ interface Turn {
   writer: ReplyWriter;
 }
 
+const REGENERATE = "regenerate-message";
+
 async function readRequest(request: Request, user: string): Promise<ChatRequest> {
   const body = (await request.json().catch(() => null)) as ChatRequest | null;
   if (typeof body?.id !== "string" || user.includes("/") || !body.id.startsWith(`${user}/`)) {
     throw new InvalidRequest(`id: expected a chat whose name starts with ${user}/`, "forbidden", 403);
   }
+  if (body.trigger === REGENERATE && body.message === undefined) return body;
   const checked = await safeValidateUIMessages({ messages: [body.message] });
-  if (!checked.success || body.message.role === "system") throw new InvalidRequest("message: expected a UI message", "bad_request", 400);
+  if (!checked.success || body.message?.role === "system") throw new InvalidRequest("message: expected a UI message", "bad_request", 400);
   return body;
+}
+
+/** They come from the backend, since a page must not put words into the persona's mouth. */
+async function storeInitialMessages({ persona, user, initialMessages = [] }: Route, chat: string): Promise<void> {
+  if (initialMessages.some(({ role }) => role === "system")) throw new TypeError("initialMessages: pass a system prompt to the model instead");
+  if (!initialMessages.length || (await persona.history(chat, { limit: 1 })).length) return;
+  const messages = initialMessages.map((message) => {
+    const { id, role, parts, metadata } = message;
+    const [first] = parts;
+    const isPlain = parts.length === 1 && first?.type === "text" && metadata === undefined; // only a reply without a payload can be continued
+    return { id, author: role === "user" ? user : persona.name, time: Date.now() / 1000, ...(isPlain ? { content: first.text } : { payload: message }) };
+  });
+  await persona.importMessages(chat, messages, { user });
 }
 
 async function historyUpTo({ persona, limit = 100 }: RespondOptions, chat: string, id: string): Promise<[Message[], Message]> {
@@ -51,19 +74,34 @@ async function historyUpTo({ persona, limit = 100 }: RespondOptions, chat: strin
 }
 
 /** A new question is appended, an edited one starts a branch, and a question that has a reply gets an alternative to it. */
-async function startAnswer(options: RespondOptions, { id: chat, trigger, message }: ChatRequest): Promise<Turn> {
+async function startAnswer(options: Route, { id: chat, trigger }: ChatRequest, message: UIMessage): Promise<Turn> {
   const { persona, user } = options;
   const { id } = message;
-  if (!(await persona.message(chat, id))) await persona.addMessage(chat, user, null, { id, payload: message });
-  else if (trigger === "submit-message") await persona.addAlternative(chat, id, user, null, { payload: message, branch: true });
-  const [earlier, question] = await historyUpTo(options, chat, id);
+  const exists = Boolean(await persona.message(chat, id));
+  const isWritten = !exists || trigger === "submit-message";
+  if (isWritten) {
+    const payload = await storableMessage(message, options);
+    if (exists) await persona.addAlternative(chat, id, user, null, { payload, branch: true });
+    else await persona.addMessage(chat, user, null, { id, payload });
+  }
+  const [earlier, stored] = await historyUpTo(options, chat, id);
+  const question = isWritten && !options.storeFile ? { ...stored, payload: { ...message } } : stored; // with the files that were left out
   const [next] = await persona.history(chat, { after: id, limit: 1 });
   const place = next?.author === persona.name ? { alternative_to: next.id, branch: true } : { reply_to: id, reply_to_version: question.selected ?? id };
   return { history: [...earlier, question], writer: await persona.streamMessage(chat, persona.name, { ...place, user }) };
 }
 
+/** For a reply that follows no question, such as a greeting. */
+async function startRegeneration(options: Route, { id: chat, message, replyId }: ChatRequest): Promise<Turn> {
+  const { persona, user } = options;
+  const id = replyId ?? (await persona.history(chat, { after: message?.id, limit: 1 }))[0]?.id;
+  if (!id) throw new NotFound("the chat has no reply to regenerate", "message_not_found", 404);
+  const [history] = await historyUpTo(options, chat, id);
+  return { history, writer: await persona.streamMessage(chat, persona.name, { alternative_to: id, branch: true, user }) };
+}
+
 /** Of two devices that approve the same tool call, only the first continues the reply. */
-async function startContinuation(options: RespondOptions, { id: chat, message }: ChatRequest): Promise<Turn> {
+async function startContinuation(options: Route, chat: string, message: UIMessage): Promise<Turn> {
   const { persona } = options;
   const [earlier, reply] = await historyUpTo(options, chat, message.id);
   const stored = await toUIMessage(persona, reply);
@@ -81,12 +119,20 @@ async function startContinuation(options: RespondOptions, { id: chat, message }:
   return { history: [...earlier, { ...reply, parts }], writer };
 }
 
+async function startTurn(route: Route, request: ChatRequest): Promise<Turn> {
+  const { id: chat, trigger, message } = request;
+  await storeInitialMessages(route, chat);
+  if (message?.role === "user") return startAnswer(route, request, message);
+  return message && trigger !== REGENERATE ? startContinuation(route, chat, message) : startRegeneration(route, request);
+}
+
 /** A reply that was stopped before its first word does not, and providers refuse an empty message. */
 function saysAnything({ parts }: UIMessage): boolean {
   return parts.some((part) => part.type !== "step-start" && !("text" in part && part.text === ""));
 }
 
-async function run({ persona, generate, onError = console.error }: RespondOptions, turn: Turn, send: (chunk: UIMessageChunk) => void) {
+async function run(route: Route, turn: Turn, send: (chunk: UIMessageChunk) => void) {
+  const { persona, generate, onError } = route;
   const { history, writer } = turn;
   const recorder = new Recorder(writer);
   function fail(error: unknown) {
@@ -101,7 +147,7 @@ async function run({ persona, generate, onError = console.error }: RespondOption
     const reader = (await generate({ messages: messages.filter(saysAnything), abortSignal: writer.signal })).getReader();
     for (let next = await reader.read(); !next.done; next = await reader.read()) {
       const chunk = next.value.type === "start" ? { ...next.value, messageId: writer.id } : next.value;
-      recorder.add(chunk);
+      for (const storable of await storableChunks(chunk, writer, route)) recorder.add(storable);
       send(chunk);
     }
   } catch (error) {
@@ -112,10 +158,10 @@ async function run({ persona, generate, onError = console.error }: RespondOption
 
 /** Store the page's message, and stream the reply to the page and into the chat. The reply goes on if the page leaves. */
 export async function respond(request: Request, options: RespondOptions): Promise<Response> {
+  const route = { ...options, onError: options.onError ?? console.error };
   let turn: Turn;
   try {
-    const body = await readRequest(request, options.user);
-    turn = await (body.message.role === "user" ? startAnswer : startContinuation)(options, body);
+    turn = await startTurn(route, await readRequest(request, options.user));
   } catch (error) {
     if (!(error instanceof SidecarError)) throw error;
     return new Response(error.message, { status: error.status || 503 });
@@ -125,7 +171,7 @@ export async function respond(request: Request, options: RespondOptions): Promis
     start: (controller) => void (page = controller),
     cancel: () => void (page = undefined),
   });
-  const work = run(options, turn, (chunk) => page?.enqueue(chunk)).finally(() => page?.close());
+  const work = run(route, turn, (chunk) => page?.enqueue(chunk)).finally(() => page?.close());
   options.waitUntil?.(work);
   return createUIMessageStreamResponse({ stream });
 }

@@ -1,14 +1,15 @@
 /** Connects the AI SDK's `useChat` to a persona's conversations. A chat's ID is the conversation's name. */
 
 import { type ChatTransport, DefaultChatTransport, type HttpChatTransportInitOptions, type UIMessage, type UIMessageChunk } from "ai";
-import type { Message, Persona } from "../personas.js";
+import type { ConversationChange, Message, Persona } from "../personas.js";
 import { sleep } from "../transport.js";
-import { Replay, answersIn, streamOf, toUIMessage } from "./messages.js";
+import { FollowedHistory } from "./followed_history.js";
+import { Replay, streamOf } from "./messages.js";
 
 export interface TransportOptions extends Pick<HttpChatTransportInitOptions<UIMessage>, "api" | "headers" | "body" | "credentials" | "fetch"> {
   /** Of a `UserClient`. */
   persona: Persona;
-  /** The most messages that the page shows. Default: 100. */
+  /** The most messages that the page loads at first. Default: 100. */
   limit?: number;
   /** Receives the errors of stopping and following. Default: `console.error`. */
   onError?: (error: unknown) => void;
@@ -68,7 +69,7 @@ export class PilotfishChatTransport<M extends UIMessage = UIMessage> implements 
       ...http,
       prepareSendMessagesRequest: ({ id, trigger, messages, messageId, body }) => {
         const message = messages.find((one) => one.id === messageId) ?? messages.at(-1);
-        return { body: { ...body, id, trigger, message } };
+        return { body: { ...body, id, trigger, message, replyId: messageId } };
       },
     });
   }
@@ -94,19 +95,7 @@ export class PilotfishChatTransport<M extends UIMessage = UIMessage> implements 
   /** Load the chat, and keep it up to date with other devices. Returns the function that ends this, as `useEffect` expects. */
   follow(chat: FollowedChat<M>): () => void {
     const ending = new AbortController();
-    const { signal } = ending;
-    let refreshes = 0;
-    const refresh = () => {
-      const number = ++refreshes;
-      const isWanted = () => number === refreshes && !signal.aborted && !this.#reading.has(chat.id);
-      if (isWanted()) this.#show(chat, isWanted).catch((error) => signal.aborted || this.#onError(error));
-    };
-    const watch = async () => {
-      const changes = this.#persona.watch(chat.id, { limit: 1, signal });
-      while (!(await changes.next()).done) refresh();
-    };
-    this.#ends.addEventListener(chat.id, refresh, { signal });
-    watch().catch(this.#onError);
+    this.#follow(chat, ending.signal).catch((error) => ending.signal.aborted || this.#onError(error));
     return () => {
       ending.abort();
       const reading = this.#reading.get(chat.id);
@@ -115,13 +104,32 @@ export class PilotfishChatTransport<M extends UIMessage = UIMessage> implements 
     };
   }
 
-  async #show(chat: FollowedChat<M>, isWanted: () => boolean): Promise<void> {
-    const history = await this.#persona.history(chat.id, { limit: this.#limit });
-    const stored = (await Promise.all(history.map((message) => toUIMessage(this.#persona, message)))) as M[];
-    if (!isWanted()) return;
-    const withUnsentAnswers = (shown: M[], message: M) => shown.find((copy) => copy.id === message.id && answersIn(copy, message).length);
-    chat.setMessages((shown) => stored.map((message) => withUnsentAnswers(shown, message) ?? message));
-    if (history.at(-1)?.status === "streaming") await chat.resumeStream();
+  /** When the page's own stream ends, the watch may lag behind it. So the watch starts again, after a request that catches up. */
+  async #follow(chat: FollowedChat<M>, ending: AbortSignal): Promise<void> {
+    const history = new FollowedHistory(this.#persona);
+    let round = new AbortController();
+    let resumed: Message | undefined;
+    const show = async (change: ConversationChange) => {
+      await history.apply(change);
+      if (round.signal.aborted || this.#reading.has(chat.id)) return;
+      chat.setMessages((shown) => history.merge(shown) as M[]);
+      if (history.last?.status !== "streaming" || history.last === resumed) return; // a lease that runs out is no change
+      resumed = history.last;
+      chat.resumeStream().catch(this.#onError);
+    };
+    ending.addEventListener("abort", () => round.abort());
+    this.#ends.addEventListener(chat.id, () => round.abort(), { signal: ending });
+    for (; !ending.aborted; round = new AbortController()) {
+      const { signal } = round;
+      const options = () => ({ after: history.cursor, limit: this.#limit, signal });
+      try {
+        if (history.cursor) await this.#persona.changes(chat.id, options()).then(show, (error) => signal.aborted || this.#onError(error));
+        for await (const change of this.#persona.watch(chat.id, options())) await show(change);
+      } catch (error) {
+        if (!signal.aborted) throw error;
+      }
+      if (!signal.aborted) return; // the client has been closed
+    }
   }
 
   /** A request that fails leaves the page as it is, so that the user can send the message again. */

@@ -2,7 +2,9 @@ import assert from "node:assert/strict";
 import { after, test } from "node:test";
 import { setTimeout } from "node:timers/promises";
 
-import { AbstractChat, type ChatState, type UIMessage, type UIMessageChunk, convertToModelMessages, isToolUIPart, jsonSchema, streamText, tool } from "ai";
+import type { ChatState, ChatTransport, UIMessage, UIMessageChunk } from "ai";
+import { AbstractChat, DefaultChatTransport, convertToModelMessages, createUIMessageStreamResponse } from "ai";
+import { isToolUIPart, jsonSchema, simulateReadableStream, streamText, tool } from "ai";
 import { MockLanguageModelV3 } from "ai/test";
 import { Sidecar } from "pilotfish-sdk";
 import { PilotfishChatTransport, type RespondOptions, respond, toUIMessage } from "pilotfish-sdk/ai";
@@ -12,6 +14,7 @@ const sidecar = new Sidecar({ timeout_s: 60 });
 const persona = sidecar.persona("sage");
 const token = await sidecar.userToken("una", { conversations: { sage: "write" } });
 const client = new UserClient({ url: `http://${process.env.BROWSER_LISTENER}`, token, timeout_s: 60 });
+const page = client.persona("sage");
 const devices: Device[] = [];
 after(async () => {
   for (const device of devices) device.leave();
@@ -56,12 +59,12 @@ const route = (options: Partial<RespondOptions> = {}): typeof fetch => {
 };
 
 /** A route whose reply has these chunks, after waiting for those that are promises. */
-function sending(chunks: object[]): typeof fetch {
+function sending(chunks: object[], options: Partial<RespondOptions> = {}): typeof fetch {
   async function start(controller: ReadableStreamDefaultController<UIMessageChunk>) {
     for (const chunk of chunks) controller.enqueue((await chunk) as UIMessageChunk);
     controller.close();
   }
-  return route({ generate: () => new ReadableStream({ start }) });
+  return route({ generate: () => new ReadableStream({ start }), ...options });
 }
 
 const plain = (value: unknown) => JSON.parse(JSON.stringify(value));
@@ -70,18 +73,18 @@ const plain = (value: unknown) => JSON.parse(JSON.stringify(value));
 class Device extends AbstractChat<UIMessage> {
   leave = () => {};
 
-  constructor(id: string, { follows = true, backend = route() } = {}) {
-    const transport = new PilotfishChatTransport({ api: "http://localhost/chat", fetch: backend, persona: client.persona("sage") });
+  constructor(id: string, { follows = true, backend = route(), limit = 100, initial = [] as UIMessage[], reference = undefined as ChatTransport<UIMessage> | undefined } = {}) {
+    const transport = new PilotfishChatTransport({ api: "http://localhost/chat", fetch: backend, persona: page, limit });
     const state: ChatState<UIMessage> = {
       status: "ready",
       error: undefined,
-      messages: [],
+      messages: [...initial],
       pushMessage: (message) => void state.messages.push(message),
       popMessage: () => void state.messages.pop(),
       replaceMessage: (index, message) => void (state.messages[index] = message),
       snapshot: (thing) => structuredClone(thing),
     };
-    super({ id, transport, state });
+    super({ id, transport: reference ?? transport, state });
     if (follows) this.leave = transport.follow(this);
     devices.push(this);
   }
@@ -212,6 +215,114 @@ test("chunks of later versions of the AI SDK do not cut a reply", async () => {
   const body = JSON.stringify({ id: "una/later", message: { id: "q", role: "user", parts: [{ type: "text", text: "Where?" }] } });
   await (await backend("http://localhost/chat", { method: "POST", body })).text();
   await new Device("una/later").shows("Where?|GoGo|north");
+});
+
+const image = (bytes: number) => ({ type: "file" as const, mediaType: "image/png", url: `data:image/png;base64,${Buffer.alloc(bytes, 7).toString("base64")}` });
+const urlsIn = (device: Device) => device.messages.flatMap(({ parts }) => parts.flatMap((part) => (part.type === "file" ? part.url : [])));
+
+test("large files go to the application's storage", async () => {
+  const storeFile = async (file: File) => `https://files.test/${file.name}/${file.size}/${file.type}`;
+  const phone = new Device("una/photos", { follows: false, backend: sending([image(3e6), ...says("Drawn")], { storeFile }) });
+  await phone.sendMessage({ text: "Copy", files: [{ ...image(9e5), filename: "cat.png" }, image(3)] });
+  const laptop = new Device("una/photos");
+  await laptop.shows("Copy|Drawn");
+  assert.deepEqual(urlsIn(laptop), ["https://files.test/cat.png/900000/image/png", image(3).url, "https://files.test//3000000/image/png"]);
+});
+
+test("without storage, only the files that do not fit are left out", async () => {
+  const errors: unknown[] = [];
+  const prompts: UIMessage[][] = [];
+  const chunks = [...says("Drawn").slice(0, 2), image(3e6), image(1e5), ...says(" twice").slice(1)] as UIMessageChunk[];
+  const generate: RespondOptions["generate"] = ({ messages }) => (prompts.push(messages), simulateReadableStream({ chunks }));
+  const phone = new Device("una/heavy", { follows: false, backend: route({ generate, onError: (error) => errors.push(error) }) });
+  await phone.sendMessage({ text: "Copy", files: [image(1e5), { ...image(9e5), filename: "cat.png" }] });
+  assert.deepEqual(plain(prompts), plain([phone.messages.slice(0, 1)]));
+  const laptop = new Device("una/heavy");
+  await laptop.shows("[cat.png was too large to keep]|Copy|Drawn twice|[image/png was too large to keep]");
+  assert.deepEqual(urlsIn(laptop), [image(1e5).url, image(1e5).url]);
+  assert.deepEqual(errors.map((error) => String(error).includes("storeFile")), [true, true]);
+});
+
+test("a turn fetches only its changes, and older pages stay", async (context) => {
+  const old = Array.from({ length: 6 }, (_, n) => ({ id: `m${n}`, author: n % 2 ? "sage" : "una", content: `${n}`, time: n }));
+  await persona.importMessages("una/long", old, { user: "una" });
+  const phone = new Device("una/long", { limit: 4 });
+  await phone.shows("2|3|4|5");
+  const older = await Promise.all((await page.history("una/long", { before: "m2" })).map((message) => toUIMessage(page, message)));
+  phone.setMessages((shown) => [...older, ...shown]);
+  const unchanged = phone.messages.at(-1);
+  const history = context.mock.method(page, "history");
+  scripts.push(says("Seven"), says("Eight"));
+  await phone.sendMessage({ text: "Six" });
+  await persona.editMessage("una/long", "m1", { content: "One" });
+  await persona.deleteMessage("una/long", "m0");
+  await phone.shows("One|2|3|4|5|Six|Seven");
+  assert.equal(phone.messages[4], unchanged);
+  assert.ok(history.mock.calls.every(({ arguments: [, options] }) => options?.limit === 1));
+  await phone.sendMessage({ text: "Edited", messageId: phone.messages[5].id });
+  await persona.editMessage("una/long", "m5", { content: "Five" });
+  await phone.shows("One|2|3|4|Five|Edited|Eight");
+  await persona.deleteConversation("una/long");
+  await phone.shows("");
+});
+
+test("a greeting survives, reaches the model and can be regenerated", async () => {
+  const initial: UIMessage[] = [{ id: "hello", role: "assistant", parts: [{ type: "text", text: "Welcome" }] }];
+  const prompts: string[][] = [];
+  const generate: RespondOptions["generate"] = ({ messages }) => {
+    prompts.push(messages.map(({ id }) => id));
+    return simulateReadableStream({ chunks: says(`Reply ${prompts.length}`) as UIMessageChunk[] });
+  };
+  const phone = new Device("una/greeted", { initial, backend: route({ generate, initialMessages: initial }) });
+  await phone.regenerate();
+  await phone.sendMessage({ id: "q", parts: [{ type: "text", text: "Hi" }] });
+  const laptop = new Device("una/greeted", { initial });
+  await laptop.shows("Reply 1|Hi|Reply 2");
+  await phone.regenerate({ messageId: "hello" });
+  await laptop.shows("Reply 3");
+  await persona.editMessage("una/greeted", "hello", { selected: "hello" });
+  await phone.shows("Welcome");
+  assert.deepEqual(prompts, [[], ["hello", "q"], []]);
+
+  const unstored = new Device("una/ungreeted", { initial });
+  await persona.addMessage("una/ungreeted", "una", "From afar");
+  await unstored.shows("Welcome|From afar");
+});
+
+test("generated actions without a pause give the prompts and messages of the default transport", async () => {
+  const withoutIds = (messages: UIMessage[]) => plain(messages.map(({ role, parts, metadata }) => ({ role, parts, metadata })));
+  function recording(prompts: unknown[]) {
+    return ({ messages }: { messages: UIMessage[] }) => {
+      const number = prompts.push(withoutIds(messages));
+      const notes = [1, 2].map((step) => ({ type: "data-note", id: "n", data: [number, step] }));
+      const chunks = [{ type: "start", messageMetadata: { number } }, { type: "start-step" }, ...notes, ...says(`Reply ${number}`), { type: "finish-step" }];
+      return simulateReadableStream({ chunks: chunks as UIMessageChunk[], initialDelayInMs: null, chunkDelayInMs: null });
+    };
+  }
+  const [found, expected]: unknown[][] = [[], []];
+  const answer = async (_: unknown, init?: RequestInit) => createUIMessageStreamResponse({ stream: recording(expected)(JSON.parse(String(init?.body))) });
+  const reference = new Device("reference", { follows: false, reference: new DefaultChatTransport({ fetch: answer }) });
+  const phone = new Device("una/generated", { backend: route({ generate: recording(found) }) });
+  const laptop = new Device("una/generated");
+  let seed = 1;
+  const below = (limit: number) => (seed = (seed * 48271) % 2147483647) % limit;
+  const steps = process.env.PILOTFISH_TEST_SUITE === "full" ? 40 : 8;
+  for (let step = 0; step < steps; step++) {
+    const turns = reference.messages.length / 2;
+    const [action, question] = turns ? [below(6), 2 * below(turns)] : [0, 0];
+    for (const device of [reference, phone]) {
+      const text = `Message ${step}`;
+      if (action < 3) await device.sendMessage({ text });
+      else if (action === 3) await device.regenerate();
+      else if (action === 4) await device.regenerate({ messageId: device.messages[question + (step % 2)].id });
+      else await device.sendMessage({ text, messageId: device.messages[question].id });
+    }
+  }
+  assert.deepEqual(found, expected);
+  for (const device of [phone, laptop]) {
+    await device.shows(reference.texts);
+    assert.deepEqual(withoutIds(device.messages), withoutIds(reference.messages));
+  }
 });
 
 test("other writers' replies are shown", async () => {
