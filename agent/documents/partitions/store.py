@@ -203,12 +203,15 @@ class PartitionedStore(Store):
         if waiting:
             fresh |= self._received != set() or now >= self._poll_at
             fresh |= not all(self.owned[partition_of(need.key.id)].is_settled(need.key) for need in needs)
-        if needs:
-            fresh |= writes or now >= self.lease_until or any(self.documents.get(need.key) is None for need in needs)
-        if not fresh:
+        has_lease = now < self.lease_until
+        fresh |= writes and bool(needs)
+        if not fresh and all(has_lease and self.documents.get(need.key) is not None for need in needs):
             return
         expected = [change for partition in waiting for change in islice(partition.expected_changes(), APPLY_BATCH)]
-        self._fetch([*needs, *map(_need_of, expected)], positions=self.database.shared)
+        # A change must name the other owners' commits as causes, on whichever server. A batch without needs is there to read them all.
+        has_other_owners = len(self.owned) < PARTITIONS
+        needs_every_server = bool(waiting) or not (needs and has_lease) or (fresh and has_other_owners)
+        self._fetch([*needs, *map(_need_of, expected)], positions=self.database.shared, of_every_server=needs_every_server)
         if len(self.servers) == 1:  # the whole batch then commits at once
             for partition in self.dirty:
                 if not partition.snapshots:
@@ -256,13 +259,17 @@ class PartitionedStore(Store):
     def prefetch(self, keys: Iterable[DocumentKey], selection: Selection | None = None) -> None:
         self._fetch([Need(key, selection) for key in keys], positions=False)
 
-    def _fetch(self, needs: Iterable[Need], *, positions: bool = True) -> None:
+    def _fetch(self, needs: Iterable[Need], *, positions: bool = True, of_every_server: bool = True) -> None:
+        """Load what jobs need. With `positions`, also read those of every server, or else of the servers that hold the documents."""
+        used: set[Server] = set()
         selections: dict[Server, dict[DocumentKey, Selection | None]] = defaultdict(dict)
         requests: dict[Server, set[tuple[DocumentKey, str]]] = defaultdict(set)
         for key, selection, request in needs:
             if not key.id or key.collection == ERASURES:
+                of_every_server = True  # the key does not tell the partition
                 continue
             partition = self.owned[partition_of(key.id)]
+            used.add(partition.server)
             self._used.add(partition)
             if request and (key, request) not in partition.checked:
                 requests[partition.server].add((key, request))
@@ -278,7 +285,7 @@ class PartitionedStore(Store):
                 merged.include(selection)
         found: dict[int, Position] = {}
         for _, server in self._working_servers():
-            if positions or selections[server] or requests[server]:
+            if (positions and (of_every_server or server in used)) or selections[server] or requests[server]:
                 self._fetch_from(server, positions=positions, selections=selections[server], requests=list(requests[server]), found=found)
         if any(number in self.owned for number in found):
             raise FencedError

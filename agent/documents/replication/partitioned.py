@@ -89,7 +89,7 @@ class PartitionedReplicator(Replicator):
         if self.links or self.roster.active() or not self.knows_roster:
             return True
         now = self._store.database.now()
-        return any(trimmer.due <= now for trimmer in self._trimmers.values())
+        return any(trimmer.is_due(now) for trimmer in self._trimmers.values())
 
     def reset(self) -> None:
         for streams in self._streams.values():
@@ -169,7 +169,7 @@ class PartitionedReplicator(Replicator):
         self._trimmers = {number: trimmer for number, trimmer in self._trimmers.items() if owned.get(number) is trimmer.replica}
         for number in owned.keys() - self._trimmers.keys():
             self._trimmers[number] = LogTrimmer(owned[number])
-        due = sorted((trimmer.stepped_at, number) for number, trimmer in self._trimmers.items() if trimmer.due <= now)
+        due = sorted((trimmer.stepped_at, number) for number, trimmer in self._trimmers.items() if trimmer.is_due(now))
         for _, number in due[:TRIMS_PER_TICK]:
             self._trimmers[number].step()
             owned[number].discard_orphaned_chunks()

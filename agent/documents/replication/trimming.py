@@ -7,6 +7,9 @@ from agent.documents.replica import Replica
 ROWS_MIN: Final = 250
 """A step may remove this many more changes than its log has gained, so a backlog shrinks."""
 ROWS_MAX: Final = 20_000
+PAUSE_SHARE: Final = 0.05
+PAUSE_MAX_S: Final = 20.0
+"""A step costs a transaction however little it removes, so changes gather for that share of the history, and at most this long."""
 
 
 class LogTrimmer:
@@ -15,9 +18,14 @@ class LogTrimmer:
         self.due = 0.0
         """When its oldest change expires, by `database.now`."""
         self.stepped_at = 0.0
+        self._pause_until = 0.0
         self._log_end = replica.log_end
         self._start = 0
         """No change is before this position. Searching from it skips the index entries of rows that await vacuuming."""
+
+    def is_due(self, now: float) -> bool:
+        """A busy log ends its pause early, which keeps its steps small."""
+        return self.due <= now and (self._pause_until <= now or self.replica.log_end - self._log_end >= ROWS_MIN)
 
     def step(self, rows_min: int = ROWS_MIN) -> None:
         replica = self.replica
@@ -37,3 +45,6 @@ class LogTrimmer:
             end = min(self._start + rows, replica.waiting_from)
             delete = "DELETE FROM $changes WHERE {scope} AND revision >= ? AND revision < ? AND stored < ?"
             replica.execute(delete, self._start, end, now - replica.config.history)
+            pause_s = min(replica.config.history * PAUSE_SHARE, PAUSE_MAX_S)
+            has_backlog = now - self.due > 2 * pause_s
+            self._pause_until = now if has_backlog else now + pause_s

@@ -56,6 +56,23 @@ SELECT set_config('statement_timeout', '30s', true), set_config('idle_in_transac
     CASE current_setting('synchronous_commit') WHEN 'off' THEN set_config('synchronous_commit', 'on', true) END
 """
 """The idle timeout releases the locks of a frozen agent."""
+_VACUUM_OFTEN: Final = "autovacuum_vacuum_scale_factor = 0.02"
+VACUUM_SETTINGS: Final = {
+    "positions": "autovacuum_vacuum_cost_delay = 0, vacuum_truncate = off",
+    "partition_documents": _VACUUM_OFTEN,
+    "partition_entries": _VACUUM_OFTEN,
+    "partition_terms": _VACUUM_OFTEN,
+    "partition_changes": "autovacuum_vacuum_scale_factor = 0.05",
+}
+"""Writes keep replacing a few rows of large tables, whose dead versions would by default stay until they are a fifth of the table.
+Every batch reads `positions`, so its vacuum must neither pause nor lock it."""
+_SET_UNLESS_BUSY: Final = """
+DO $$ BEGIN
+    LOCK TABLE @{0} IN SHARE UPDATE EXCLUSIVE MODE NOWAIT;
+    ALTER TABLE @{0} SET ({1});
+EXCEPTION WHEN lock_not_available OR insufficient_privilege THEN NULL;
+END $$
+"""
 _READ: Final = "SELECT * FROM @read_batch(?::float8, ?::jsonb)"
 _WRITE: Final = "SELECT @write_batch(?::float8, ?::jsonb)"
 _WRITE_WITH_TERMS: Final = f"{_WRITE}, @write_terms(?::jsonb)"
@@ -208,6 +225,14 @@ class PostgresDatabase(Database):
         select = "SELECT proname::text FROM pg_proc JOIN pg_namespace n ON n.oid = pronamespace WHERE nspname = ?"
         for name in FUNCTIONS.keys() - {name for (name,) in self.query(select, NAMESPACE)}:
             self.execute(FUNCTIONS[name])
+        if not self.is_read_only:
+            self._set_vacuum_settings()
+
+    def _set_vacuum_settings(self) -> None:
+        """A table that an operator has given settings keeps those. One that is being vacuumed waits for the next opening."""
+        select = "SELECT relname::text FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace WHERE nspname = ? AND reloptions IS NULL"
+        for table in sorted(VACUUM_SETTINGS.keys() & {name for (name,) in self.query(select, NAMESPACE)}):
+            self.execute(_SET_UNLESS_BUSY.format(table, VACUUM_SETTINGS[table]))
 
     def query(self, statement: str, *parameters: object) -> list[Row]:
         return self._within_deadline(self._run, statement, parameters)

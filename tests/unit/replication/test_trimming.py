@@ -70,3 +70,35 @@ def test_step_writes_nothing_before_a_change_has_expired(world, eu):
         world.now += 50.0
         LogTrimmer(eu.store.whole).step()
     assert eu.store.mutations == mutations
+
+
+def expire_steadily(world, node, seconds):
+    """A trimmer of a log in which one change expires each second, starting now."""
+    for _ in range(seconds):
+        write(node)
+        world.now += 1.0
+    world.now += 100.5 - seconds
+    return LogTrimmer(node.store.whole)
+
+
+def test_changes_gather_between_steps(world, eu):
+    trimmer = expire_steadily(world, eu, 40)
+    steps = 0
+    for _ in range(50):
+        if trimmer.is_due(world.now):
+            trimmer.step()
+            steps += 1
+        world.now += 1.0
+    assert log_of(eu) == [] and steps <= 11  # a twentieth of the history is five seconds
+
+
+def test_a_backlog_or_a_busy_log_is_trimmed_without_a_pause(world, eu, monkeypatch):
+    monkeypatch.setattr(trimming, "ROWS_MIN", 3)
+    trimmer = expire_steadily(world, eu, 20)
+    trimmer.step()
+    assert not trimmer.is_due(world.now)
+    write_many(eu, 3)
+    assert trimmer.is_due(world.now)
+    world.now += 30.0
+    trimmer.step(rows_min=1)
+    assert trimmer.is_due(world.now)
