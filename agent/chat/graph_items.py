@@ -1,6 +1,6 @@
 """Makes export and erasure cover the LangGraph items of users whose IDs the adapter escapes, such as `VXNlcjo0Mg==`."""
 
-from agent.core.replication.partitions import partition_of
+from agent.chat.personas import ids
 from agent.core.stored_names import InternalCollection
 from agent.documents.interface.jobs import Replica
 from agent.documents.interface.routes import Extension
@@ -17,7 +17,7 @@ class GraphItemExtension(Extension):
 
     def documents_of(self, replica: Replica, subject: str) -> list[DocumentKey]:
         label = escape(subject)
-        if label == subject or replica.partition not in (None, partition_of(label)):
+        if label == subject or replica.partition not in (None, ids.home_partition(label)):
             return []
         keys = []
         for collection in replica.clocks.keys() - {InternalCollection.ERASURES}:
