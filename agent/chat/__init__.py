@@ -7,6 +7,8 @@
 | `replies` | Holds a reply while it is streamed, and brings its tokens to watchers |
 | `memories` | Stores and recalls lore and memories |
 | `search` | Indexes messages, and gathers the context for a prompt |
+| `transcripts` | Works out what a user has said from the transcript that a chat client resends |
+| `turns` | Begins a turn in one operation: recalls, stores the user's message, and opens the reply |
 | `completions` | Serves personas as models, in OpenAI's format |
 | `spreading` | Moves data that versions before 0.4 stored into its user's partition |
 

@@ -6,6 +6,7 @@ from typing import Final
 from agent.chat import responses, rules
 from agent.chat.personas import model, routing
 from agent.chat.search.context_model import Context, ContextQuery
+from agent.chat.turns.model import TurnRequest, TurnStart
 from agent.core.access import RequiredGrant
 from agent.documents.interface.routes import AFTER, CONSISTENCY, ID, LIMIT, PREFIX, WAIT, DocumentEndpoint, DocumentWritten
 from agent.documents.interface.routes import API as DOCUMENT_API
@@ -81,6 +82,16 @@ _PERSONAS: Final = (
         response=Context,
         access=rules.read_persona,
         is_query=True,
+        partition_by=routing.conversation_or_user_in_body,
+    ),
+    DocumentEndpoint(
+        "POST",
+        "personas/{name}/turns",
+        "turns.begin",
+        summary="Begin a turn: store a user's message, open the reply, and find the context for its prompt",
+        body=TurnRequest,
+        response=TurnStart,
+        access=rules.write_persona,
         partition_by=routing.conversation_or_user_in_body,
     ),
     DocumentEndpoint(

@@ -18,6 +18,8 @@ from agent.chat.replies.token_source import TokenSource
 from agent.chat.search.context_api import ContextApi
 from agent.chat.search.searches import Searches
 from agent.chat.spreading.mover import Mover
+from agent.chat.turns.api import TurnApi
+from agent.chat.turns.calls import RouteCaller
 from agent.documents.interface.changes import Broadcasts
 from agent.documents.interface.routes import Requests
 from agent.documents.interface.scans import Scanner
@@ -28,7 +30,15 @@ if TYPE_CHECKING:
 
 
 class ChatOwner:
-    def __init__(self, config: ChatConfig, store: Requests, scanner: Scanner, broadcasts: Broadcasts, embedder: "Embedder | None") -> None:
+    def __init__(
+        self,
+        config: ChatConfig,
+        store: Requests,
+        scanner: Scanner,
+        broadcasts: Broadcasts,
+        routes: RouteCaller,
+        embedder: "Embedder | None",
+    ) -> None:
         service = store.service
         requests = ChatRequests(service, store.status, store.consistency, store.forwarder, config)
         store.layout = requests.layout  # the document API reaches conversations too
@@ -51,6 +61,7 @@ class ChatOwner:
             "context": ContextApi(requests, searches, recall),
             "conversations": ConversationApi(requests, scanner, self._replies),
             "replies": ReplyApi(requests, self._replies),
+            "turns": TurnApi(requests, self._replies, routes),
             "chats": UserChatApi(requests, scanner, searches),
         }
         """The objects that `endpoints` names."""

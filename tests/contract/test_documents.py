@@ -334,6 +334,7 @@ def test_responses_match_the_openapi_description(store):
         "post documents": {"format": 2},
         "post memories": {"content": "text"},
         "post context": {"user": "ann", "query": "text", "bytes": 1000},
+        "post turns": {"user": "ann", "question": "text", "bytes": 1000},
         "post forget": {"user": "ann"},
         "post emotions": {"changes": {"joy": 1}},
         "post relationships": {"user": "ann", "changes": {"trust": 1}},

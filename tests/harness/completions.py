@@ -7,6 +7,8 @@ from collections import deque
 from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
+from agent.chat.conversations.payloads import text_of
+
 USAGE = {"prompt_tokens": 7, "completion_tokens": 3, "total_tokens": 10}
 BREAK = object()
 
@@ -32,6 +34,9 @@ class _Handler(BaseHTTPRequestHandler):
         model.calls += 1
         model.request = body
         model.headers = self.headers
+        if refusal := model.refuse and model.refuse(body, self.headers):
+            self._send_json(*refusal)
+            return
         reply = model.replies.popleft() if model.replies else f"Reply {model.calls}."
         if isinstance(reply, int):
             self._send_json(reply, {"error": {"message": "scripted", "code": "scripted"}})
@@ -42,7 +47,7 @@ class _Handler(BaseHTTPRequestHandler):
             self._send_json(200, {"id": "c1", "object": "chat.completion", "model": "small", "choices": [choice], "usage": USAGE})
 
     def _send_json(self, status, document):
-        data = json.dumps(document).encode()
+        data = b"" if document is None else json.dumps(document).encode()
         self.send_response(status)
         self.send_header("Content-Type", "application/json")
         self.send_header("Content-Length", str(len(data)))
@@ -73,6 +78,8 @@ class ScriptedModel(ThreadingHTTPServer):
         super().__init__(("127.0.0.1", 0), _Handler)
         self.address = f"127.0.0.1:{self.server_port}"
         self.replies = deque()
+        self.refuse = None
+        """Takes a request's body and headers, and may return the status and body of an error."""
         self.calls = 0
         self.request = self.headers = None
         threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True).start()
@@ -84,7 +91,8 @@ class ScriptedModel(ThreadingHTTPServer):
     @property
     def recalled(self):
         """What the endpoint added to the last request."""
-        found = re.match(r"<recalled>.*</recalled>\n\n", str(self.request["messages"][-1]["content"]), re.DOTALL)
+        texts = "\n".join(text_of(message) for message in self.request["messages"])
+        found = re.search(r"<recalled>.*</recalled>\n\n", texts, re.DOTALL)
         return found[0] if found else ""
 
     def sections(self, **personas):

@@ -1,6 +1,6 @@
 """Serves personas as models, in OpenAI's chat completions format.
 
-`api` authenticates a request and relays the model's response. `turn` does the storage work around it: it finds the chat that the transcript
-continues (`alignment`), recalls what is relevant (`prompt`), and stores the new messages (`chat_writer`) and the reply (`recorder`).
-The package uses chats as an application does, through the SDK, so it also runs on an agent without a store.
+`api` authenticates a request. `turn` has the owner begin the turn, which stores the new messages and returns what to recall. `model_call`
+adds that to the request (`prompt`) within what the model accepts (`context_limits`). `relay` passes the response to the client, and to
+the `recorder`, which ends the turn.
 """

@@ -4,21 +4,22 @@ import asyncio
 import secrets
 import time
 import traceback
-from collections.abc import Callable, Coroutine
-from io import BytesIO
-from typing import Any, Final, NamedTuple
-from urllib.parse import quote
+from collections.abc import Coroutine
+from typing import Any, Final
 
-from aiohttp import ClientError, ClientSession
+from aiohttp import ClientError
 
-from agent.chat.completions import api_keys, prompt, relay
+from agent.chat.completions import prompt
 from agent.chat.completions.caller import Verifier, identify, may_chat, token_of
 from agent.chat.completions.characters import Character
 from agent.chat.completions.config import CompletionsConfig
-from agent.chat.completions.endpoints import API
-from agent.chat.completions.local_documents import LocalDocuments
-from agent.chat.completions.transcript import parse_request
-from agent.chat.completions.turn import BACKGROUND, Turn
+from agent.chat.completions.endpoints import API, openai_error
+from agent.chat.completions.model_call import ModelCaller, ModelProxy
+from agent.chat.completions.request import parse_request
+from agent.chat.completions.turn import Turn
+from agent.chat.turns import api_keys
+from agent.chat.turns.calls import PersonaCalls, RouteCaller
+from agent.chat.turns.model import BACKGROUND
 from agent.documents.interface.routes import path_name
 from agent.runtime.api.call import Call
 from agent.runtime.api.declaration import Endpoint
@@ -26,30 +27,17 @@ from agent.runtime.api.errors import NO, ApiError, bad
 from agent.runtime.api.server import ApiServer
 from agent.runtime.api.user_request import forbidden
 from agent.runtime.log import Logger
-from pilotfish.errors import SidecarError
 
 INLINE_BYTES_MAX: Final = 256 * 1024
 """A larger request is read on a thread."""
-PATIENCE_SHARE: Final = 0.4
-"""Of `api.timeout`: how long a client waits for storage before the model answers without it."""
 WARNING_INTERVAL_S: Final = 60.0
-
-
-class ModelProxy(NamedTuple):
-    """The way to the model through this agent's egress listener."""
-
-    session: ClientSession
-    url: str
-    host: str
-    annotate: Callable[[str, Turn], None]
-    """Adds a turn to the explanation of the finished request with this ID."""
 
 
 def _fail(call: Call, error: ApiError) -> None:
     """Respond with an error in OpenAI's format."""
     if not call.answered:
         call.count(error)
-        call.answer(relay.openai_error(call.shown(error)), status=error.status)
+        call.answer(openai_error(call.shown(error)), status=error.status)
 
 
 def _unknown_model(name: str) -> ApiError:
@@ -72,6 +60,7 @@ class CompletionsApi:
     def __init__(
         self,
         server: ApiServer,
+        routes: RouteCaller,
         characters: dict[str, Character],
         config: CompletionsConfig,
         proxy: ModelProxy,
@@ -80,10 +69,12 @@ class CompletionsApi:
     ) -> None:
         self.tasks: set[asyncio.Task[None]] = set()
         self._server = server
+        self._routes = routes
         self._characters = characters
         self._budget_bytes = config.context_tokens * prompt.BYTES_PER_TOKEN
         self._default_user = config.default_user
         self._proxy = proxy
+        self._model = ModelCaller(proxy, server.config.watch_stall)
         self._verify = verify
         self._log = log
         self._started_at = int(time.time())
@@ -109,8 +100,6 @@ class CompletionsApi:
             await getattr(self, endpoint.handler)(call)
         except ApiError as error:
             _fail(call, error)
-        except SidecarError as error:
-            _fail(call, ApiError(error.status or 503, error.code, str(error)))
         except (ClientError, TimeoutError):
             _fail(call, ApiError(502, "model_failed", "the connection to the model failed before the end of its response"))
         except Exception:
@@ -136,20 +125,26 @@ class CompletionsApi:
         user = path_name(call)
         if "/" in user:
             raise bad("user", user, "a name without a slash")
-        call.answer({"revoked_at": await api_keys.revoke(LocalDocuments(self._server, None), user)})
+        calls = PersonaCalls(self._routes, "", b"", call.plan.timeout_s)
+        call.answer({"revoked_at": await api_keys.revoke(calls, user)})
+
+    async def refuse_other_api(self, call: Call) -> None:
+        detail = "only the Chat Completions API is served here: choose it in your client, which then calls /v1/chat/completions"
+        raise ApiError(404, "unsupported_api", detail, NO)
 
     async def complete(self, call: Call) -> None:
         started = time.monotonic()
         turn = await self._read_turn(call)
-        await turn.prepare(self._budget_bytes)
+        self._model.fit(turn)
         if call.plan.sender.head.get(b"x-pilotfish-why") == b"1":
-            await turn.dry_run()
+            await turn.begin(dry_run=True)
             _explain(call, turn, time.monotonic() - started)
             return
         request_id = secrets.token_hex(16)
         self._spawn(turn.store())
         try:
-            await self._call_model(call, turn, request_id)
+            await turn.wait_begun()
+            await self._model.call(call, turn, request_id)
         finally:
             turn.recorder.end()
             self._proxy.annotate(request_id, turn)
@@ -163,23 +158,8 @@ class CompletionsApi:
         if character is None:
             raise _unknown_model(request.model)
         caller = identify(call, token, request, self._default_user)
-        return Turn(LocalDocuments(self._server, token), character, caller, request, self._server.config.timeout * PATIENCE_SHARE)
-
-    async def _call_model(self, call: Call, turn: Turn, request_id: str) -> None:
-        """The client's own headers stay here: they hold its key, and could select a route or another user's rate limit."""
-        headers = {
-            "Host": self._proxy.host,
-            "Content-Type": "application/json",
-            "Accept-Encoding": "identity",
-            "X-Request-Id": request_id,
-            "X-User-Id": quote(turn.caller.user, safe="@"),
-        }
-        body = BytesIO(turn.upstream_body())
-        async with self._proxy.session.post(self._proxy.url, data=body, headers=headers, allow_redirects=False) as response:
-            if response.status == 200 and response.content_type == "text/event-stream":
-                await relay.relay_events(call, response, turn, self._server.config.watch_stall)
-            else:
-                await relay.relay_body(call, response, turn)
+        calls = PersonaCalls(self._routes, character.persona, b"" if token is None else token.parameter, self._server.config.timeout)
+        return Turn(calls, character, caller, request, self._budget_bytes)
 
     def _warn_if_unstored(self, turn: Turn) -> None:
         if turn.unstored_reason not in ("", BACKGROUND) and time.monotonic() >= self._warn_at:

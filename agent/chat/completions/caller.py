@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 from urllib.parse import unquote
 
-from agent.chat.completions.transcript import CompletionRequest
+from agent.chat.completions.request import CompletionRequest
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError, bad
 from agent.runtime.api.user_grant import VerifiedToken
@@ -23,7 +23,7 @@ class Caller(NamedTuple):
     conversation: str
     """Empty unless a header names it."""
     wants_storage: bool | None
-    """None leaves it to `background_calls`."""
+    """None leaves it to `side_calls`."""
 
     @property
     def display_name(self) -> str:
@@ -80,7 +80,7 @@ def _wants_storage(call: Call, request: CompletionRequest) -> bool | None:
     if store:
         return store == "true"
     chat = _header(call, b"x-openwebui-chat-id")
-    is_task = bool(chat) and len(request.transcript) == 1 and not request.is_streamed
+    is_task = bool(chat) and request.is_lone_message and not request.is_streamed
     return False if is_task or chat.startswith(_TEMPORARY_CHATS) else None
 
 

@@ -12,6 +12,7 @@ class Character(NamedTuple):
     model: str
     prompt: str
     card: Card
+    makes_room: bool = False
 
     def system_prompt(self, user_name: str) -> str:
         return self.card.fill(f"{self.prompt}\n\n{self.card.prompt}".strip(), user_name)
@@ -22,6 +23,6 @@ def load_character(config: CompletionsConfig, persona: str) -> Character:
     settings = config.personas[persona]
     model = settings.model or config.model or persona
     if not settings.card:
-        return Character(persona, model, settings.prompt, Card(persona, "", [], []))
+        return Character(persona, model, settings.prompt, Card(persona, "", [], []), settings.make_room)
     card = read_card(Path(settings.card).read_bytes())
-    return Character(persona, model, settings.prompt or "You are {{char}}. Stay in character.", card)
+    return Character(persona, model, settings.prompt or "You are {{char}}. Stay in character.", card, settings.make_room)

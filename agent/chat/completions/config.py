@@ -14,6 +14,8 @@ class CompletionsPersona(Struct, frozen=True, kw_only=True, forbid_unknown_field
     """The system prompt of such requests. With `card`, it precedes the card's."""
     model: str = ""
     """Replaces `completions.model` for this persona."""
+    make_room: bool = False
+    """Once a chat fills the model's context, drop its oldest turns from the prompt to make room for what is recalled."""
 
 
 class CompletionsConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

@@ -6,15 +6,38 @@ from typing import Final
 from msgspec import Struct
 from msgspec.json import Decoder
 
-from agent.chat.completions import api_keys
+from agent.chat.turns import api_keys
 from agent.core.access import RequiredGrant
 from agent.core.schema import ANYTHING
 from agent.runtime.api.call import Call
 from agent.runtime.api.declaration import Api, Endpoint, Media, Named, Parameter, needs
+from agent.runtime.api.errors import ApiError
 from agent.runtime.api.user_request import UserRequest
 
 BODY_BYTES_MAX: Final = 16 * 1024 * 1024
 """A request repeats the whole chat, with its images."""
+
+
+def openai_error(error: ApiError) -> dict[str, object]:
+    """`detail` is for programs that read the application API's format."""
+    kinds = {401: "authentication_error", 403: "permission_error", 429: "rate_limit_error"}
+    kind = "server_error" if error.status >= 500 else kinds.get(error.status, "invalid_request_error")
+    return {"error": {"message": error.detail, "type": kind, "param": None, "code": error.code}, "detail": error.detail}
+
+
+def _other_api(path: str, name: str) -> Endpoint[str]:
+    return Endpoint(
+        "POST",
+        path,
+        "refuse_other_api",
+        summary=f"Tell a client of OpenAI's {name} API to choose Chat Completions",
+        body=Named("OtherApiRequest", {"type": "object"}),
+        access=needs(),
+        browser=UserRequest.pass_token,
+        accepts_api_keys=True,
+        body_bytes_max=BODY_BYTES_MAX,
+        format_error=openai_error,
+    )
 
 
 class _Addressed(Struct):
@@ -49,7 +72,10 @@ API: Final = Api(
             browser=UserRequest.pass_token,  # the handler checks the grant, since it also accepts tokens on the application API
             accepts_api_keys=True,
             body_bytes_max=BODY_BYTES_MAX,
+            format_error=openai_error,
         ),
+        _other_api("responses", "Responses"),
+        _other_api("completions", "text completions"),
         Endpoint(
             "GET",
             "models",
@@ -59,6 +85,7 @@ API: Final = Api(
             access=needs(RequiredGrant("documents")),
             browser=UserRequest.pass_token,
             accepts_api_keys=True,
+            format_error=openai_error,
         ),
         Endpoint(
             "GET",
@@ -69,6 +96,7 @@ API: Final = Api(
             access=needs(RequiredGrant("documents")),
             browser=UserRequest.pass_token,
             accepts_api_keys=True,
+            format_error=openai_error,
         ),
         Endpoint(
             "DELETE",

@@ -12,7 +12,8 @@ _DONE: Final = b"[DONE]"
 
 class _Function(Struct):
     name: str | None = None
-    arguments: str | None = None
+    arguments: Any = None
+    """JSON text, or from some servers the value itself."""
 
 
 class _ToolCall(Struct):
@@ -22,29 +23,47 @@ class _ToolCall(Struct):
 
 
 class _Delta(Struct):
-    content: str | None = None
-    reasoning_content: str | None = None
-    reasoning: str | None = None
+    content: Any = None
+    """Text, or a list of text and thinking parts."""
+    refusal: Any = None
+    reasoning_content: Any = None
+    reasoning: Any = None
     tool_calls: list[_ToolCall] | None = None
 
 
 class _Choice(Struct):
-    index: int = 0
+    index: int | None = None
     delta: _Delta | None = None
     message: _Delta | None = None
-    finish_reason: str | None = None
+    finish_reason: Any = None
 
 
 class _Completion(Struct):
-    id: str | None = None
-    model: str | None = None
+    id: Any = None
+    model: Any = None
     created: Any = 0
     choices: list[_Choice] | None = None
-    usage: dict[str, Any] | None = None
+    usage: Any = None
+    timings: Any = None
     error: Any = None
 
 
 _decode_completion = Decoder(_Completion).decode
+
+
+def _text_in(content: object, depth: int = 2) -> str:
+    """Of a text, a text part, or a list of those."""
+    if isinstance(content, list) and depth:
+        return "".join(_text_in(part, depth - 1) for part in content)
+    if isinstance(content, dict) and content.get("type", "text") in ("text", "output_text"):
+        content = content.get("text")
+    return content if isinstance(content, str) else ""
+
+
+def _thinking_in(content: object) -> str:
+    parts = content if isinstance(content, list) else []
+    thoughts = [part for part in parts if isinstance(part, dict) and part.get("type") in ("thinking", "reasoning")]
+    return "".join(_text_in(part.get("thinking") or part.get("text")) for part in thoughts)
 
 
 class ModelOutput:
@@ -54,7 +73,10 @@ class ModelOutput:
         self.new_text: list[str] = []
         self.new_reasoning: list[str] = []
         """The reader removes what it has taken from these two."""
-        self.tool_calls: dict[int, dict[str, Any]] = {}
+        self.tool_calls: list[dict[str, Any]] = []
+        self._calls_by_index: dict[int, dict[str, Any]] = {}
+        self.token_count: int | None = None
+        """Of the reply, if the server has reported it."""
         self.metadata: dict[str, Any] = {}
         self.is_done = False
         """The response has reached its proper end."""
@@ -105,23 +127,46 @@ class ModelOutput:
         except (MsgspecError, ValueError, RecursionError):
             return
         self._has_failed |= completion.error is not None
-        if completion.usage is not None:
+        if isinstance(completion.usage, dict):
             self.metadata["usage"] = completion.usage
+        for report, field in ((completion.timings, "predicted_n"), (completion.usage, "completion_tokens")):
+            if isinstance(report, dict) and isinstance(report.get(field), int):
+                self.token_count = report[field]
         for choice in completion.choices or ():
-            if choice.index == 0:
+            if not choice.index:
                 self._read_choice(choice)
 
     def _read_choice(self, choice: _Choice) -> None:
         if choice.finish_reason:
             self.metadata["finish_reason"] = choice.finish_reason
         delta = choice.delta or choice.message or _Delta()
-        if reasoning := delta.reasoning_content or delta.reasoning:
+        if reasoning := _text_in(delta.reasoning_content or delta.reasoning) or _thinking_in(delta.content):
             self.new_reasoning.append(reasoning)
-        if delta.content:
-            self.new_text.append(delta.content)
-        for place, piece in enumerate(delta.tool_calls or ()):
-            empty = {"id": piece.id, "type": "function", "function": {"name": "", "arguments": ""}}
-            call = self.tool_calls.setdefault(place if piece.index is None else piece.index, empty)
+        if text := _text_in(delta.content) or _text_in(delta.refusal):
+            self.new_text.append(text)
+        for piece in delta.tool_calls or ():
             function = piece.function or _Function()
-            call["function"]["name"] = function.name or call["function"]["name"]
-            call["function"]["arguments"] += function.arguments or ""
+            stored = self._call_of(piece, function)["function"]
+            stored["name"] = function.name or stored["name"]
+            is_text = isinstance(function.arguments, str | None)
+            stored["arguments"] += (function.arguments or "") if is_text else encode(function.arguments).decode()
+
+    def _call_of(self, piece: _ToolCall, function: _Function) -> dict[str, Any]:
+        """Some servers omit `index`, or give every call the same. Another ID then starts a call, or else another name does."""
+        call = self._calls_by_index.get(piece.index or 0)
+        if piece.index is None and piece.id:
+            call = next((one for one in self.tool_calls if one["id"] == piece.id), call)
+        if call is None or _starts_another(call, piece, function):
+            call = {"id": piece.id, "type": "function", "function": {"name": "", "arguments": ""}}
+            self.tool_calls.append(call)
+        call["id"] = call["id"] or piece.id
+        self._calls_by_index[piece.index or 0] = call
+        return call
+
+
+def _starts_another(call: dict[str, Any], piece: _ToolCall, function: _Function) -> bool:
+    if not (function.name and call["function"]["name"]):
+        return False
+    if piece.id and call["id"]:
+        return bool(piece.id != call["id"])
+    return piece.index is None

@@ -1,16 +1,20 @@
-"""Writes a model's output into a live reply. The client's stream never waits for it."""
+"""Writes a model's output into the turn's live reply, and ends it. The client's stream never waits for it."""
 
 import asyncio
+from contextlib import suppress
 from typing import Any, Final
 
 from msgspec import MsgspecError
 from msgspec.json import decode
 
-from agent.chat.completions.alignment import GENERATED_BY
-from agent.chat.completions.chat_writer import ChatWriter, ReplyPlace, storable_payload
 from agent.chat.completions.model_output import ModelOutput
-from agent.chat.completions.transcript import ASSISTANT
-from pilotfish.replies import ReplyWriter
+from agent.chat.transcripts.messages import ASSISTANT
+from agent.chat.transcripts.prompts import storable_payload
+from agent.chat.turns.calls import PersonaCalls
+from agent.chat.turns.model import OpenReply
+from agent.runtime.api.errors import ApiError
+from pilotfish.errors import SidecarError, error_of
+from pilotfish.replies import Page, ReplyWriter
 
 FLUSH_INTERVAL_S: Final = 0.05
 
@@ -25,61 +29,88 @@ def _tool_part(call: dict[str, Any]) -> dict[str, Any]:
 
 
 class Recorder:
-    def __init__(self, model: str, prefill: str) -> None:
+    def __init__(self, calls: PersonaCalls) -> None:
         self.output = ModelOutput()
-        self.stopped: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._loop = asyncio.get_running_loop()
+        self.stopped: asyncio.Future[None] = self._loop.create_future()
         """Done when a participant has stopped or deleted the reply."""
-        self._metadata = {GENERATED_BY: model}
-        self._prefill = prefill
-        self._ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._calls = calls
+        self._conversation = ""
+        self._prefill = ""
+        """Until it has been written."""
+        self._writer: ReplyWriter | None = None
+        self._ended = asyncio.Event()
+
+    def on_output(self) -> None:
+        """Takes what `output` has gained. The writer reports a failure when the reply ends."""
+        if self._writer is not None:
+            with suppress(SidecarError):
+                self._flush(self._writer, is_last=False)
 
     def end(self) -> None:
         """No more output follows."""
-        if not self._ended.done():
-            self._ended.set_result(None)
+        self._ended.set()
 
-    async def record(self, chat: ChatWriter, place: ReplyPlace) -> None:
-        """Runs until the reply is stored. Raises SidecarError."""
-        output = self.output
-        while not (output.new_text or output.new_reasoning or output.tool_calls):
-            if self._ended.done():
-                return
-            await asyncio.wait([self._ended], timeout=FLUSH_INTERVAL_S)
-        async with self._writer(chat, place) as writer:
-            if not "".join(output.new_text).startswith(self._prefill):  # some servers repeat it
-                writer.write(self._prefill)
-            while not self._ended.done():
-                self._flush(writer)
-                await asyncio.wait([self._ended], timeout=FLUSH_INTERVAL_S)
-            self._flush(writer)
-            await self._finish(writer)
+    async def record(self, conversation: str, reply: OpenReply) -> None:
+        """Runs until the reply is stored. Raises ApiError or SidecarError."""
+        self._conversation = conversation
+        self._prefill = reply.prefill
 
-    def _writer(self, chat: ChatWriter, place: ReplyPlace) -> ReplyWriter:
-        replaced = place.alternative_to
-        return chat.persona.stream_message(
-            chat.conversation,
-            chat.persona.name if replaced is None else replaced.author,
-            user=chat.user,
-            metadata=self._metadata,
-            reply_to=place.reply_to,
-            reply_to_version=place.reply_to_version,
-            alternative_to=None if replaced is None else replaced.id,
-            branch=replaced is not None,
-        )
+        async def start() -> Page:
+            return {"id": reply.id, "alternative": reply.alternative}
 
-    def _flush(self, writer: ReplyWriter) -> None:
-        for pieces, write in ((self.output.new_reasoning, writer.write_reasoning), (self.output.new_text, writer.write)):
-            if pieces:
-                write("".join(pieces))
-                pieces.clear()
-        if writer.status in ("stopped", "deleted") and not self.stopped.done():
+        async with ReplyWriter(self._post, {}, start=start, post=self._post, idle_timeout_s=float("inf")) as writer:
+            self._writer = writer
+            self.on_output()
+            await self._ended.wait()
+            self._writer = None
+            self._flush(writer, is_last=True)
+            await self._finish(writer, reply)
+
+    async def _post(self, tokens: dict[str, Any], **reply: str) -> Page:
+        try:
+            response: Page = decode(await self._calls.call("replies.write", tokens, conversation=self._conversation, **reply))
+        except ApiError as error:
+            if error.status == 404:
+                self._on_stopped()
+            raise error_of(error.status, error.document(), None) from None
+        if response["status"] == "stopped":
+            self._on_stopped()
+        if not self._ended.is_set():
+            await asyncio.sleep(FLUSH_INTERVAL_S)  # the next request then carries several tokens
+        return response
+
+    def _on_stopped(self) -> None:
+        if not self.stopped.done():
             self.stopped.set_result(None)
 
-    async def _finish(self, writer: ReplyWriter) -> None:
+    def _flush(self, writer: ReplyWriter, *, is_last: bool) -> None:
+        output = self.output
+        if output.new_reasoning:
+            writer.write_reasoning("".join(output.new_reasoning))
+            output.new_reasoning.clear()
+        text = "".join(output.new_text)
+        may_become_prefill = len(text) < len(self._prefill) and self._prefill.startswith(text)  # some servers repeat it
+        if text and (is_last or not may_become_prefill):
+            writer.write(text if text.startswith(self._prefill) else self._prefill + text)
+            self._prefill = ""
+            output.new_text.clear()
+
+    async def _finish(self, writer: ReplyWriter, reply: OpenReply) -> None:
+        """A reply without any output is removed. Interrupting does that for a regeneration."""
+        calls = self.output.tool_calls
+        is_empty = not (writer.text or writer.parts or calls)
+        if is_empty and reply.alternative == reply.id:
+            await self._calls.call("conversations.delete_message", conversation=self._conversation, id=reply.id)
+            writer.status = "deleted"
+            return
         payload = None
-        if calls := list(self.output.tool_calls.values()):
+        if calls:
             payload = storable_payload({"role": ASSISTANT, "content": writer.text or None, "tool_calls": calls}, writer.text)
         for call in calls:
             writer.write_part(_tool_part(call))
+        if is_empty:
+            await writer.interrupt()
+            return
         end = writer.finish if self.output.is_complete else writer.interrupt
-        await end(payload=payload, metadata=self._metadata | self.output.metadata)
+        await end(payload=payload, metadata=reply.metadata | self.output.metadata)

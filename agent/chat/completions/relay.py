@@ -10,6 +10,7 @@ from aiohttp import ClientError, ClientResponse
 from msgspec import DecodeError
 from msgspec.json import decode, encode
 
+from agent.chat.completions.endpoints import openai_error
 from agent.chat.completions.turn import Turn
 from agent.runtime.api import wire
 from agent.runtime.api.call import Call
@@ -86,11 +87,6 @@ def _fields(response: ClientResponse, turn: Turn) -> bytes:
     return b"".join(b"%b: %b\r\n" % header for header in headers) + _EXPOSED
 
 
-def openai_error(error: ApiError) -> dict[str, object]:
-    kind = "server_error" if error.status >= 500 else "invalid_request_error"
-    return {"error": {"message": error.detail, "type": kind, "param": None, "code": error.code}}
-
-
 def _failure_of(status: int, body: bytes) -> ApiError:
     """Takes the detail only from the proxy, because it is logged, and a model's may quote the prompt."""
     code, detail = None, f"the model responded with status {status}"
@@ -114,14 +110,17 @@ def _with_openai_error(problem: bytes) -> bytes:
     return encode({"error": error, **document})
 
 
-async def relay_body(call: Call, response: ClientResponse, turn: Turn) -> None:
+async def read_body(response: ClientResponse) -> bytes:
     """Raises ClientError."""
     buffer = bytearray()
     async for data in response.content.iter_any():
         buffer += data
         if len(buffer) > RESPONSE_BYTES_MAX:
             raise ClientError("the response is too large")
-    body = bytes(buffer)
+    return bytes(buffer)
+
+
+async def relay_body(call: Call, response: ClientResponse, body: bytes, turn: Turn) -> None:
     if response.status == 200:
         turn.recorder.output.read_body(body)
     elif "X-Pilotfish-Reason" in response.headers:
@@ -130,13 +129,12 @@ async def relay_body(call: Call, response: ClientResponse, turn: Turn) -> None:
     kind = response.headers.get("Content-Type", "application/json").encode(errors="replace")
     if response.status >= 500 and call.connection.conceal is not None:
         kind = wire.JSON
-        body = encode(openai_error(call.shown(_failure_of(response.status, body))))
+        body = encode({"error": openai_error(call.shown(_failure_of(response.status, body)))["error"]})
     call.reply(response.status, kind, body, _fields(response, turn))
 
 
 async def relay_events(call: Call, response: ClientResponse, turn: Turn, stall_s: float) -> None:
     """The last event waits until the reply is stored, so that the client's next request finds it."""
-    await turn.wait_transcript_stored()
     announced = turn.outcome()
     stream = EventStream(call, _fields(response, turn), stall_s)
     call.become(stream)
@@ -163,6 +161,7 @@ async def _relay_until_end(response: ClientResponse, stream: EventStream, turn: 
             if len(output.unfinished_event) + len(ending) > RESPONSE_BYTES_MAX:
                 raise ClientError("an event is too large")
             await stream.send(events)
+            recorder.on_output()
     except ClientError:
         if recorder.stopped.done():
             return output.stop_events()

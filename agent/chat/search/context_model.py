@@ -19,7 +19,7 @@ class ContextQuery(Struct, frozen=True, forbid_unknown_fields=True):
     fingerprints: Annotated[list[Annotated[int, Meta(ge=0, lt=2**32)]], Meta(max_length=TRANSCRIPT_MESSAGES_MAX)] = []
     """Of the messages that the prompt already has; see `fingerprints.py`."""
     conversation: Annotated[str, Meta(max_length=200, pattern=r"^[^\x00]*$")] = ""
-    """The only one that `chats` may name."""
+    """The only one that `chats` may name for its texts."""
 
 
 class Fact(Struct, frozen=True):
@@ -35,12 +35,13 @@ class Passage(Struct, frozen=True):
     time: float
     order: int
     """Sorts like its conversation."""
+    author_name: str = ""
 
 
 class SimilarChat(Struct, frozen=True):
     conversation: str
     depth: int
-    """About how many of its latest messages include all that match a fingerprint."""
+    """About how many of its latest messages include all that match a fingerprint. 0 for one that is only recent."""
 
 
 class Context(Struct, frozen=True):

@@ -1,16 +1,36 @@
 """Identifies a message's text when a client sends it again. Clients trim whitespace, and drop a model's inline reasoning."""
 
+import re
+from typing import Final
 from zlib import crc32
+
+_TAGS: Final = "(?:\\w+:)?(?:think|thinking|thoughts?|reason|reasoning|reflection|analysis|scratchpad|inner_monologue)"
+_START: Final = re.compile(rf"\s*(?:<{_TAGS}>|\[think\]|◁think▷|<\|channel\|?>(?:analysis|thought)|<\|begin_of_thought\|>)", re.IGNORECASE)
+_END: Final = re.compile(
+    rf"</{_TAGS}>|\[/think\]|◁/think▷|<\|channel\|>final<\|message\|>|<channel\|>|<\|end_of_thought\|>",
+    re.IGNORECASE,
+)
+_BLOCK: Final = re.compile(rf"<{_TAGS}>", re.IGNORECASE)
 
 
 def without_reasoning(text: str) -> str:
-    return text.partition("</think>")[2] if text.lstrip().startswith("<think>") else text
-
-
-def comparable(text: str) -> str:
-    return "".join(without_reasoning(text).split())
+    """A reply without what the model thought. The prompt may have had the opening tag, and a stopped reply lacks the closing one."""
+    if "<" not in text and "[" not in text and "◁" not in text:
+        return text
+    spoken = []
+    place = 0
+    for end in _END.finditer(text):
+        start = _BLOCK.search(text, place, end.start())
+        if start is not None:
+            spoken.append(text[place : start.start()])
+        elif place and not _START.match(text, place):
+            spoken.append(text[place : end.start()])
+        place = end.end()
+    if not _START.match(text, place):
+        spoken.append(text[place:])
+    return "".join(spoken)
 
 
 def fingerprint(text: str) -> int:
-    """The stored index holds it, so a change needs a new `words.VERSION`."""
-    return crc32(comparable(text).encode())
+    """The stored index holds it. One that an earlier version computed differently only fails to match."""
+    return crc32("".join(without_reasoning(text).split()).encode())

@@ -9,9 +9,28 @@ from agent.chat.search.corpus import Corpus
 from agent.chat.search.relevance import numpy
 
 SIMILAR_CHATS_MAX: Final = 3
+RECENT_CHATS_MAX: Final = 3
 
 
 def find(corpus: Corpus, query: ContextQuery) -> list[SimilarChat]:
+    """The most likely first. The user's latest chats follow, since a client may alter every message that it resends."""
+    if not query.fingerprints:
+        return []
+    chats = _with_same_texts(corpus, query)
+    found = {chat.conversation for chat in chats}
+    return chats + [SimilarChat(name, 0) for name in _latest(corpus) if name not in found]
+
+
+def _latest(corpus: Corpus) -> list[str]:
+    """The index holds times to about two minutes, and sequence numbers decide within those."""
+    starts = numpy.flatnonzero(numpy.diff(corpus.conversations, prepend=-1))
+    times = numpy.maximum.reduceat(corpus.messages["time"], starts)
+    sequences = numpy.maximum.reduceat(corpus.messages["sequence"], starts)
+    latest = corpus.conversations[starts][numpy.lexsort((sequences, times))[::-1][:RECENT_CHATS_MAX]]
+    return [ids.conversation_name(corpus.keys[conversation]) for conversation in latest.tolist()]
+
+
+def _with_same_texts(corpus: Corpus, query: ContextQuery) -> list[SimilarChat]:
     """Those that have most of the transcript's latest texts. Of equal ones, those that end soonest after them, and then the newest."""
     numbers = relevance.find(corpus.messages["fingerprint"], query.fingerprints[-ALIGNED_MESSAGES:])
     fingerprints = corpus.messages["fingerprint"][numbers].tolist()

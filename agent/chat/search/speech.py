@@ -7,10 +7,14 @@ from agent.core.crdt.entries import Entry
 
 
 def passage_of(conversation: str, versions: list[Entry]) -> Passage | None:
-    """None for a tool's result or an instruction, which neither side has said."""
+    """None for a tool's result or an instruction, which neither side has said, and for a message that is set aside."""
     message = merge_versions(versions)
     role = (message.payload or {}).get("role")
     if role in ("tool", "function", "system", "developer") or not isinstance(message.content, str):
         return None
     order = min(entry.stamp for entry in versions)
-    return Passage(conversation, message.id, message.author, without_reasoning(message.content), message.time, order)
+    is_users = conversation.startswith(f"{message.author}/")
+    content = message.content if is_users else without_reasoning(message.content)
+    if not content.strip():
+        return None
+    return Passage(conversation, message.id, message.author, content, message.time, order, message.author_name or "")

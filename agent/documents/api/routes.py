@@ -29,7 +29,7 @@ from agent.runtime.api.declaration import Api
 from agent.runtime.api.errors import NO, UNKNOWN, ApiError
 from agent.runtime.api.plan import CallPlan, Route
 from agent.runtime.api.server import ApiServer
-from agent.runtime.api.tasks import RequestTasks
+from agent.runtime.api.tasks import GRACE_S, RequestTasks
 from agent.runtime.api.user_request import TOKEN_PARAMETER
 from agent.runtime.log import Logger
 
@@ -124,6 +124,16 @@ class Routes:
                 self._handlers[endpoint.handler] = getattr(owners[owner], name)
                 if endpoint.has_records:
                     self._record_routes[endpoint.handler] = RecordRoute(endpoint.method, route, getattr(owners[owner], f"plan_{name}"))
+
+    async def call(self, handler: str, name: str, parameters: dict[str, bytes], body: bytes, timeout_s: float) -> bytes:
+        """Run a route at its owner for this agent's own features, without access control. Returns its JSON. Raises ApiError."""
+        endpoint, _ = self._routes[handler]
+        call = self._rebuild(ForwardedRequest(handler, None, name.encode(), parameters, "", body, timeout_s))
+        try:
+            async with asyncio.timeout(timeout_s + GRACE_S):
+                return (await self._dispatch(endpoint, call)).body
+        except TimeoutError:
+            raise ApiError(504, "timeout", "the request did not complete in time", UNKNOWN) from None
 
     def _start(self, endpoint: DocumentEndpoint, call: Call) -> None:
         if endpoint.is_live and self.watches.serve_from_memory(endpoint.handler, call):

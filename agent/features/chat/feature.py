@@ -23,12 +23,12 @@ class ChatFeature(Feature):
         """It awaits nothing, and follows the store in the registry, so no forwarded request finds the store without the personas."""
         agent = self.agent
         forwarder = agent.require(DOCUMENT_FORWARDER)
+        routes = agent.require(DOCUMENT_ROUTES)
         if requests := agent.get(DOCUMENT_REQUESTS):
             from agent.chat.owner import ChatOwner
 
             scanner = agent.require(DOCUMENT_SCANNER)
-            self._owner = ChatOwner(agent.settings.chat, requests, scanner, agent.require(BROADCASTS), self._embedder())
-        routes = agent.require(DOCUMENT_ROUTES)
+            self._owner = ChatOwner(agent.settings.chat, requests, scanner, agent.require(BROADCASTS), routes.call, self._embedder())
         routes.serve(endpoints.API, self._owner.handlers if self._owner else {})
         routes.watches.feeds["replies.follow"] = TokenFeeds(forwarder).park
         TypedRoutes(agent.require(API), token_batches.API, forwarder, agent.log)

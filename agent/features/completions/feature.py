@@ -7,11 +7,13 @@ from typing import Final
 import aiohttp
 
 from agent.browser.tokens import verify
-from agent.chat.completions.api import CompletionsApi, ModelProxy
+from agent.chat.completions.api import CompletionsApi
 from agent.chat.completions.characters import Character, load_character
 from agent.chat.completions.config import CompletionsConfig
+from agent.chat.completions.model_call import ModelProxy
 from agent.chat.completions.turn import Turn
 from agent.features.api.spec import API
+from agent.features.documents.spec import DOCUMENT_ROUTES
 from agent.framework.feature import Feature
 from agent.proxy.telemetry import explain
 from agent.runtime.http_client import through_own_proxy
@@ -42,7 +44,8 @@ class CompletionsFeature(Feature):
         secrets = rooms.browser.secrets if rooms and rooms.browser else ()
         self._proxy = self._connect(config.upstream)
         verifier = partial(verify, secrets=secrets)
-        self._api = CompletionsApi(agent.require(API), characters, config, self._proxy, verifier, agent.log)
+        routes = agent.require(DOCUMENT_ROUTES)
+        self._api = CompletionsApi(agent.require(API), routes.call, characters, config, self._proxy, verifier, agent.log)
 
     def _connect(self, upstream: str) -> ModelProxy:
         timeout = aiohttp.ClientTimeout(sock_connect=CONNECT_S, sock_read=SILENCE_S)

@@ -92,7 +92,7 @@ class Call:
             fields += b"WWW-Authenticate: Bearer\r\n"
         if error.status == 405:
             fields += b"Allow: " + str(error.more["allow"]).encode("ascii") + b"\r\n"
-        self.reply(error.status, wire.JSON, wire.to_json(error.document()), fields)
+        self.reply(error.status, wire.JSON, wire.to_json(self.plan.route.error_body(error)), fields)
 
     def shown(self, error: ApiError) -> ApiError:
         """The error as this client may see it."""

@@ -9,7 +9,7 @@ from agent.core.http.head import partial_head_error
 from agent.runtime.api import wire
 from agent.runtime.api.call import Call, ResponseWriter
 from agent.runtime.api.errors import ApiError
-from agent.runtime.api.plan import CallPlan
+from agent.runtime.api.plan import CallPlan, Route
 from agent.runtime.api.stream import Stream
 from agent.runtime.timer_wheel import Alarm
 
@@ -155,7 +155,7 @@ class ApiConnection(ResponseWriter):
                 self._refuse(ApiError(found.status, "bad_request", found.reason, "no"))
                 break
             except ApiError as error:  # a separate name, because mypyc allows one type per variable
-                self._refuse(error)
+                self._refuse(error, api.route_of_head(data[:end]))
                 break
             sender = plan.sender
             data = data[end:] if end < len(data) else b""
@@ -208,7 +208,7 @@ class ApiConnection(ResponseWriter):
         try:
             self._body = RequestBody(head.content_length if not head.chunked else -1, limit, 4_096, HEADERS_MAX)
         except BadMessage as error:
-            self._refuse(ApiError(error.status, "too_large", error.reason, "no"))
+            self._refuse(ApiError(error.status, "too_large", error.reason, "no"), plan.route)
             return
         self._plan = plan
         self._start_request_timeout()
@@ -309,14 +309,15 @@ class ApiConnection(ResponseWriter):
 
     # -- closing
 
-    def _refuse(self, error: ApiError) -> None:
+    def _refuse(self, error: ApiError, route: Route | None = None) -> None:
         """Queue an error for invalid input behind the earlier responses, then close."""
         self._last = True
         self._buffer = b""
         counts = self.api.stats.errors
         counts[error.code] = counts.get(error.code, 0) + 1
         call = Call(self, self.api.no_plan, b"", keep=False)
-        call.output = wire.response(error.status, wire.JSON, wire.to_json(error.document()), b"", keep=False)
+        body = error.document() if route is None else route.error_body(error)
+        call.output = wire.response(error.status, wire.JSON, wire.to_json(body), b"", keep=False)
         self.calls.append(call)
         self.advance()
 

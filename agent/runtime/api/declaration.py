@@ -17,6 +17,7 @@ from typing import Any, Generic, NamedTuple, TypeVar
 from agent.core.access import Operation, RequiredGrant
 from agent.core.schema import TEXT, Schema
 from agent.runtime.api.call import Call
+from agent.runtime.api.errors import ApiError
 from agent.runtime.api.router import ALL, ONE
 from agent.runtime.api.user_request import UserRequest
 
@@ -111,6 +112,8 @@ class Endpoint(Generic[HandlerT]):
     """Raises the listener's limit for this route."""
     is_audited: bool = False
     """Whether allowed requests go to the audit log. Those to a route without `access` always do."""
+    format_error: Callable[[ApiError], object] | None = None
+    """Makes the body of its error responses, for a route that follows another product's API."""
 
     # -- routing
     whole_path: bool = False

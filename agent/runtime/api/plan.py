@@ -105,6 +105,11 @@ class Route:
         self.scopes: dict[str, Route] = {}
         self.count = 0
 
+    def error_body(self, error: ApiError) -> object:
+        if self.endpoint is None or self.endpoint.format_error is None:
+            return error.document()
+        return self.endpoint.format_error(error)
+
     def of_scope(self, scope: str) -> "Route":
         """Return this operation's variant for a scope. Raises ApiError (400) if the scope is unavailable."""
         if not self.scopes:

@@ -130,6 +130,14 @@ class ApiServer:
                 self.known[raw] = plan
         return plan
 
+    def route_of_head(self, raw: bytes) -> Route | None:
+        """The route of a request that `plan` has refused, which determines the format of the error."""
+        method, _, rest = raw.partition(b" ")
+        try:
+            return self.router.find(method.decode("latin-1"), rest.partition(b" ")[0].partition(b"?")[0])[0]
+        except ApiError:
+            return None
+
     def _check_sender(self, head: RequestHead) -> None:
         """Reject requests from web pages, whether cross-site or through DNS rebinding."""
         authority = head.authority

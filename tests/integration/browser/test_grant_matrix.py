@@ -98,6 +98,7 @@ def route_of(line):
 def test_the_requests_cover_every_route():
     # test_completions.py has their grants.
     completions = {("POST", "chat/completions", ""), ("GET", "models", ""), ("GET", "models", "{name}")}
+    completions |= {("POST", "responses", ""), ("POST", "completions", "")}
     assert {route_of(request.line) for request in requests()} == OPEN_ROUTES - completions
 
 

@@ -1,0 +1,177 @@
+"""Calls the model for a turn. A request that works without this agent must work through it.
+
+If the model refuses something that the agent has added, the call is repeated without it, and later calls leave it out. Only a refusal is
+repeated, which has produced no tokens.
+"""
+
+import re
+import time
+from collections.abc import Callable
+from io import BytesIO
+from typing import Final, NamedTuple
+from urllib.parse import quote
+
+from aiohttp import ClientResponse, ClientSession
+from msgspec.json import encode
+
+from agent.chat.completions import context_limits, prompt, relay
+from agent.chat.completions.context_limits import ContextLimits
+from agent.chat.completions.turn import Turn
+from agent.runtime.api.call import Call
+
+USER_FIELDS: Final = ("user", "safety_identifier")
+CUT_SHORT_SHARE: Final = 0.9
+"""A reply that ends for its length before this share of `max_tokens` has run out of context."""
+_INVALID: Final = (400, 413, 422)
+_USER_FIELD: Final = re.compile(rb"""["'`](?:user|safety_identifier)\\?["'`]|: (?:user|safety_identifier)\b""")
+_UNKNOWN_FIELD: Final = re.compile(rb"extra|unknown|unrecognized|unsupported|not (?:permitted|allowed|supported)", re.IGNORECASE)
+
+
+class ModelProxy(NamedTuple):
+    """The way to the model through this agent's egress listener."""
+
+    session: ClientSession
+    url: str
+    host: str
+    annotate: Callable[[str, Turn], None]
+    """Adds a turn to the explanation of the finished request with this ID."""
+
+
+class Dialect(NamedTuple):
+    """What a model's server refuses."""
+
+    needs_local_host: bool = False
+    """Ollama on loopback answers other Host headers with an empty 403."""
+    refuses_user: bool = False
+    """Clients send the field for this agent, and Mistral does not accept it."""
+
+
+def _own_bytes(turn: Turn) -> int:
+    """The size of the prompt without the block."""
+    shown = (turn.request.messages[place] for place in prompt.shown_places(turn.request, turn.dropped))
+    return sum(map(prompt.text_bytes, shown)) + len(turn.system_prompt.encode())
+
+
+def _block_bytes(turn: Turn) -> int:
+    return len(prompt.render(turn.quotes).encode())
+
+
+def _room_within(turn: Turn, limit_bytes: int, wanted_bytes: int) -> int:
+    """The size that the block may have. A persona that makes room drops old turns for it."""
+    if turn.character.makes_room:
+        turn.dropped = 0
+        turn.dropped = prompt.droppable(turn.request, _own_bytes(turn) + wanted_bytes - limit_bytes)
+    return max(min(wanted_bytes, limit_bytes - _own_bytes(turn)), 0)
+
+
+class ModelCaller:
+    def __init__(self, proxy: ModelProxy, stall_s: float) -> None:
+        self._proxy = proxy
+        self._stall_s = stall_s
+        self._limits = ContextLimits()
+        self._dialects: dict[str, Dialect] = {}
+        """By model."""
+
+    def fit(self, turn: Turn) -> None:
+        """Applies the limit that the user's earlier calls have met. Call it before the turn begins."""
+        limit_bytes = self._limits.get(turn.caller.user, turn.character.model, time.monotonic())
+        if limit_bytes is not None:
+            turn.budget_bytes = _room_within(turn, limit_bytes, turn.budget_bytes)
+
+    async def call(self, call: Call, turn: Turn, request_id: str) -> None:
+        """Relays the response. Raises ClientError or TimeoutError."""
+        attempt = _Attempt(turn, self._dialects.get(turn.character.model, Dialect()))
+        while True:
+            async with await self._post(attempt, request_id) as response:
+                if response.status == 200:
+                    self._remember(attempt)
+                    if response.content_type == "text/event-stream":
+                        await relay.relay_events(call, response, turn, self._stall_s)
+                        break
+                body = await relay.read_body(response)
+                is_from_model = "X-Pilotfish-Reason" not in response.headers
+                if response.status < 400 or not (is_from_model and attempt.adjust(response.status, body)):
+                    await relay.relay_body(call, response, body, turn)
+                    break
+        self._note_short_reply(turn)
+
+    async def _post(self, attempt: "_Attempt", request_id: str) -> ClientResponse:
+        """The client's own headers stay here: they hold its key, and could select a route or another user's rate limit."""
+        host, colon, port = self._proxy.host.partition(":")
+        headers = {
+            "Host": f"{host}.localhost{colon}{port}" if attempt.dialect.needs_local_host else self._proxy.host,
+            "Content-Type": "application/json",
+            "Accept-Encoding": "identity",
+            "X-Request-Id": request_id,
+            "X-User-Id": quote(attempt.turn.caller.user, safe="@"),
+        }
+        return await self._proxy.session.post(self._proxy.url, data=BytesIO(attempt.body()), headers=headers, allow_redirects=False)
+
+    def _remember(self, attempt: "_Attempt") -> None:
+        turn = attempt.turn
+        self._dialects[turn.character.model] = attempt.dialect
+        if attempt.has_overflowed and attempt.limit_bytes is not None:
+            self._limits.set(turn.caller.user, turn.character.model, attempt.limit_bytes, time.monotonic())
+
+    def _note_short_reply(self, turn: Turn) -> None:
+        """llama.cpp accepts a prompt that leaves no room for the reply. That reply has been paid for, but the next gets its room."""
+        output = turn.recorder.output
+        allowed = turn.request.max_tokens
+        if not turn.quotes or output.metadata.get("finish_reason") != "length" or output.token_count is None:
+            return
+        if output.token_count < (CUT_SHORT_SHARE * allowed or context_limits.TOKENS_MIN):
+            sent_bytes = _own_bytes(turn) + _block_bytes(turn)
+            missing_bytes = ((allowed or 2 * context_limits.TOKENS_MIN) - output.token_count) * prompt.BYTES_PER_TOKEN
+            limit_bytes = int(max(sent_bytes - missing_bytes, sent_bytes // 2) * context_limits.MARGIN)
+            self._limits.set(turn.caller.user, turn.character.model, limit_bytes, time.monotonic())
+
+
+class _Attempt:
+    """The request to the model, which each refusal may change."""
+
+    def __init__(self, turn: Turn, dialect: Dialect) -> None:
+        self.turn = turn
+        self.dialect = dialect
+        self.limit_bytes: int | None = None
+        """Set after the model has refused the block."""
+        self.has_overflowed = False
+        """It was refused for its size, and not for its content or some other reason."""
+
+    def body(self) -> bytes:
+        turn = self.turn
+        fields = {name: value for name, value in turn.request.fields.items() if not (self.dialect.refuses_user and name in USER_FIELDS)}
+        messages = prompt.messages_for_model(turn.request, turn.system_prompt, prompt.render(turn.quotes), turn.dropped)
+        return encode({**fields, "model": turn.character.model, "messages": messages})
+
+    def adjust(self, status: int, error: bytes) -> bool:
+        """Returns whether another attempt may succeed."""
+        if status == 403 and not error.strip() and not self.dialect.needs_local_host:
+            self.dialect = self.dialect._replace(needs_local_host=True)
+            return True
+        if status in _INVALID and self._is_about_user_field(error):
+            self.dialect = self.dialect._replace(refuses_user=True)
+            return True
+        is_overflow = status == 413 or context_limits.mentions_overflow(error)
+        may_be_about_block = status in _INVALID or (status >= 500 and is_overflow)
+        if not may_be_about_block or not self.turn.quotes:
+            return False
+        self.has_overflowed |= is_overflow
+        self._shrink(error)
+        return True
+
+    def _is_about_user_field(self, error: bytes) -> bool:
+        has_field = not self.dialect.refuses_user and any(name in self.turn.request.fields for name in USER_FIELDS)
+        return has_field and bool(_USER_FIELD.search(error) and _UNKNOWN_FIELD.search(error))
+
+    def _shrink(self, error: bytes) -> None:
+        """The second attempt has the block that should fit, and the third has none."""
+        turn = self.turn
+        block_bytes = _block_bytes(turn)
+        own_bytes = _own_bytes(turn)
+        if self.limit_bytes is not None:
+            turn.quote(0)
+            self.limit_bytes = int(own_bytes * context_limits.MARGIN)
+            return
+        estimated_bytes = context_limits.estimate(error, own_bytes + block_bytes, turn.request.max_tokens)
+        self.limit_bytes = estimated_bytes or int(own_bytes * context_limits.MARGIN)
+        turn.quote(_room_within(turn, self.limit_bytes, block_bytes))

@@ -1,0 +1,54 @@
+"""Reads a chat completions request. Whatever the endpoint does not change stays raw, so the model receives it as it was sent."""
+
+from typing import Annotated, Any, NamedTuple
+
+from msgspec import Meta, MsgspecError, Raw, Struct
+from msgspec.json import decode
+
+from agent.chat.search.context_model import TRANSCRIPT_MESSAGES_MAX
+from agent.chat.transcripts.prompts import INSTRUCTION_ROLES, check_messages
+from agent.runtime.api.errors import NO, ApiError
+
+
+class _Known(Struct):
+    model: str
+    messages: Annotated[list[dict[str, Any]], Meta(min_length=1, max_length=TRANSCRIPT_MESSAGES_MAX)]
+    stream: bool | None = None
+    user: str | None = None
+    safety_identifier: str | None = None
+    max_tokens: Any = None
+    max_completion_tokens: Any = None
+
+
+class CompletionRequest(NamedTuple):
+    model: str
+    user: str
+    is_streamed: bool
+    max_tokens: int
+    """Of the reply. 0 if the request sets no limit."""
+    fields: dict[str, Raw]
+    messages: list[dict[str, Any]]
+    raw_messages: list[Raw]
+
+    @property
+    def has_instructions(self) -> bool:
+        return any(message["role"] in INSTRUCTION_ROLES for message in self.messages)
+
+    @property
+    def is_lone_message(self) -> bool:
+        return sum(message["role"] not in INSTRUCTION_ROLES for message in self.messages) == 1
+
+
+def parse_request(body: bytes) -> CompletionRequest:
+    """Raises ApiError (400)."""
+    try:
+        known = decode(body, type=_Known)
+        fields = decode(body, type=dict[str, Raw])
+    except (MsgspecError, ValueError, RecursionError) as error:
+        raise ApiError(400, "bad_request", f"body: {error}", NO) from None
+    check_messages(known.messages)
+    user = known.user or known.safety_identifier or ""
+    limit = known.max_completion_tokens or known.max_tokens
+    max_tokens = max(limit, 0) if isinstance(limit, int) else 0
+    raw_messages = decode(fields["messages"], type=list[Raw])
+    return CompletionRequest(known.model, user, bool(known.stream), max_tokens, fields, known.messages, raw_messages)

@@ -1,0 +1,54 @@
+"""Separates the messages that a client has joined because its model needs alternating roles, as after a deletion between them."""
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from agent.chat.transcripts.messages import KeptMessage, SentMessage
+from agent.chat.transcripts.wording import Wording
+
+START_LENGTH: Final = 200
+"""Of a paragraph, within which its first sentence is looked for."""
+PARAGRAPHS_MAX: Final = 64
+WHOLE_SHARE: Final = 0.75
+"""The client may have trimmed the earlier message."""
+
+
+def _start_of(text: str) -> str:
+    return next(iter(Wording(text.strip()[:START_LENGTH].partition("\n\n")[0]).sentences), "")
+
+
+def separate(transcript: list[SentMessage], start: int, history: list[KeptMessage]) -> list[SentMessage]:
+    """A message from `start` on is cut before each paragraph that begins a stored message, if an earlier paragraph begins another."""
+    stored = {kept.identity for kept in history}
+    suspects = {index for index in range(start, len(transcript)) if "\n\n" in transcript[index].text}
+    suspects = {index for index in suspects if transcript[index].identity not in stored}
+    if not suspects:
+        return transcript
+    starts: dict[tuple[str, str], KeptMessage] = {}
+    for kept in history:
+        for wording in (kept.wording, *kept.version_wordings.values()):
+            starts[kept.role, _start_of(wording.text)] = kept
+    return [part for index, sent in enumerate(transcript) for part in (_parts(sent, starts) if index in suspects else [sent])]
+
+
+def _parts(sent: SentMessage, starts: dict[tuple[str, str], KeptMessage]) -> list[SentMessage]:
+    parts: list[list[str]] = [[]]
+    current: KeptMessage | None = None
+    for paragraph in sent.text.split("\n\n", PARAGRAPHS_MAX):
+        start = _start_of(paragraph)
+        begun = starts.get((sent.role, start)) if start else None
+        if begun is not None and current is not None and not current.wording.has_sentence(start) and _is_whole(parts[-1], current):
+            parts.append([])
+            current = begun
+        current = current or begun
+        parts[-1].append(paragraph)
+    if len(parts) == 1:
+        return [sent]
+    return [replace(sent, text="\n\n".join(parts[0])), *(SentMessage(sent.role, "\n\n".join(part)) for part in parts[1:])]
+
+
+def _is_whole(paragraphs: list[str], kept: KeptMessage) -> bool:
+    sent = Wording("\n\n".join(paragraphs))
+    versions = (kept.wording, *kept.version_wordings.values())
+    return any(stored.letters_in(sent) >= WHOLE_SHARE * len(stored.letters) for stored in versions)

@@ -1,0 +1,159 @@
+"""The two sides of an alignment: the messages that a client sends, and those of a stored chat."""
+
+from functools import cached_property
+from typing import Any, Final, NamedTuple
+
+from msgspec import UNSET, Struct, ValidationError, convert
+
+from agent.chat.conversations.payloads import text_of
+from agent.chat.conversations.stored_message import Alternative, StoredMessage
+from agent.chat.search.fingerprints import without_reasoning
+from agent.chat.transcripts.wording import Wording, lines_of
+
+USER: Final = "user"
+ASSISTANT: Final = "assistant"
+GENERATED_BY: Final = "generated_by"
+"""The metadata key that names the model of a reply that the completions endpoint has relayed."""
+NOTES: Final = "client_notes"
+"""The metadata key of such a reply's `ClientNotes`."""
+DELETED: Final = "deleted_text"
+"""The payload key that holds the text of a message which its user has deleted in the client."""
+
+
+class ClientNotes(Struct, frozen=True, omit_defaults=True):
+    """What one request has shown about its client, for the chat's next request. Numbers are keys of texts: see `wording.key_of`."""
+
+    scaffolding: list[int] = []
+    """The lines that the client adds to its prompts."""
+    unconfirmed: list[int] = []
+    """Text that counts as speech if the next request has it in the same place."""
+    omitted: dict[str, int] = {}
+    """The length of each stretch of messages that the request left out, by the ID of the first. 0 if the client trims there."""
+    resends: bool = False
+    """The client sends earlier replies back, so a request without any is about the start of the chat."""
+    speaker: str = ""
+    """The persona's label in a prompt that is one message."""
+    older: list[int] = []
+    """Summarizes the messages that were too old to compare. See `older_part.py`."""
+
+
+class Identity(NamedTuple):
+    """Equal for a stored message and the client's exact copy."""
+
+    role: str
+    text: str
+    tool_calls: tuple[str, ...]
+
+
+def _spoken(role: str, text: str) -> str:
+    return without_reasoning(text) if role == ASSISTANT else text
+
+
+def identity_of(role: str, text: str, payload: dict[str, Any] | None) -> Identity:
+    calls = (payload or {}).get("tool_calls")
+    call_ids = [str(call.get("id")) for call in calls if isinstance(call, dict)] if isinstance(calls, list) else []
+    return Identity(role, "".join(_spoken(role, text).split()), tuple(call_ids))
+
+
+class SentMessage(Struct, frozen=True, array_like=True, dict=True):
+    role: str
+    text: str
+    payload: dict[str, Any] | None = None
+    """The message as it was sent, if it has more than a role and this text."""
+    instruction_before: int = 0
+    """The key of the system message that directly precedes it, or 0."""
+
+    @cached_property
+    def identity(self) -> Identity:
+        return identity_of(self.role, self.text, self.payload)
+
+    @cached_property
+    def wording(self) -> Wording:
+        return Wording(_spoken(self.role, self.text))
+
+    @cached_property
+    def lines(self) -> list[str]:
+        return lines_of(self.text)
+
+    @property
+    def name(self) -> str:
+        """The speaker's, in a group."""
+        name = (self.payload or {}).get("name")
+        return name if isinstance(name, str) else ""
+
+
+class KeptMessage:
+    """A stored message. One that is set aside has no content, and `text` is then what the client sent for it."""
+
+    def __init__(self, message: StoredMessage, user: str, content: str | None = None) -> None:
+        self.message = message
+        self.payload: dict[str, Any] = {} if message.payload is UNSET else message.payload
+        self.role = str(self.payload.get("role", USER if message.author == user else ASSISTANT))
+        if content is None:
+            content = message.content if isinstance(message.content, str) else ""
+        self.text = content or self._hidden_text()
+        self.is_set_aside = bool(self.text) and not content
+        self.is_deleted = self.is_set_aside and DELETED in self.payload
+        self.identity = identity_of(self.role, self.text, self.payload)
+        self.wording = Wording(_spoken(self.role, self.text))
+        self.versions = {self._identity_of(one): one.id for one in message.alternatives or () if one.id != message.selected_id}
+        """The IDs of those that are not selected."""
+        self.is_generated = any(GENERATED_BY in one.metadata for one in message.versions())
+        self._user = user
+
+    def _hidden_text(self) -> str:
+        deleted = self.payload.get(DELETED)
+        if isinstance(deleted, str):
+            return deleted
+        return text_of(self.payload or {"content": self.message.content})
+
+    def _identity_of(self, version: Alternative) -> Identity:
+        text = version.content if isinstance(version.content, str) else ""
+        return identity_of(self.role, text, version.payload or None)
+
+    def with_content(self, content: str) -> "KeptMessage":
+        return KeptMessage(self.message, self._user, content)
+
+    @cached_property
+    def lines(self) -> list[str]:
+        return lines_of(self.text)
+
+    @cached_property
+    def version_wordings(self) -> dict[str, Wording]:
+        """Of the versions that are not selected, by ID."""
+        others = [one for one in self.message.versions() if one.id != self.message.selected_id]
+        return {one.id: Wording(_spoken(self.role, one.content)) for one in others if isinstance(one.content, str)}
+
+    @cached_property
+    def notes(self) -> ClientNotes:
+        """A user's edit of a reply has none, so any version's will do."""
+        for version in (self.message.shown(), *reversed(self.message.versions())):
+            if GENERATED_BY in version.metadata:
+                try:
+                    return convert(version.metadata.get(NOTES, {}), ClientNotes)
+                except ValidationError:
+                    break
+        return ClientNotes()
+
+    def shows(self, sent: SentMessage) -> bool:
+        """Whether this is the client's copy of the selected version. After a stop, the client may lack the last tokens."""
+        if sent.identity == self.identity:
+            return True
+        if self.message.status is UNSET or sent.role != self.role or sent.identity in self.versions:
+            return False
+        return self.identity.text.startswith(sent.identity.text) and sent.identity.tool_calls in ((), self.identity.tool_calls)
+
+    def has(self, sent: SentMessage) -> bool:
+        return sent.identity in self.versions or self.shows(sent)
+
+
+def newest_start(transcript: list[SentMessage]) -> int:
+    """Where the messages after the last reply begin."""
+    start = len(transcript)
+    while start and transcript[start - 1].role != ASSISTANT:
+        start -= 1
+    return start
+
+
+def latest_notes(history: list[KeptMessage]) -> ClientNotes:
+    return next((kept.notes for kept in reversed(history) if kept.is_generated), ClientNotes())

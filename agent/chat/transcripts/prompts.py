@@ -1,0 +1,94 @@
+"""Reads the messages of a prompt in OpenAI's format."""
+
+from typing import Any, Final, NamedTuple
+
+from msgspec.json import encode
+
+from agent.chat.conversations.payloads import PAYLOAD_BYTES_MAX, text_of
+from agent.chat.transcripts import scaffolding
+from agent.chat.transcripts.messages import ASSISTANT, USER, SentMessage, newest_start
+from agent.chat.transcripts.single_prompt import SinglePrompt
+from agent.chat.transcripts.wording import key_of
+from agent.runtime.api.errors import bad
+
+INSTRUCTION_ROLES: Final = ("system", "developer")
+QUERY_LENGTH_MAX: Final = 16_000
+SHORT_QUESTION_BYTES: Final = 16
+
+
+class Prompt(NamedTuple):
+    messages: list[SentMessage]
+    """Without system messages, examples, attached documents and the prefill."""
+    instruction: str
+    """The first system message."""
+    prefill: str | None
+    """A last message of the assistant, which the model continues."""
+    single: SinglePrompt | None
+    """Set if its only message may hold a whole chat."""
+    placeholder: list[int]
+    """The keys of the lines of a first turn that has been left out."""
+
+    def likely_texts(self) -> list[str]:
+        """Of its messages, or of the turns that its only message may hold."""
+        texts = [message.text for message in self.messages]
+        return texts if self.single is None else texts + self.single.likely_turns()
+
+    def query(self) -> str:
+        """All that the user has said since the last reply, where clients also put notes. "And then?" is about the message before it."""
+        end = len(self.messages)
+        while end and self.messages[end - 1].role != USER:
+            end -= 1
+        start = newest_start(self.messages[:end])
+        texts = [message.text for message in self.messages[start:end] if message.role == USER]
+        if self.single is not None and len(turns := self.single.likely_turns()) > 2:
+            texts = turns[-1:]
+        text = "\n".join(texts)
+        if text and len(text.encode()) < SHORT_QUESTION_BYTES and start:
+            text = f"{self.messages[start - 1].text}\n{text}"
+        half = QUERY_LENGTH_MAX // 2
+        return text if len(text) <= QUERY_LENGTH_MAX else f"{text[:half]}\n{text[-half:]}"
+
+
+def check_messages(payloads: list[dict[str, Any]]) -> None:
+    """Raises ApiError (400)."""
+    for place, payload in enumerate(payloads):
+        if not isinstance(payload.get("role"), str):
+            raise bad(f"messages[{place}].role", payload.get("role"), "a role such as user or assistant")
+        if not isinstance(payload.get("content"), str | list | None):
+            raise bad(f"messages[{place}].content", payload["content"], "text or a list of parts")
+
+
+def storable_payload(payload: dict[str, Any], text: str) -> dict[str, Any] | None:
+    """None if the text says it all. Of a payload that is too large, such as with a photo, only the role and IDs stay."""
+    if payload["role"] in (USER, ASSISTANT) and payload == {"role": payload["role"], "content": text}:
+        return None
+    if len(encode(payload)) <= PAYLOAD_BYTES_MAX:
+        return payload
+    kept = {name: value for name, value in payload.items() if name in ("role", "name", "tool_call_id", "tool_calls")}
+    return {**kept, "truncated": True}
+
+
+def read_prompt(payloads: list[dict[str, Any]]) -> Prompt:
+    """The payloads have passed `check_messages`."""
+    prefill = None
+    if payloads and payloads[-1]["role"] == ASSISTANT:
+        prefill = text_of(payloads[-1])
+        payloads = payloads[:-1]
+    messages = []
+    instructions = []
+    instruction_before = 0
+    for payload in payloads:
+        text = text_of(payload)
+        if payload["role"] in INSTRUCTION_ROLES:
+            instructions.append(text)
+            instruction_before = key_of(text) or 1
+            continue
+        if payload["role"] == USER:
+            text = scaffolding.without_documents(text)
+        messages.append(SentMessage(payload["role"], text, storable_payload(payload, text), instruction_before))
+        instruction_before = 0
+    single = SinglePrompt(messages[0].text) if len(messages) == 1 and not instructions else None
+    single = single if single is not None and single.has_speakers else None
+    return Prompt(
+        scaffolding.without_opening(messages), next(iter(instructions), ""), prefill, single, scaffolding.placeholder_keys(messages)
+    )

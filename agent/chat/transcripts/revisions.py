@@ -1,0 +1,56 @@
+"""Explains why a client's copy differs from the stored message: the client has shortened or wrapped it, or the user has edited it."""
+
+from enum import Enum, auto
+from typing import Final
+
+from agent.chat.transcripts.messages import ASSISTANT, KeptMessage, SentMessage
+from agent.chat.transcripts.wording import Wording
+
+SUMMARY_SHARE: Final = 0.6
+"""An older reply that is rewritten to less than this share of its length is taken for the client's summary."""
+OWN_WORDS_SHARE: Final = 0.7
+"""A paragraph with fewer of its words from the stored message has been added to it."""
+
+
+class Revision(Enum):
+    NONE = auto()
+    """The client has labelled, trimmed or summarized the message, which stays as it is."""
+    ADDITION = auto()
+    """A paragraph has been added: the client's note if the next request lacks it, and otherwise the user's edit."""
+    REMOVAL = auto()
+    """The user's message has lost some of its text."""
+    EDIT = auto()
+
+
+def classify(sent: SentMessage, kept: KeptMessage, *, is_recent: bool) -> Revision:
+    """Clients do not summarize the `is_recent` reply, which is the last."""
+    if kept.shows(sent):
+        return Revision.NONE
+    if sent.identity.tool_calls not in ((), kept.identity.tool_calls):
+        return Revision.EDIT
+    core = _without_added_paragraphs(sent.wording, kept.wording)
+    has_addition = core is not sent.wording
+    if core.letters == kept.wording.letters:
+        return Revision.ADDITION if has_addition else Revision.NONE
+    is_excerpt = core.is_excerpt_of(kept.wording)
+    if sent.role != ASSISTANT:
+        return Revision.REMOVAL if is_excerpt and not has_addition else Revision.EDIT
+    is_summary = not is_recent and len(sent.wording.letters) < SUMMARY_SHARE * len(kept.wording.letters)
+    if is_summary or (is_excerpt and not has_addition):
+        return Revision.NONE
+    return Revision.ADDITION if is_excerpt else Revision.EDIT
+
+
+def _without_added_paragraphs(sent: Wording, kept: Wording) -> Wording:
+    """`sent` itself if it has no added paragraphs, or nothing else."""
+    paragraphs = [paragraph for paragraph in sent.text.split("\n\n") if paragraph.strip()]
+    if len(paragraphs) < 2:
+        return sent
+    own = [paragraph for paragraph in paragraphs if not _is_added(Wording(paragraph), kept)]
+    return Wording("\n\n".join(own)) if 0 < len(own) < len(paragraphs) else sent
+
+
+def _is_added(paragraph: Wording, kept: Wording) -> bool:
+    if not paragraph.words or paragraph.share_of_words_in(kept) >= OWN_WORDS_SHARE:
+        return False
+    return not (kept.sentences and kept.sentences[-1] in paragraph.sentences)  # a reply that has been continued

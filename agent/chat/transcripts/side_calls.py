@@ -1,0 +1,82 @@
+"""Recognizes the calls that a client makes about a chat, such as for its title, a summary, or the emotion of a reply.
+
+Mistaking a real message for one loses little: the header says so, and the chat's next request repeats the message, which is stored then.
+Mistaking such a call for a message is repaired too, since the chat's next request replaces it.
+"""
+
+import re
+from typing import Final
+
+from agent.chat.transcripts.messages import ASSISTANT, USER, KeptMessage, SentMessage, newest_start
+from agent.chat.transcripts.wording import DISTINCTIVE_LETTERS, Wording
+
+EDGE_LENGTH: Final = 1000
+"""A task is stated at the start or the end of a message."""
+QUOTE_LETTERS_MIN: Final = 10
+QUOTED_SHARE: Final = 0.5
+QUOTED_MESSAGES_MAX: Final = 8
+"""How many of a chat's latest messages a side call is searched for."""
+_LABELLING: Final = re.compile(
+    r"\b(?:generate|create|write|provide|suggest|give|produce)\b[^.\n]{0,60}\b(?:title|tags|follow-up questions)\b[^.\n]{0,100}"
+    r"\b(?:conversation|chat|first message)\b",
+    re.IGNORECASE,
+)
+_REWORKING: Final = re.compile(
+    r"\b(?:summari[sz]e|summary of|rewrite|rephrase|enhance)\b[^.\n]{0,80}"
+    r"\b(?:conversation|chat|role-?play|story so far|(?:following|this|user's|my) (?:message|text))\b"
+    r"|^\W*(?:write your next reply from the point of view|continue (?:your|the) (?:last|following) (?:message|response))"
+    r"|^\W*(?:just )?(?:say|reply with|respond with) \W?(?:test|ok)\W*$",
+    re.IGNORECASE,
+)
+_USER_LABEL: Final = re.compile(r"^\W{0,4}(?:user|human)\W{0,2}:", re.IGNORECASE | re.MULTILINE)
+_ASSISTANT_LABEL: Final = re.compile(r"^\W{0,4}(?:assistant|ai)\W{0,2}:", re.IGNORECASE | re.MULTILINE)
+
+
+def _states_labelling(text: str) -> bool:
+    return bool(_LABELLING.search(text[:EDGE_LENGTH]) or _LABELLING.search(text[-EDGE_LENGTH:]))
+
+
+def _first_paragraph(text: str) -> str:
+    return text[:EDGE_LENGTH].strip().partition("\n\n")[0]
+
+
+def is_labelling(messages: list[SentMessage], instruction: str) -> bool:
+    """Whether the request asks for a chat's title or the like, or consists of a pasted chat. Such a request needs no memory.
+
+    After a chat, only the first paragraph counts, since a preset may add the same instruction to every message.
+    """
+    if len(messages) > 1:
+        newest = messages[newest_start(messages) :]
+        return bool(newest) and _states_labelling(_first_paragraph(newest[0].text))
+    text = messages[0].text
+    has_pasted_chat = "<chat_history>" in text or bool(_USER_LABEL.search(text) and _ASSISTANT_LABEL.search(text))
+    return has_pasted_chat or _states_labelling(text) or _states_labelling(instruction)
+
+
+def is_reworking(messages: list[SentMessage], instruction: str, *, is_named: bool) -> bool:
+    """Whether the request asks in English to summarize, rewrite or continue, or tests the connection.
+
+    A client that names its chat may never resend the message, so a lone message of its counts as speech.
+    """
+    start = newest_start(messages)
+    if start == len(messages) or messages[start].role != USER or (is_named and not start):
+        return False
+    if not start and _REWORKING.search(instruction.strip()[:EDGE_LENGTH].partition(". ")[0]):
+        return True
+    return bool(_REWORKING.search(_first_paragraph(messages[start].text)))
+
+
+def quotes_chat(messages: list[SentMessage], history: list[KeptMessage]) -> bool:
+    """Whether a request that continues no chat hands a part of this one to the model, which reveals a task in any language."""
+    if not messages or messages[-1].role != USER:
+        return False
+    newest = messages[-1].wording
+    quoted = [kept for kept in history[-QUOTED_MESSAGES_MAX:] + history[:2] if _is_quoted(kept.wording, newest)]
+    replies = [kept.wording.letters for kept in quoted if kept.is_generated]
+    has_both_sides = {USER, ASSISTANT} <= {kept.role for kept in quoted}
+    return bool(replies) and (has_both_sides or newest.letters in replies or max(map(len, replies)) >= DISTINCTIVE_LETTERS)
+
+
+def _is_quoted(stored: Wording, quoting: Wording) -> bool:
+    """The client may have trimmed a reply, or dropped its prefill."""
+    return stored.letters_in(quoting) >= max(QUOTE_LETTERS_MIN, QUOTED_SHARE * len(stored.letters))

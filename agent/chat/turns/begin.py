@@ -1,0 +1,145 @@
+"""Begins a turn. No storage failure fails it, since the model can answer without memory."""
+
+import asyncio
+import time
+from collections.abc import Awaitable
+from typing import Final, TypeVar
+
+from msgspec.structs import replace
+
+from agent.chat.personas.model import CONTENT_LENGTH_MAX, ImportedMessage, MessageImport
+from agent.chat.search.context_model import TRANSCRIPT_MESSAGES_MAX, Context, ContextQuery, Passage
+from agent.chat.search.fingerprints import fingerprint
+from agent.chat.transcripts import side_calls
+from agent.chat.transcripts.messages import ASSISTANT
+from agent.chat.transcripts.prompts import Prompt, check_messages, read_prompt
+from agent.chat.transcripts.wording import lines_of
+from agent.chat.turns import api_keys, writer
+from agent.chat.turns.calls import PersonaCalls
+from agent.chat.turns.model import BACKGROUND, OpenReply, TurnRequest, TurnStart
+from agent.chat.turns.recognition import Chat, Recognition
+from agent.runtime.api.errors import ApiError
+
+T = TypeVar("T")
+PATIENCE_SHARE: Final = 0.4
+"""Of the request's timeout: how long it waits for its reads, and then for its writes."""
+INLINE_MESSAGES_MAX: Final = 500
+"""A longer prompt is read on a thread."""
+
+
+class _StorageError(Exception):
+    def __init__(self, reason: str) -> None:
+        self.reason = reason
+
+
+async def begin(calls: PersonaCalls, request: TurnRequest) -> TurnStart:
+    """Raises ApiError for a bad request or a revoked token."""
+    check_messages(request.messages)
+    turn = _Beginning(calls, request)
+    try:
+        await (turn.from_prompt() if request.question is None else turn.from_question(request.question))
+    except _StorageError as error:
+        return replace(turn.start, unstored_reason=error.reason)
+    return turn.start
+
+
+def _without_shown_lines(passage: Passage, shown: set[str]) -> Passage:
+    """This also keeps out the scaffolding that no later request has exposed yet, as long as the client still sends it."""
+    lines = lines_of(passage.content)
+    return passage if shown.isdisjoint(lines) else replace(passage, content="\n".join(line for line in lines if line not in shown))
+
+
+class _Beginning:
+    def __init__(self, calls: PersonaCalls, request: TurnRequest) -> None:
+        self.start = TurnStart(unstored_reason=BACKGROUND)
+        """What has been achieved so far."""
+        self._calls = calls
+        self._request = request
+
+    async def _patiently(self, work: Awaitable[T]) -> T:
+        try:
+            async with asyncio.timeout(self._calls.timeout_s * PATIENCE_SHARE):
+                return await work
+        except TimeoutError:
+            raise _StorageError("timeout") from None
+        except ApiError as error:
+            if error.status == 401:
+                raise
+            raise _StorageError(error.code) from None
+
+    async def _context(self, query: ContextQuery) -> Context:
+        """It also checks the token and the API key."""
+        key_check = api_keys.refuse_revoked(self._calls, self._request.user, self._request.api_key_issued_at)
+        context, _ = await asyncio.gather(self._calls.query(Context, "context.gather", query), key_check)
+        return context
+
+    async def _store(self, conversation: str, work: Awaitable[OpenReply]) -> None:
+        self.start = replace(self.start, conversation=conversation, reply=await self._patiently(work), unstored_reason="")
+
+    # -- from a backend's question
+
+    async def from_question(self, question: str) -> None:
+        request = self._request
+        conversation = request.conversation or self._calls.new_conversation(request.user)
+        query = ContextQuery(request.user, question[-CONTENT_LENGTH_MAX:], request.bytes)
+        self.start = replace(self.start, context=await self._patiently(self._context(query)))
+        if request.store == "never":
+            return
+        if request.dry_run:
+            self.start = replace(self.start, conversation=conversation, unstored_reason="")
+            return
+        await self._store(conversation, self._append(conversation, question))
+
+    async def _append(self, conversation: str, question: str) -> OpenReply:
+        request = self._request
+        message = ImportedMessage(self._calls.new_id("question"), request.user, time.time(), question)
+        reply = replace(writer.new_reply(self._calls, request, conversation, request.metadata), reply_to=message.id)
+        title = None if request.conversation else writer.title_of(question)
+        await self._calls.add_turn(MessageImport([message], request.user, title), reply)
+        return writer.opened(reply)
+
+    # -- from a client's prompt
+
+    async def from_prompt(self) -> None:
+        request = self._request
+        is_long = len(request.messages) > INLINE_MESSAGES_MAX
+        prompt = await asyncio.to_thread(read_prompt, request.messages) if is_long else read_prompt(request.messages)
+        if not prompt.messages:
+            await self._patiently(self._context(ContextQuery(request.user)))
+            return
+        recognition = Recognition(self._calls, request, prompt)
+        chat, context = await self._patiently(self._recall(prompt, recognition))
+        messages = chat.alignment.messages
+        may_guess = request.store != "always"
+        if not messages or (may_guess and (side_calls.is_labelling(messages, prompt.instruction) or recognition.quotes_a_chat(chat))):
+            return
+        self.start = replace(self.start, context=self._quotable(context, prompt, chat), query=prompt.query())
+        is_aside = prompt.prefill is None and messages[-1].role == ASSISTANT
+        is_reworking = side_calls.is_reworking(messages, prompt.instruction, is_named=bool(request.conversation))
+        if request.store == "never" or (may_guess and (is_aside or is_reworking)):
+            return
+        if request.dry_run:
+            self.start = replace(self.start, conversation=chat.conversation, unstored_reason="")
+            return
+        await self._store(chat.conversation, writer.ChatWriter(self._calls, request, recognition, chat).store())
+
+    def _shown(self, prompt: Prompt) -> Prompt:
+        """The part that the model will see."""
+        return read_prompt(self._request.messages[self._request.dropped :]) if self._request.dropped else prompt
+
+    async def _recall(self, prompt: Prompt, recognition: Recognition) -> tuple[Chat, Context]:
+        request = self._request
+        fingerprints = list(map(fingerprint, self._shown(prompt).likely_texts()[-TRANSCRIPT_MESSAGES_MAX:]))
+        context = await self._context(ContextQuery(request.user, prompt.query(), request.bytes, fingerprints, request.conversation))
+        return await recognition.find(context.chats), context
+
+    def _quotable(self, context: Context, prompt: Prompt, chat: Chat) -> Context:
+        """Without the passages that the prompt has, and those that the client has just replaced or deleted."""
+        request = self._request
+        shown_messages = self._shown(prompt).messages
+        unquotable = chat.alignment.unquotable_ids(len(prompt.messages) - len(shown_messages))
+        texts = (payload.get("content") for payload in request.messages[request.dropped :])
+        shown = {line for text in texts if isinstance(text, str) for line in lines_of(text)}
+        passages = [one for one in context.passages if one.conversation != chat.conversation or one.id not in unquotable]
+        passages = [_without_shown_lines(one, shown) for one in passages]
+        return Context(context.lore, context.memories, [one for one in passages if one.content])

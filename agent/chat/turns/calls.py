@@ -1,0 +1,80 @@
+"""The operations of the store that a turn is made of. Each runs at the owner of its partition, without access control."""
+
+import secrets
+from collections.abc import Awaitable, Callable
+from hashlib import blake2b
+from typing import Any, TypeVar
+
+from msgspec import MsgspecError, Raw, Struct
+from msgspec.json import decode, encode
+
+from agent.chat.conversations.stored_message import StoredMessage
+from agent.chat.personas.model import MessageImport, NewMessage
+from agent.chat.transcripts.hidden_branches import Placed
+from agent.runtime.api.user_request import TOKEN_PARAMETER
+
+T = TypeVar("T")
+RouteCaller = Callable[[str, str, dict[str, bytes], bytes, float], Awaitable[bytes]]
+"""Takes a route's handler, the name in its path, its parameters, its body and a timeout. See `Routes.call`."""
+
+
+class _Page(Struct):
+    messages: list[Raw]
+
+
+class _Position(Struct):
+    position: str = ""
+
+
+def _read_message(raw: Raw) -> StoredMessage:
+    try:
+        return decode(raw, type=StoredMessage)
+    except MsgspecError:  # written through the document API in another shape
+        return StoredMessage()
+
+
+class PersonaCalls:
+    """`token` is the user token's parameter, or empty for a backend. Methods raise ApiError."""
+
+    def __init__(self, routes: RouteCaller, persona: str, token: bytes, timeout_s: float, request_key: str = "") -> None:
+        self.persona = persona
+        self._request_key = request_key or secrets.token_hex(16)
+        self.timeout_s = timeout_s
+        self._routes = routes
+        self._token = {TOKEN_PARAMETER: token} if token else {}
+
+    def without_token(self) -> "PersonaCalls":
+        """For the persona's reply, which the user's token may not write. Opening it has checked the token, and an erasure deletes it."""
+        return PersonaCalls(self._routes, self.persona, b"", self.timeout_s)
+
+    def new_id(self, purpose: str) -> str:
+        """A request that is repeated with its idempotency key gets the same ID for the same purpose."""
+        return blake2b(f"{purpose}/{self._request_key}".encode(), digest_size=12).hexdigest()
+
+    def new_conversation(self, user: str) -> str:
+        return f"{user}/{self.new_id('conversation')[:16]}"
+
+    async def call(self, handler: str, body: object = None, *, name: str = "", **parameters: str) -> bytes:
+        """`name` replaces the persona's in the route's path."""
+        encoded = {key: value.encode() for key, value in parameters.items()} | self._token
+        return await self._routes(handler, name or self.persona, encoded, b"" if body is None else encode(body), self.timeout_s)
+
+    async def query(self, kind: type[T], handler: str, body: object = None, **parameters: Any) -> T:
+        return decode(await self.call(handler, body, **parameters), type=kind)
+
+    async def history(self, conversation: str, limit: int) -> list[StoredMessage]:
+        page = await self.query(_Page, "conversations.history", conversation=conversation, limit=str(limit))
+        return list(map(_read_message, page.messages))
+
+    async def all_branches(self, conversation: str, limit: int) -> list[Placed]:
+        page = await self.query(_Page, "conversations.history", conversation=conversation, limit=str(limit), all_branches="true")
+        return [Placed(_read_message(raw), decode(raw, type=_Position).position) for raw in page.messages if bytes(raw).startswith(b"{")]
+
+    async def add_batch(self, conversation: str, batch: MessageImport) -> None:
+        await self.call("conversations.import_messages", batch, conversation=conversation)
+
+    async def add_turn(self, batch: MessageImport, reply: NewMessage) -> None:
+        """Stores the last new messages, and opens their reply. The owner replaces this with a single change."""
+        if batch.messages:
+            await self.add_batch(reply.conversation, batch)
+        await self.call("conversations.add_message", reply)

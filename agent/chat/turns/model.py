@@ -1,0 +1,67 @@
+"""The request and response of `POST /v1/personas/NAME/turns`."""
+
+from typing import Annotated, Any, Final, Literal
+
+from msgspec import Meta, Struct
+
+from agent.chat.personas.model import MessageText, Metadata, Name
+from agent.chat.search.context_model import TRANSCRIPT_MESSAGES_MAX, Context
+
+BACKGROUND: Final = "background"
+"""The reason for not storing a side call."""
+
+
+class TurnRequest(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """Has either `question` or `messages`."""
+
+    user: Name
+    question: MessageText | None = None
+    """The user's new message, which is appended to `conversation`."""
+    messages: Annotated[list[dict[str, Any]], Meta(max_length=TRANSCRIPT_MESSAGES_MAX)] = []
+    """A chat client's whole prompt, in OpenAI's format. The agent finds the chat that it continues, and stores what is new."""
+    conversation: Annotated[str, Meta(max_length=200, pattern=r"^[^\x00]*$")] = ""
+    """It starts with `USER/`. Empty: the chat that `messages` continue, or else a new one."""
+    bytes: Annotated[int, Meta(ge=0, le=128_000)] = 0
+    """About how much text to recall of each kind."""
+    metadata: Metadata = {}
+    """The reply's."""
+    store: Literal["unless_background", "always", "never"] = "unless_background"
+    """A background call is one for a chat's title, a summary or the like."""
+    dry_run: bool = False
+    """Only report what would be recalled, and where the turn would be stored."""
+    dropped: Annotated[int, Meta(ge=0)] = 0
+    """How many of the first `messages` the model will not see, so that they can be recalled."""
+    character: str = ""
+    """The name by which a prompt may label the persona's turns."""
+    api_key_issued_at: float | None = None
+    """The turn is refused if the user's API keys have been revoked since this Unix time."""
+
+    def __post_init__(self) -> None:
+        if (self.question is None) == (not self.messages):
+            raise ValueError("expected either `question` or `messages`")
+        if "/" in self.user:
+            raise ValueError("`user` must not have a slash")
+        if self.conversation and not self.conversation.startswith(f"{self.user}/"):
+            raise ValueError("`conversation` must start with the user's ID and a slash")
+
+
+class OpenReply(Struct, frozen=True):
+    """A live reply that awaits its tokens at `POST /v1/personas/NAME/stream`."""
+
+    id: str
+    alternative: str
+    metadata: Metadata
+    """To repeat with the reply's end, if that has metadata."""
+    prefill: str = ""
+    """The start of its text, which the model continues."""
+
+
+class TurnStart(Struct, frozen=True):
+    context: Context = Context()
+    conversation: str = ""
+    reply: OpenReply | None = None
+    """Absent if the turn is not stored."""
+    unstored_reason: str = ""
+    """`background`, or the code of a storage error. Such an error does not fail the request, so that the model can still answer."""
+    query: str = ""
+    """The part of `messages` that the context was chosen for. Empty if the call needs no memory."""

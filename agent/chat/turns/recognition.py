@@ -1,0 +1,159 @@
+"""Finds the stored chat that a prompt continues, among those that the user's index suggests."""
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+from typing import Final, NamedTuple, TypeVar
+
+from agent.chat.conversations.stored_message import StoredMessage
+from agent.chat.search.context_model import ALIGNED_MESSAGES, SimilarChat
+from agent.chat.transcripts import hidden_branches, matching, scaffolding, side_calls
+from agent.chat.transcripts.alignment import STRONG_SHARE, Alignment, Rewrite, Transcript
+from agent.chat.transcripts.hidden_branches import Selection
+from agent.chat.transcripts.messages import KeptMessage, latest_notes, newest_start
+from agent.chat.transcripts.prompts import Prompt
+from agent.chat.turns.calls import PersonaCalls
+from agent.chat.turns.model import TurnRequest
+
+T = TypeVar("T")
+DEPTH_MARGIN: Final = 16
+DEPTH_MAX: Final = 2000
+INLINE_LENGTH_MAX: Final = 256 * 1024
+"""More text than this is compared on a thread."""
+
+
+class Chat(NamedTuple):
+    conversation: str
+    alignment: Alignment
+    depth: int
+    """How many of its latest messages are compared."""
+    selections: tuple[Selection, ...] = ()
+    """They lead to the branch that the alignment is about."""
+
+
+class Recognition:
+    """One request's view of a user's chats. Methods raise ApiError."""
+
+    def __init__(self, calls: PersonaCalls, request: TurnRequest, prompt: Prompt) -> None:
+        self.transcript = Transcript(prompt.messages, prompt.prefill or "", ALIGNED_MESSAGES)
+        self.opening_length = 0
+        """How many of the first messages of a new chat are scaffolding."""
+        self.other_rewrites: dict[str, list[Rewrite]] = {}
+        """The same scaffolding in the user's other chats, by conversation."""
+        self._calls = calls
+        self._request = request
+        self._single = prompt.single
+        self._placeholder = prompt.placeholder
+        self._histories: dict[str, list[KeptMessage]] = {}
+
+    async def find(self, candidates: list[SimilarChat]) -> Chat:
+        """The best candidate is usually right, so the others are read only if it leaves a doubt."""
+        named = self._request.conversation
+        if named and all(one.conversation != named for one in candidates):
+            candidates = [SimilarChat(named, 0), *candidates]
+        candidates = sorted(candidates, key=lambda one: one.conversation != named)
+        if self._single is not None:
+            await self._read_all(candidates)
+            self._unfold()
+        chats = []
+        for candidate in candidates:
+            chat = await self._compare(candidate)
+            if (named and chat.alignment.history) or chat.alignment.is_certain():
+                return await self._with_older_part(chat)
+            if named:
+                await self._read_all(candidates)
+                break
+            chats.append(chat)
+        same = [chat for chat in chats if chat.alignment.is_same_chat()]
+        if same:
+            return await self._with_older_part(max(same, key=lambda chat: chat.alignment.fit()))
+        return await self._new_chat(named or self._calls.new_conversation(self._request.user))
+
+    async def read_again(self, chat: Chat) -> Chat:
+        """After a change to it."""
+        history = await self._read(chat.conversation, chat.depth)
+        return await self._aligned(chat.conversation, history, chat.depth)
+
+    def quotes_a_chat(self, chat: Chat) -> bool:
+        """Whether the prompt continues no chat, but hands a part of one to the model."""
+        if chat.alignment.has_anchor or (self._request.conversation and len(self.transcript.messages) == 1):
+            return False
+        return any(side_calls.quotes_chat(chat.alignment.messages, history) for history in self._histories.values())
+
+    def _depth(self, candidate: SimilarChat) -> int:
+        return min(max(candidate.depth, min(len(self.transcript.messages), ALIGNED_MESSAGES)) + DEPTH_MARGIN, DEPTH_MAX)
+
+    def _kept(self, messages: list[StoredMessage]) -> list[KeptMessage]:
+        return [KeptMessage(message, self._request.user) for message in messages]
+
+    async def _read(self, conversation: str, depth: int) -> list[KeptMessage]:
+        history = self._histories[conversation] = self._kept(await self._calls.history(conversation, depth))
+        return history
+
+    async def _read_all(self, candidates: list[SimilarChat]) -> None:
+        unread = [one for one in candidates if one.conversation not in self._histories]
+        extra = ALIGNED_MESSAGES if self._single is not None else 0
+        await asyncio.gather(*(self._read(one.conversation, self._depth(one) + extra) for one in unread))
+
+    def _unfold(self) -> None:
+        assert self._single is not None
+        replies = [kept for history in self._histories.values() for kept in history[-DEPTH_MARGIN:] if kept.is_generated]
+        names = [self._calls.persona, self._request.character, *(kept.notes.speaker for kept in replies)]
+        if label := self._single.persona_label(names, replies):
+            self.transcript = self.transcript._replace(messages=scaffolding.without_opening(self._single.unfold(label)), speaker=label)
+
+    async def _computed(self, history: list[KeptMessage], compute: Callable[[], T]) -> T:
+        length = sum(len(message.text) for message in self.transcript.messages) + sum(len(kept.text) for kept in history)
+        return await asyncio.to_thread(compute) if length > INLINE_LENGTH_MAX else compute()
+
+    async def _aligned(self, conversation: str, history: list[KeptMessage], depth: int, inherited: tuple[int, ...] = ()) -> Chat:
+        is_named = bool(self._request.conversation)
+        align = partial(Alignment, self.transcript, history, is_whole=len(history) < depth, is_named=is_named, inherited=inherited)
+        return Chat(conversation, await self._computed(history, align), depth)
+
+    async def _compare(self, candidate: SimilarChat) -> Chat:
+        depth = self._depth(candidate)
+        history = self._histories.get(candidate.conversation) or await self._read(candidate.conversation, depth)
+        chat = await self._aligned(candidate.conversation, history[-depth:], depth)
+        may_be_hidden = history and newest_start(chat.alignment.messages) and not chat.alignment.has_last_reply
+        return await self._on_hidden_branch(chat) or chat if may_be_hidden else chat
+
+    async def _on_hidden_branch(self, shown: Chat) -> Chat | None:
+        """The chat as it would be on the branch that has the transcript's last reply, if that is not the selected one."""
+        messages = shown.alignment.messages
+        end = newest_start(messages)
+        log = await self._calls.all_branches(shown.conversation, shown.depth)
+        shown_ids = {kept.message.id for kept in shown.alignment.history}
+        hidden = self._kept([placed.message for placed in log if placed.message.id not in shown_ids])
+        matches = await self._computed(hidden, partial(matching.match, messages, max(end - DEPTH_MARGIN, 0), end, hidden))
+        anchors = [match for match in matches if hidden[match.kept].is_generated and match.share >= STRONG_SHARE]
+        if not anchors:
+            return None
+        target = hidden[anchors[-1].kept].message.id
+        if len(log) == shown.depth:  # the fork may be older
+            log = await self._calls.all_branches(shown.conversation, DEPTH_MAX)
+        ids = [placed.message.id for placed in log]
+        if target not in ids:
+            return None
+        history, selections = hidden_branches.path_to(log[: ids.index(target) + 1])
+        chat = await self._aligned(shown.conversation, self._kept(history[-shown.depth :]), shown.depth)
+        is_better = chat.alignment.has_anchor and chat.alignment.fit() > shown.alignment.fit()
+        return chat._replace(selections=tuple(selections)) if is_better else None
+
+    async def _with_older_part(self, chat: Chat) -> Chat:
+        if chat.selections or not chat.alignment.has_older_change():
+            return chat
+        self.transcript = self.transcript._replace(compared=DEPTH_MAX)
+        depth = min(len(self.transcript.messages) + ALIGNED_MESSAGES, DEPTH_MAX)
+        return await self.read_again(chat._replace(depth=max(depth, chat.depth)))
+
+    async def _new_chat(self, conversation: str) -> Chat:
+        """It inherits what the user's other chats have shown about their client."""
+        inherited = {key: None for history in self._histories.values() for key in latest_notes(history).scaffolding}
+        chat = await self._aligned(conversation, [], DEPTH_MARGIN, tuple(inherited | dict.fromkeys(self._placeholder)))
+        for other, history in self._histories.items():
+            length, places = scaffolding.shared_opening(chat.alignment.messages, history)
+            self.opening_length = max(self.opening_length, length)
+            if rewrites := [Rewrite(history[place], "") for place in places if not history[place].is_set_aside]:
+                self.other_rewrites[other] = rewrites
+        return chat

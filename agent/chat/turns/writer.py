@@ -1,0 +1,180 @@
+"""Carries out an alignment: changes a stored chat until its selected branch ends like the client's transcript, and opens the reply."""
+
+import time
+from hashlib import blake2b
+from typing import Any, Final
+
+from msgspec import UNSET, to_builtins
+from msgspec.json import encode
+from msgspec.structs import replace
+
+from agent.chat.conversations.conversation_model import ALTERNATIVES_MAX
+from agent.chat.conversations.stored_message import StoredMessage
+from agent.chat.personas.model import IMPORT_MESSAGES_MAX, ImportedMessage, MessageEdit, MessageImport, NewMessage
+from agent.chat.transcripts.alignment import Rewrite, Switch
+from agent.chat.transcripts.messages import ASSISTANT, DELETED, GENERATED_BY, NOTES, USER, KeptMessage, SentMessage
+from agent.chat.turns.calls import PersonaCalls
+from agent.chat.turns.model import OpenReply, TurnRequest
+from agent.chat.turns.recognition import Chat, Recognition
+from agent.runtime.api.errors import ApiError
+
+CHANGES_MAX: Final = 64
+"""To earlier messages, per request. The next one goes on."""
+BATCH_BYTES_MAX: Final = 1024 * 1024
+TITLE_LENGTH: Final = 60
+NAME_LENGTH_MAX: Final = 200
+
+
+def _can_change(kept: KeptMessage) -> bool:
+    return len(kept.message.versions()) < ALTERNATIVES_MAX
+
+
+def _derived_id(*origin: object) -> str:
+    """Concurrent copies of a request derive the same IDs, so they store each message once."""
+    return blake2b(encode(origin), digest_size=12).hexdigest()
+
+
+def _state_of(message: StoredMessage) -> object:
+    return message.id, message.selected_id, None if message.edited_at is UNSET else message.edited_at
+
+
+def _batches(messages: list[ImportedMessage]) -> list[list[ImportedMessage]]:
+    """There is at least one."""
+    batches: list[list[ImportedMessage]] = [[]]
+    size = 0
+    for message in messages:
+        length = len(encode(message))
+        if batches[-1] and (len(batches[-1]) == IMPORT_MESSAGES_MAX or size + length > BATCH_BYTES_MAX):
+            batches.append([])
+            size = 0
+        batches[-1].append(message)
+        size += length
+    return batches
+
+
+def title_of(text: str) -> dict[str, Any]:
+    """The metadata of a new conversation."""
+    return {"title": " ".join(text[:TITLE_LENGTH].split())}
+
+
+def new_reply(calls: PersonaCalls, request: TurnRequest, conversation: str, metadata: dict[str, Any]) -> NewMessage:
+    return NewMessage(conversation, calls.persona, id=calls.new_id("reply"), user=request.user, metadata=metadata, streaming=True)
+
+
+def opened(reply: NewMessage, prefill: str = "") -> OpenReply:
+    assert reply.id is not None
+    return OpenReply(reply.alternative_to or reply.id, reply.id, reply.metadata or {}, prefill)
+
+
+class ChatWriter:
+    """Methods raise ApiError."""
+
+    def __init__(self, calls: PersonaCalls, request: TurnRequest, recognition: Recognition, chat: Chat) -> None:
+        self._calls = calls
+        self._request = request
+        self._recognition = recognition
+        self._chat = chat
+
+    async def store(self) -> OpenReply:
+        await self._select_versions()
+        rewrites = [(self._chat.conversation, rewrite) for rewrite in self._chat.alignment.rewrites]
+        rewrites += [(other, rewrite) for other, some in self._recognition.other_rewrites.items() for rewrite in some]
+        for conversation, rewrite in rewrites[:CHANGES_MAX]:
+            await self._rewrite(conversation, rewrite)
+        return await self._store_end()
+
+    # -- earlier messages
+
+    async def _select_versions(self) -> None:
+        """Another version may lead to other messages, so the chat is read again after each."""
+        for selection in self._chat.selections:
+            await self._edit(self._chat.conversation, selection.message, MessageEdit(selected=selection.version))
+        if self._chat.selections:
+            self._chat = await self._recognition.read_again(self._chat)
+        for _ in range(CHANGES_MAX):
+            switches = [one for one in self._chat.alignment.switches if one.version is not None or _can_change(one.kept)]
+            if not switches:
+                return
+            await self._switch(switches[0])
+            self._chat = await self._recognition.read_again(self._chat)
+
+    async def _switch(self, switch: Switch) -> None:
+        """The later messages stay if the client still has them, as after correcting an old message."""
+        conversation = self._chat.conversation
+        branch = switch.kept is self._chat.alignment.last
+        if switch.version is not None:
+            await self._edit(conversation, switch.kept.message.id, MessageEdit(selected=switch.version, branch=branch))
+            return
+        alternative = self._alternative(switch.kept.message, switch.sent, branch=branch)
+        await self._calls.add_batch(conversation, MessageImport([alternative], self._request.user))
+
+    async def _rewrite(self, conversation: str, rewrite: Rewrite) -> None:
+        """The payload keeps the former text. A message without room for that stays as it is."""
+        kept = rewrite.kept
+        payload = {name: value for name, value in kept.payload.items() if name != DELETED} or {"role": kept.role, "content": kept.text}
+        if rewrite.is_deletion:
+            payload[DELETED] = kept.text
+        try:
+            await self._edit(conversation, kept.message.id, MessageEdit(rewrite.content, payload=payload))
+        except ApiError as error:
+            if error.code not in ("too_large", "message_not_found"):
+                raise
+
+    async def _edit(self, conversation: str, message_id: str, edit: MessageEdit) -> None:
+        await self._calls.call("conversations.edit_message", edit, conversation=conversation, id=message_id)
+
+    # -- the new messages and the reply
+
+    async def _store_end(self) -> OpenReply:
+        alignment = self._chat.alignment
+        metadata = {GENERATED_BY: self._calls.persona, **self._request.metadata}
+        if notes := to_builtins(alignment.notes()):
+            metadata[NOTES] = notes
+        reply = new_reply(self._calls, self._request, self._chat.conversation, metadata)
+        replaced = next(iter(alignment.abandoned), None)
+        if not alignment.added and replaced is not None and replaced.role == ASSISTANT and _can_change(replaced):
+            messages = []
+            reply = replace(reply, author=replaced.message.author, alternative_to=replaced.message.id, branch=True)
+        elif messages := self._new_messages():
+            reply = replace(reply, reply_to=messages[-1].alternative_to or messages[-1].id, reply_to_version=messages[-1].id)
+        elif alignment.last is not None:
+            reply = replace(reply, reply_to=alignment.last.message.id, reply_to_version=alignment.last.message.selected_id)
+        opening = next((one.content for one in messages if one.content and one.author == self._request.user), "")
+        title = None if alignment.history else title_of(opening)
+        *earlier, last = [MessageImport(batch, self._request.user, title) for batch in _batches(messages)]
+        for batch in earlier:
+            await self._calls.add_batch(self._chat.conversation, batch)
+        await self._calls.add_turn(last, reply)
+        return opened(reply, alignment.prefill)
+
+    def _new_messages(self) -> list[ImportedMessage]:
+        """If the client has abandoned messages, the first new one starts a branch, or else a copy of the last common one does."""
+        alignment = self._chat.alignment
+        added = alignment.added
+        messages = []
+        if alignment.abandoned:
+            replaced = alignment.abandoned[0]
+            if added and replaced.role == added[0].role and _can_change(replaced):
+                messages.append(self._alternative(replaced.message, added[0], branch=True))
+                added = added[1:]
+            elif alignment.last is not None and _can_change(alignment.last):
+                messages.append(self._copy(alignment.last))
+        previous = _state_of(alignment.history[-1].message) if alignment.history else None
+        for index, sent in enumerate(added):
+            message = self._message(sent, messages[-1].id if messages else previous)
+            if index < self._recognition.opening_length:
+                message = replace(message, content="", payload=sent.payload or {"role": sent.role, "content": sent.text})
+            messages.append(message)
+        return messages
+
+    def _message(self, sent: SentMessage, origin: object) -> ImportedMessage:
+        author = self._request.user if sent.role == USER else self._calls.persona
+        name = sent.name[:NAME_LENGTH_MAX] if sent.role in (USER, ASSISTANT) else ""
+        return ImportedMessage(_derived_id(origin, sent.identity), author, time.time(), sent.text, sent.payload, author_name=name or None)
+
+    def _alternative(self, stored: StoredMessage, sent: SentMessage, *, branch: bool) -> ImportedMessage:
+        return replace(self._message(sent, _state_of(stored)), author=stored.author, alternative_to=stored.id, branch=branch)
+
+    def _copy(self, kept: KeptMessage) -> ImportedMessage:
+        sent = SentMessage(kept.role, "" if kept.is_set_aside else kept.text, kept.payload or None)
+        return replace(self._alternative(kept.message, sent, branch=True), metadata=kept.message.metadata or None)

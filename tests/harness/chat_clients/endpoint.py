@@ -1,0 +1,29 @@
+"""One user's way to a real agent's completions endpoint, with the methods of `MemoryStore`."""
+
+from contextlib import ExitStack
+
+import httpx
+
+from pilotfish import Sidecar
+from tests.harness.chat_clients.memory_store import PERSONA, Outcome
+
+
+class Endpoint(ExitStack):
+    def __init__(self, address, model, user):
+        super().__init__()
+        self.user = user
+        self._model = model
+        self._http = self.enter_context(httpx.Client(base_url=f"http://{address}/v1", timeout=60, trust_env=False))
+        self.persona = self.enter_context(Sidecar(address, timeout_s=60)).persona(PERSONA)
+
+    def complete(self, messages, steps, chat="", store="unless_background"):
+        self._model.replies.append(steps)
+        headers = {"Pilotfish-Chat": chat, "Pilotfish-Store": "false" if store == "never" else ""}
+        body = {"model": PERSONA, "user": self.user, "stream": True, "messages": messages}
+        response = self._http.post("/chat/completions", json=body, headers=headers)
+        assert response.status_code == 200 and "Pilotfish-Stored: false" not in response.text, response.text
+        return Outcome(response.headers["Pilotfish-Stored"], response.headers.get("Pilotfish-Chat", ""), self._model.recalled)
+
+    def histories(self):
+        chats = {chat.id: self.persona.history(chat.id, 1000) for chat in self.persona.conversations(user=self.user)}
+        return {name: [(one.author, one.content) for one in messages] for name, messages in chats.items()}

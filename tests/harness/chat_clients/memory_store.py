@@ -1,0 +1,110 @@
+"""Runs turns on conversations that are held in memory, with the real edits. It is some twenty times quicker than an agent."""
+
+import asyncio
+import time
+from collections import defaultdict
+from typing import NamedTuple
+
+from msgspec.json import decode, encode
+
+from agent.chat.completions.model_output import ModelOutput
+from agent.chat.conversations import branches, importing
+from agent.chat.conversations import conversation_model as conversation
+from agent.chat.conversations.conversation_model import MESSAGES
+from agent.chat.conversations.stored_message import merge_versions
+from agent.chat.personas.model import MessageEdit, MessageImport, NewMessage
+from agent.chat.search.context_model import Context, ContextQuery, SimilarChat
+from agent.chat.search.fingerprints import fingerprint
+from agent.chat.search.speech import passage_of
+from agent.chat.turns.begin import begin
+from agent.chat.turns.calls import PersonaCalls
+from agent.chat.turns.model import TurnRequest
+from agent.core.crdt.document import Document
+from agent.core.crdt.editor import Editor
+from tests.harness.completions import event
+
+PERSONA = "mira"
+
+
+class Outcome(NamedTuple):
+    stored: str
+    """The header Pilotfish-Stored."""
+    conversation: str
+    recalled: str
+
+
+class MemoryStore:
+    """One user's chats. Recall returns every message of the selected branches."""
+
+    def __init__(self, user="ann"):
+        self.user = user
+        self._documents = defaultdict(Document)
+        self._sequence = 0
+
+    def complete(self, messages, steps, chat="", store="unless_background", **options):
+        request = TurnRequest(self.user, messages=messages, conversation=chat and f"{self.user}/{chat}", bytes=1, store=store, **options)
+        start = asyncio.run(begin(PersonaCalls(self._route, PERSONA, b"", 60.0), request))
+        if start.reply is not None:
+            output = ModelOutput()
+            for step in steps:
+                output.read_events(event(choices=[{"delta": {"content": step} if isinstance(step, str) else step}]))
+            self._edit(start.conversation, start.reply.id, MessageEdit(start.reply.prefill + "".join(output.new_text)))
+        recalled = "\n".join(passage.content for passage in start.context.passages)
+        return Outcome(f"false; reason={start.unstored_reason}" if start.unstored_reason else "true", start.conversation, recalled)
+
+    def histories(self):
+        """The authors and texts of each chat's selected branch."""
+        chats = {name: list(map(merge_versions, self._events(name))) for name in self._documents}
+        return {name: [(one.author, one.content) for one in messages] for name, messages in chats.items() if messages}
+
+    def _events(self, name, *, all_branches=False):
+        document = self._documents[name]
+        events = [[entry] for entry in document.latest_events(MESSAGES, 10_000)]
+        return events if all_branches else [one for one in events if branches.is_on(branches.selected_path(document), one)]
+
+    def _write(self, name, edit):
+        document = self._documents[name]
+        self._sequence += 1
+        with Editor(document, "0" * 12, self._sequence, self._sequence * 1000) as editor:
+            edit(editor)
+        document.apply(list(editor.adds.values()), list(editor.removes))
+
+    def _edit(self, name, message_id, change):
+        self._write(name, lambda editor: conversation.edit(editor, message_id, change, time.time()))
+
+    async def _route(self, handler, persona, parameters, body, timeout_s):
+        name = parameters.get("conversation", b"").decode()
+        if handler == "context.gather":
+            return encode(self._context(decode(body, type=ContextQuery)))
+        if handler == "conversations.history":
+            events = self._events(name, all_branches="all_branches" in parameters)[-int(parameters["limit"]) :]
+            return encode({"messages": list(map(conversation.render, events))})
+        if handler == "conversations.edit_message":
+            self._edit(name, parameters["id"].decode(), decode(body, type=MessageEdit))
+        elif handler == "conversations.import_messages":
+            self._write(name, lambda editor: importing.append_batch(editor, PERSONA, decode(body, type=MessageImport), 0))
+        elif handler == "conversations.add_message":
+            new = decode(body, type=NewMessage)
+            self._write(new.conversation, lambda editor: conversation.add(editor, PERSONA, new.id, new, 0, time.time()))
+        else:
+            raise AssertionError(f"unexpected call of {handler}")
+        return b"{}"
+
+    def _context(self, query):
+        wanted = set(query.fingerprints[-100:])
+        ranks = {}
+        depths = {}
+        written = {}
+        for name in self._documents:
+            log = self._events(name, all_branches=True)
+            prints = [fingerprint(merge_versions(one).content) for one in log]
+            places = {one: place for place, one in enumerate(prints) if one in wanted}
+            if log:
+                written[name] = max(entries[0].id[1] for entries in log)
+            if places and query.conversation in ("", name):
+                ranks[name] = len(places), max(places.values()) - len(log), written[name]
+                depths[name] = len(log) - min(places.values())
+        names = sorted(ranks, key=ranks.get, reverse=True)[:3] + sorted(written, key=written.get, reverse=True)[:3]
+        passages = [passage_of(name, entries) for name in written for entries in self._events(name)]
+        chats = [SimilarChat(name, depths.get(name, 0)) for name in dict.fromkeys(names)]
+        return Context(passages=[one for one in passages if one is not None], chats=chats)

@@ -1,0 +1,216 @@
+"""A user who writes, swipes, edits, deletes, branches, returns and opens new chats through a preset, and knows what was really said.
+
+A request can be truly ambiguous. The player avoids those, and `tests/unit/chat/test_ambiguous_requests.py` names each with its outcome.
+"""
+
+import json
+from copy import deepcopy
+from dataclasses import dataclass, field
+from random import Random
+
+from tests.harness.chat_clients.presets import GREETING, SCAFFOLDING, Preset, Said, message, prompt_of
+
+STEPS = 14
+TOPICS = ["sister", "garden", "ship", "lantern", "harbour", "winter", "falcon", "bridge", "orchard", "kettle", "cellar", "compass"]
+VERBS = ["remember", "mended", "lost", "painted", "bought", "followed", "dream of", "hid"]
+
+
+@dataclass
+class Chat:
+    name: str
+    messages: list[Said]
+    conversation: str = ""
+    branches: list[list[Said]] = field(default_factory=list)
+    """The transcripts that the user has branched from, and can return to."""
+
+
+class Player:
+    """`service` has the methods of `MemoryStore`."""
+
+    def __init__(self, service, preset: Preset, random: Random):
+        self.service = service
+        self.preset = preset
+        self.words: list[str] = []
+        self.chats: list[Chat] = []
+        self.log: list[str] = []
+        self._random = random
+        self._turn = 0
+
+    # -- texts
+
+    def _word(self):
+        self.words.append("".join(self._random.choices("bcdfghklmnprstvz", k=3)) + f"ora{len(self.words)}x")
+        return self.words[-1]
+
+    def _sentence(self, subject, word):
+        return f"{subject} {self._random.choice(VERBS)} the {self._random.choice(TOPICS)} called {word}."
+
+    def _question(self):
+        name = self._random.choice(["Ann", "Bo"]) if self.preset.is_group else ""
+        if self.words and self._random.random() < 0.15:
+            return Said("user", self._random.choice(["Yes", "Go on"]), name=name)
+        word = self._word()
+        more = self._random.choice(["", " What do you think?", f"\n\n*{self._sentence('I', word)}*"])
+        return Said("user", self._sentence("I", word) + more, word, name)
+
+    def _scripted_reply(self):
+        """What the model writes, and what the client keeps of it."""
+        word = self._word()
+        between = self._random.choice([" ", "\n\n"])
+        kept = f"{self._sentence('She', word)}{between}{self._sentence('We', word)} Mira smiles."
+        text = kept + (" And then she" if self.preset.trims else "")
+        thought = f"The {SCAFFOLDING} thought {self._turn}."
+        reasoning = self.preset.reasoning
+        if reasoning == "field":
+            steps = [{"reasoning_content": thought}, text]
+        elif reasoning == "parts":
+            steps = [{"content": [{"type": "thinking", "thinking": [{"type": "text", "text": thought}]}, {"type": "text", "text": text}]}]
+        else:
+            steps = [reasoning % thought + text if reasoning and not self.preset.prefills else text]
+        return steps, Said("assistant", kept, word)
+
+    # -- requests
+
+    def _generate(self, chat):
+        self._turn += 1
+        steps, reply = self._scripted_reply()
+        messages = prompt_of(self.preset, chat.messages, self._turn)
+        self.log.append(json.dumps(messages))
+        outcome = self.service.complete(messages, steps, chat.name if self.preset.names_chat else "")
+        assert outcome.stored == "true"
+        assert chat.conversation in ("", outcome.conversation), "the chat has become another"
+        chat.conversation = outcome.conversation
+        chat.messages.append(reply)
+        if self.preset.side_calls and self._random.random() < 0.4:
+            self._side_call(chat)
+
+    def _side_call(self, chat):
+        shots = [message("user", "Good morning, scaffold!"), message("assistant", "happy")]
+        transcript = [message(said.role, said.text) for said in chat.messages]
+        calls = [
+            [message("system", "Nenne das Gefühl, scaffold."), *shots, message("user", chat.messages[-1].text)],
+            [message("user", f"Ein scaffold Titel für: {chat.messages[-2].text} / {chat.messages[-1].text}")],
+            [*transcript, message("system", "Write a scaffold reply for Ann.")],
+            [*transcript, message("user", "Summarize the scaffold conversation.")],
+            [message("system", "Rewrite the user's message, scaffold."), message("user", "me want scaffold ale")],
+            [message("user", "Just say TEST")],
+        ]
+        call = self._random.choice(calls)
+        self.log.append(json.dumps(call))
+        assert self.service.complete(call, [f"A {SCAFFOLDING} answer."]).stored == "false; reason=background"
+
+    # -- what users do
+
+    def open_chat(self):
+        """A chat's second request confirms its first. Two chats never start with the same message, which would be a swipe."""
+        word = self._word()
+        opening = [Said("assistant", GREETING)] if self.preset.greets else []
+        chat = Chat(f"chat{len(self.chats)}", [*opening, Said("user", self._sentence("I", word), word)])
+        self.chats.append(chat)
+        self._generate(chat)
+        self.write(chat)
+        if self.preset.note_role and len(self.chats) == 1:  # until a deep note has moved
+            self.write(chat)
+            self.write(chat)
+
+    def write(self, chat):
+        chat.messages.append(self._question())
+        self._generate(chat)
+
+    def swipe(self, chat):
+        first = chat.messages.pop()
+        self._generate(chat)
+        if self._random.random() < 0.4:
+            chat.messages[-1] = first
+            self.write(chat)
+
+    def edit_last(self, chat):
+        del chat.messages[-2:]
+        self.write(chat)
+
+    def correct(self, chat):
+        """Changes a word of an earlier message, and keeps the later ones."""
+        said = self._random.choice([one for one in chat.messages if one.word])
+        word = self._word()
+        said.text, said.word = said.text.replace(said.word, word), word
+        chat.branches.clear()
+        self.write(chat)
+        self.write(chat)
+
+    def delete(self, chat):
+        """The second turn shows that the client is not trimming the chat. Without the very first message, it would seem to be."""
+        start = self._random.randrange(1, len(chat.messages) - 3)
+        del chat.messages[start : start + self._random.choice([1, 2])]
+        chat.branches.clear()
+        self.write(chat)
+        self.write(chat)
+
+    def branch(self, chat):
+        """It keeps a generated reply, without which the client would seem to open a new chat."""
+        replies = [place for place, said in enumerate(chat.messages[:-1]) if said.role == "assistant" and said.word]
+        chat.branches.append(deepcopy(chat.messages))
+        del chat.messages[self._random.choice(replies) + 1 :]
+        self.write(chat)
+
+    def go_back(self, chat):
+        chat.branches.append(chat.messages)
+        chat.messages = chat.branches.pop(self._random.randrange(len(chat.branches) - 1))
+        self.write(chat)
+
+    def step(self):
+        chat = self._random.choice([*self.chats[-3:], self.chats[-1]])
+        actions = [self.write, self.write, self.write]
+        replies = sum(said.role == "assistant" and bool(said.word) for said in chat.messages)
+        ends_with_exchange = [said.role for said in chat.messages[-3:]] == ["assistant", "user", "assistant"]
+        if self.preset.window != 1 and replies > 1 and ends_with_exchange:
+            actions += [self.swipe, self.edit_last, self.branch] + [self.go_back] * 2 * bool(chat.branches)
+        if self.preset.sends_whole_chat:
+            actions += [self.correct] + [self.delete] * (len(chat.messages) > 6)
+        if self._random.random() < 0.12:
+            self.log.append("open_chat")
+            self.open_chat()
+            return
+        action = self._random.choice(actions)
+        self.log.append(action.__name__)
+        action(chat)
+
+    # -- what must hold
+
+    def check(self):
+        """Recall quotes from the selected branches, so the test reads those."""
+        stored = self.service.histories()
+        assert stored.keys() == {chat.conversation for chat in self.chats} and len(stored) == len(self.chats)
+        for chat in self.chats:
+            text = "|".join(content for _, content in stored[chat.conversation])
+            assert {word for word in self.words if word in text} == _words_of(chat), text
+            questions = [content for author, content in stored[chat.conversation] if author == self.service.user]
+            for stock_phrase in ("Yes", "Go on"):
+                said = sum(said.text == stock_phrase for said in chat.messages)
+                assert sum(question.count(stock_phrase) for question in questions) >= min(said, 1)
+
+    def check_recall(self):
+        """A client without any preset asks about everything."""
+        alive = {word for chat in self.chats for word in _words_of(chat)}
+        for words in (self.words[start : start + 20] for start in range(0, len(self.words), 20)):
+            question = message("user", f"Who am I? {SCAFFOLDING} {' '.join(words)}")
+            recalled = self.service.complete([question], ["Nobody."], store="never").recalled
+            quoted = [line for line in recalled.splitlines() if SCAFFOLDING in line.lower()]
+            assert not quoted, quoted
+            assert [word for word in words if word in recalled] == [word for word in words if word in alive]
+
+
+def _words_of(chat):
+    return {said.word for said in chat.messages if said.word}
+
+
+def play(service, preset: Preset, random: Random):
+    player = Player(service, preset, random)
+    try:
+        player.open_chat()
+        for _ in range(STEPS):
+            player.step()
+            player.check()
+        player.check_recall()
+    except AssertionError as error:
+        error.add_note("\n".join([repr(preset), *player.log[-6:]]))
+        raise

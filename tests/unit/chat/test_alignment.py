@@ -1,0 +1,198 @@
+"""What the alignment stores for particular requests. `tests/property/test_transcripts.py` generates their combinations."""
+
+import pytest
+
+from agent.chat.search.fingerprints import without_reasoning
+from agent.chat.transcripts.scaffolding import without_documents
+from tests.harness.chat_clients.client import Client, model_says, system_says, user_says
+
+GREETING = model_says("Welcome, traveller.")
+INSTRUCTION = "Write two paragraphs, and never speak for me."
+DAYS = [f"I walk on day {day}." for day in range(70)]
+
+
+def test_an_unrecognizable_reply_beside_an_instruction_is_no_regeneration():
+    ann = Client()
+    ann.send([GREETING, user_says("I keep bees."), user_says(INSTRUCTION)])
+    ann.send(
+        [GREETING, user_says("I keep bees."), model_says("Quite different words."), user_says("I sell honey."), user_says(INSTRUCTION)]
+    )
+    assert ann.questions() == [["I keep bees.", "I sell honey."]]
+
+
+def test_many_examples_do_not_make_a_new_chat_a_branch_of_the_last():
+    examples = [says(f"Example line {number}.") for number in range(20) for says in (user_says, model_says)]
+    ann = Client()
+    ann.say([*examples, GREETING], "My sister is Liv.", "Good night.")
+    ann.say([*examples, GREETING], "Good morning!")
+    assert ann.questions() == [["My sister is Liv.", "Good night."], ["Good morning!"]]
+
+
+def test_a_fixed_opening_turn_is_exposed_by_the_second_chat():
+    opening = [user_says("Let us begin the story now."), GREETING]
+    ann = Client()
+    for text in ("I keep bees.", "I sell honey.", "I brew mead."):
+        ann.say(opening, text)
+    assert ann.questions() == [["I keep bees."], ["I sell honey."], ["I brew mead."]]
+
+
+def test_a_named_chat_with_a_greeting_and_only_the_newest_message_grows():
+    ann = Client(chat="main")
+    for text in DAYS[:4]:
+        ann.say([GREETING], text)
+    assert ann.questions() == [DAYS[:4]]
+
+
+@pytest.mark.parametrize("later", [(), ("He is grey.",)])
+def test_a_named_chats_first_message_can_be_edited(later):
+    ann = Client(chat="main")
+    ann.say([], "My cat is Rex.", *later)
+    ann.say([], "My dog is Rex.", "He barks.")
+    assert ann.questions() == [["My dog is Rex.", "He barks."]]
+
+
+def test_a_deletion_takes_effect_at_once_and_is_undone_when_the_message_returns():
+    ann = Client()
+    transcript = ann.say([GREETING], "My sister is Liv.", "My address is Harbour Lane.", "It rains.")
+    shorter = ann.say(transcript[:3] + transcript[5:], "It snows.")
+    assert "Harbour" not in ann.recalled()
+    ann.say(transcript + shorter[-2:], "It thaws.")
+    assert "Harbour" in ann.recalled()
+
+
+def test_a_deleted_message_stays_deleted_when_the_clients_window_passes_it():
+    def window(transcript):
+        return [GREETING, *transcript[1:][-9:]]
+
+    ann = Client()
+    transcript = ann.say([GREETING], "My sister is Liv.", "It rains.", "My address is Harbour Lane.", "It snows.")
+    ann.say(transcript[:5] + transcript[7:], *DAYS[:12], shape=window)
+    assert "Harbour" not in ann.recalled() and "Liv" in ann.recalled() and "day 1." in ann.recalled()
+
+
+@pytest.mark.parametrize("window", [1000, 135])
+def test_changes_far_back_in_a_long_chat_take_effect(window):
+    def shape(transcript):
+        return transcript[-window:]
+
+    ann = Client()
+    transcript = ann.say([GREETING], *DAYS, shape=shape)
+    del transcript[35:37]
+    transcript[37] = user_says("I swim on day 19.")
+    ann.say(transcript, "It rains.", shape=shape)
+    assert ann.questions() == [[*DAYS[:17], DAYS[18], "I swim on day 19.", *DAYS[20:], "It rains."]]
+
+
+def test_a_client_returns_from_a_branch_near_the_start_with_only_its_latest_messages():
+    ann = Client()
+    original = ann.say([GREETING], *DAYS)
+    ann.say(original[:3], "I stay at home.", "I sleep.")
+    ann.say(original[-4:], "I am back.")
+    assert ann.questions() == [[*DAYS, "I am back."]]
+
+
+def test_a_rewritten_message_and_a_rewritten_last_reply_take_effect():
+    ann = Client()
+    transcript = ann.say([GREETING], "Hello.", "My address is Harbour Lane.", "It rains.", replies=["One.", "Two.", "A dragon appears."])
+    transcript[3] = user_says("Never mind.")
+    transcript[-1] = model_says("Snow.")
+    ann.say(transcript, "Good night.")
+    assert ann.recalled().split("\n")[1:7] == ["Hello.", "One.", "Never mind.", "Two.", "It rains.", "Snow."]
+
+
+def test_an_added_paragraph_is_an_edit_once_it_stays_and_changing_lore_never_is():
+    def with_lore(transcript):
+        changed = {**transcript[-3], "content": f"{transcript[-3]['content']}\n\nLore about castle {len(transcript)} goes here."}
+        return [*transcript[:-3], changed, *transcript[-2:]]
+
+    ann = Client()
+    transcript = ann.say([GREETING], *DAYS[:3])
+    transcript[1] = user_says(f"{DAYS[0]}\n\nBy the way, bees sting.")
+    ann.say(transcript, *DAYS[3:6], shape=with_lore)
+    assert "bees" in ann.recalled() and "Lore" not in ann.recalled()
+
+
+def test_a_paragraph_that_the_user_moves_into_the_next_message_is_not_lost():
+    ann = Client()
+    transcript = ann.say([GREETING], "Hello.", "It rains.\n\nMy sister is called Liv.")
+    transcript[3] = user_says("It rains.")
+    ann.say(transcript, "It snows.\n\nMy sister is called Liv.", "It thaws.", "It is warm.")
+    assert "It snows.\n\nMy sister is called Liv." in ann.questions()[0]
+
+
+def test_a_single_prompt_with_an_unknown_label_is_unfolded_from_its_second_turn():
+    def single(transcript):
+        turns = [f"{'Ann' if one['role'] == 'user' else 'Seraphina'}: {one['content']}" for one in transcript]
+        return [user_says("\n\n".join(["I am a card.\n\nPersonality: kind", *turns, INSTRUCTION]))]
+
+    ann = Client()
+    ann.say([GREETING], *DAYS[:3], shape=single)
+    ann.say([GREETING], "I keep bees.", shape=single)
+    assert ann.questions() == [DAYS[:3], ["I keep bees."]]
+
+
+def test_a_first_message_with_labels_of_its_own_stays_whole():
+    ann = Client()
+    sheet = "Here is my character.\n\nName: Ann\n\nAge: 25\n\nI keep bees."
+    ann.say([], sheet, "It rains.")
+    assert ann.questions() == [[sheet, "It rains."]]
+
+
+def test_a_closing_instruction_alone_is_a_background_call_and_its_reply_is_stored_when_it_returns():
+    def closed(transcript):
+        return [*transcript, user_says(INSTRUCTION)]
+
+    ann = Client()
+    transcript = ann.say([GREETING], *DAYS[:2], shape=closed)
+    assert ann.send(closed(transcript), "She hums a song.").stored == "false; reason=background"
+    ann.say([*transcript, model_says("She hums a song.")], DAYS[2], shape=closed)
+    assert ann.questions() == [DAYS[:3]] and "hums" in ann.recalled()
+
+
+def test_an_instruction_that_mentions_a_title_makes_no_message_a_background_call():
+    def joined(transcript):
+        return [
+            system_says("You are Mira."),
+            *transcript[:-1],
+            user_says(f"{transcript[-1]['content']}\n\nWrite a title for this chat too."),
+        ]
+
+    ann = Client()
+    ann.say([GREETING], *DAYS[:3], shape=joined)
+    assert ann.questions() == [DAYS[:3]]
+
+
+@pytest.mark.parametrize(
+    ("text", "speech"),
+    [
+        ("### Task:\nCite <source> tags.\n\n<context>\n<source>A page.</source>\n</context>\nWho wrote it?", "Who wrote it?"),
+        ("### Task:\n<context>\nA page.\n</context>\n\n<user_query>\nWho wrote it?\n</user_query>\n\nWho wrote it?", "Who wrote it?"),
+        ("Who wrote it?\n\n<!-- FILES -->\n<files_info>\n<file>A page.</file>\n</files_info>\n<!-- END -->", "Who wrote it?"),
+        ("I am diabetic.\n<document>A menu.</document>\nWhat may I eat?", "I am diabetic.\n\n\nWhat may I eat?"),
+        ("What does <context> mean in </context>?", "What does <context> mean in </context>?"),
+        ("<document>Only this.</document>", "<document>Only this.</document>"),
+    ],
+)
+def test_attached_documents_are_not_speech(text, speech):
+    assert without_documents(text) == speech
+
+
+@pytest.mark.parametrize(
+    "reply",
+    [
+        "<think>Hm.</think>Yes.",
+        "Hm.\n</think>Yes.",
+        " <Thinking>Hm.</Thinking>Yes.",
+        "<Thoughts>Hm.</Thoughts>Yes.",
+        "[THINK]Hm.[/THINK]Yes.",
+        "<seed:think>Hm.</seed:think>Yes.",
+        "<|channel|>analysis<|message|>Hm.<|end|><|start|>assistant<|channel|>final<|message|>Yes.",
+        "Ye<think>Hm.</think>s.",
+    ],
+)
+def test_reasoning_is_not_speech(reply):
+    assert without_reasoning(reply).strip() == "Yes."
+
+
+def test_a_reply_that_was_stopped_while_reasoning_says_nothing():
+    assert without_reasoning("<think>It was stopped") == ""
