@@ -48,7 +48,7 @@ def sillytavern(package: Path, folder: Path) -> Iterator[str]:
 
 
 class Page:
-    def __init__(self, browser: Browser, model: ScriptedModel) -> None:
+    def __init__(self, browser: Browser, model: ScriptedModel | None = None) -> None:
         self._browser = browser
         self._model = model
 
@@ -71,6 +71,7 @@ class Page:
         self.wait("app.onlineStatus !== 'no_connection' && $('#model_custom_select option[value=mira]').length")
 
     def generate(self, button: str) -> None:
+        assert self._model is not None
         reply = f"Reply {self._model.calls + 1}."
         self.click(button)
         self.wait(f"app.chat.at(-1).mes.includes({reply!r}) && !document.body.dataset.generating && !document.body.dataset.swiping")

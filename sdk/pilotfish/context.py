@@ -22,6 +22,11 @@ class Passage:
     author: str
     content: str
     time: float
+    author_name: str = ""
+
+
+def _passage(item: Mapping[str, Any]) -> Passage:
+    return Passage(item["conversation"], item["id"], item["author"], item["content"], item["time"], item.get("author_name", ""))
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,5 +42,5 @@ class Context:
         return cls(
             [Fact(one["id"], one["content"]) for one in response["lore"]],
             [Fact(one["id"], one["content"]) for one in response["memories"]],
-            [Passage(one["conversation"], one["id"], one["author"], one["content"], one["time"]) for one in response["passages"]],
+            list(map(_passage, response["passages"])),
         )

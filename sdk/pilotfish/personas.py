@@ -14,6 +14,7 @@ from pilotfish.errors import Conflict, InvalidRequest, NotFound
 from pilotfish.parts import length_of
 from pilotfish.replies import IDLE_TIMEOUT_S, STREAMING, ReplyWriter, TokenMerger
 from pilotfish.transport import json_body, segment
+from pilotfish.turns import Turn
 
 COLLECTION: Final = "personas"
 HISTORY_PAGE: Final = 1000
@@ -198,6 +199,23 @@ class Persona:
         first |= _given(author_name=author_name, alternative_to=alternative_to, branch=branch or None, reply_to_version=reply_to_version)
         start = partial(self._request, "POST", "messages", {**first, "streaming": True})
         return self._writer(conversation, start, idle_timeout_s)
+
+    def turn(
+        self,
+        user: str,
+        question: str,
+        *,
+        conversation: str = "",
+        size: int = 8000,
+        metadata: Mapping[str, Any] | None = None,
+        idle_timeout_s: float = IDLE_TIMEOUT_S,
+    ) -> Turn:
+        """Store the user's message, find its `context`, and open the persona's reply, all in one request. Use it with `async with`.
+
+        `conversation` starts with `USER/`, and defaults to a new one. `metadata` is the reply's.
+        """
+        body = _given(user=user, question=question, conversation=conversation, bytes=size, metadata=metadata)
+        return Turn(partial(self._request, "POST", "turns", body), partial(self._writer, idle_timeout_s=idle_timeout_s))
 
     def continue_message(self, conversation: str, id: str, *, idle_timeout_s: float = IDLE_TIMEOUT_S) -> ReplyWriter:
         """Write more into a message's selected version. Entering the block raises NotFound, or Conflict while it has another writer."""

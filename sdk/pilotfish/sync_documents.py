@@ -9,6 +9,7 @@ from typing import Any, Self
 from pilotfish import documents as async_documents
 from pilotfish import personas as async_personas
 from pilotfish import replies as async_replies
+from pilotfish import turns as async_turns
 from pilotfish.context import Context
 from pilotfish.conversations import Conversation, ConversationChange, Message
 from pilotfish.documents import Erasure, Export, Level, Receipt, Snapshot
@@ -317,6 +318,25 @@ class Persona:
             ),
         )
 
+    def turn(
+        self,
+        user: str,
+        question: str,
+        *,
+        conversation: str = "",
+        size: int = 8000,
+        metadata: Mapping[str, Any] | None = None,
+        idle_timeout_s: float = IDLE_TIMEOUT_S,
+    ) -> Turn:
+        """Store the user's message, find its `context`, and open the persona's reply, all in one request. Use it with `with`.
+
+        `conversation` starts with `USER/`, and defaults to a new one. `metadata` is the reply's.
+        """
+        return Turn(
+            self._portal,
+            self.asynchronous.turn(user, question, conversation=conversation, size=size, metadata=metadata, idle_timeout_s=idle_timeout_s),
+        )
+
     def continue_message(self, conversation: str, id: str, *, idle_timeout_s: float = IDLE_TIMEOUT_S) -> ReplyWriter:
         """Write more into a message's selected version. Entering the block raises NotFound, or Conflict while it has another writer."""
         return ReplyWriter(self._portal, self.asynchronous.continue_message(conversation, id, idle_timeout_s=idle_timeout_s))
@@ -497,6 +517,34 @@ class ReplyWriter:
     def interrupt(self, *, payload: Mapping[str, Any] | None = None, metadata: Mapping[str, Any] | None = None) -> str:
         """End the message with what it has so far, such as when the model has failed. An empty regeneration is removed."""
         return self._portal.run(self.asynchronous.interrupt(payload=payload, metadata=metadata))
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        self._portal.run(self.asynchronous.__aexit__(kind, *_))
+
+
+class Turn:
+    """Entering its `with` block stores the question. Leaving it completes the reply, and an exception interrupts it."""
+
+    def __init__(self, portal: Portal, turn: async_turns.Turn) -> None:
+        self.asynchronous = turn
+        self._portal = portal
+
+    @property
+    def conversation(self) -> str:
+        return self.asynchronous.conversation
+
+    @property
+    def context(self) -> Context:
+        return self.asynchronous.context
+
+    @property
+    def reply(self) -> ReplyWriter:
+        """The persona's live reply."""
+        return ReplyWriter(self._portal, self.asynchronous.reply)
+
+    def __enter__(self) -> Self:
+        self._portal.run(self.asynchronous.__aenter__())
+        return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         self._portal.run(self.asynchronous.__aexit__(kind, *_))

@@ -18,7 +18,7 @@ _OVERFLOW: Final = re.compile(
     rb"context[ _](?:length|size|window|limit)|too (?:long|large|many tokens)|maximum[^.]{0,40}tokens|token limit", re.IGNORECASE
 )
 _LIMIT: Final = re.compile(
-    rb"(?:n_ctx\W+|context (?:length|size|window)[^\d\x22,]{0,24}|maximum (?:of |number of tokens allowed \()|tokens > |limit of )(\d{3,8})",
+    rb'(?:n_ctx\W+|context (?:length|size|window)[^\d",]{0,24}|maximum of |tokens allowed \(|tokens > |limit of )(\d{3,8})',
     re.IGNORECASE,
 )
 _REQUESTED: Final = re.compile(

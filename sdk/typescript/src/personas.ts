@@ -2,7 +2,7 @@
 
 import type { Documents, WatchOptions } from "./documents.js";
 import { type Query, segment } from "./encoding.js";
-import { Conflict, InvalidRequest, NotFound } from "./errors.js";
+import { Conflict, InvalidRequest, NotFound, OutcomeUnknown } from "./errors.js";
 import { codePoints, lengthOf } from "./parts.js";
 import { type ReplyText, TokenMerger } from "./replies.js";
 import { ReplyWriter, type StartedReply, type WriterOptions } from "./reply_writer.js";
@@ -57,6 +57,13 @@ export async function* listConversations(session: CausalSession, path: string, q
   }
 }
 
+export interface Turn {
+  conversation: string;
+  /** What the prompt should quote. */
+  context: Schemas["Context"];
+  reply: ReplyWriter;
+}
+
 export class Persona {
   readonly #session: CausalSession;
   readonly #level: Query;
@@ -104,6 +111,23 @@ export class Persona {
     const [call, { idle_timeout_s, ...fields }] = splitOptions(options);
     const json = { ...fields, conversation, author, streaming: true };
     return this.#writer(conversation, await this.#send("POST", "messages", { ...call, json }), call, { idle_timeout_s });
+  }
+
+  /**
+   * Store the user's message, find its `context`, and open the persona's reply, all in one request. Finishing the reply ends the turn.
+   * `conversation` starts with `USER/`, and defaults to a new one. `metadata` is the reply's.
+   */
+  async turn(
+    user: string,
+    question: string,
+    options: Options<WriterOptions & { conversation?: string; size?: number; metadata?: Record<string, unknown> }> = {},
+  ): Promise<Turn> {
+    const [call, { idle_timeout_s, size = 8000, ...fields }] = splitOptions(options);
+    const json = { ...fields, user, question, bytes: size };
+    const start = await this.#send<Required<Schemas["TurnStart"]>>("POST", "turns", { ...call, json });
+    const { conversation, context, reply, unstored_reason } = start;
+    if (!reply) throw new OutcomeUnknown(`storage did not confirm the turn: ${unstored_reason}`, unstored_reason);
+    return { conversation, context, reply: this.#writer(conversation, reply, call, { idle_timeout_s }) };
   }
 
   /** Write more into a message's selected version. Throws NotFound, or Conflict while it has another writer. */

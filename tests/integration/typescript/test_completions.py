@@ -19,6 +19,11 @@ SCRIPT = """
     assert.equal((await chat()).status, 401);
     const { passages } = await sidecar.persona("mira").context("zoë 1", "Who is my sister?");
     assert.equal(passages[0].content, "My sister is called Liv.");
+    const turn = await sidecar.persona("mira").turn("zoë 1", "Who is my sister?");
+    turn.reply.write(turn.context.passages[0].content);
+    await turn.reply.finish();
+    const history = await sidecar.persona("mira").history(turn.conversation);
+    assert.deepEqual(history.map(({ content }) => content), ["Who is my sister?", "My sister is called Liv."]);
     await sidecar.close();
 """
 

@@ -1,0 +1,45 @@
+"""Chats that a release's completions endpoint stored go on in the same conversation, also while their owner still runs that release."""
+
+from tests.compat.builds import CURRENT, Agent, each_release
+from tests.harness.chat_clients.client import Client, model_says, user_says
+from tests.harness.chat_clients.endpoint import Endpoint
+from tests.harness.completions import ScriptedModel
+from tests.harness.documents.regions import DocumentRegions
+
+GREETING = model_says("Welcome, traveller.")
+TEXTS = ["My sister is called Liv.", "I keep bees.", "I sell honey."]
+
+
+def closed(transcript):
+    return [*transcript, user_says("I want two paragraphs. Never speak for me.")]
+
+
+@each_release("0.5.0")
+def test_a_stored_chat_goes_on_and_loses_its_instructions(release, tmp_path):
+    with ScriptedModel() as model:
+        settings = {**model.sections(), "documents": {"data": str(tmp_path)}}
+        with Agent(release, settings) as agent, Endpoint(agent.addresses["api"][0], model, "ann") as endpoint:
+            transcript = Client(endpoint).say([GREETING], *TEXTS[:2], replies=["A fine name.", "Mind their sting."], shape=closed)
+        with Agent(CURRENT, settings) as agent, Endpoint(agent.addresses["api"][0], model, "ann") as endpoint:
+            ann = Client(endpoint)
+            ann.say(transcript, TEXTS[2], shape=closed)
+            assert ann.questions() == [TEXTS]
+
+
+@each_release("0.5.0")
+def test_the_endpoint_works_beside_a_released_owner(release, tmp_path):
+    class Mixed(DocumentRegions):
+        def start(self, name):
+            self.agents[name] = self.enter_context(Agent(release if name == "eu" else CURRENT, self.config(name)))
+            return self.agents[name]
+
+    with (
+        ScriptedModel() as model,
+        Mixed(tmp_path, "eu", "eu-client", relayed=False, **model.sections() | {"api": {"timeout": "60s"}}) as region,
+        Endpoint(region.agents["eu-client"].addresses["api"][0], model, "ann") as endpoint,
+    ):
+        ann = Client(endpoint)
+        transcript = ann.say([GREETING], *TEXTS, shape=closed)
+        ann.say(transcript[:3] + transcript[5:], "Good night.", shape=closed)
+        assert ann.questions() == [[TEXTS[0], TEXTS[2], "Good night."]]
+        assert "Liv" in ann.recalled() and "bees" not in ann.recalled()
