@@ -77,6 +77,8 @@ class Embedder:
         self.model: Model | None = None
         """None until `probe` has succeeded, and after the server has changed its dimensions."""
         self.missed_queries = 0
+        self.query_error = ""
+        """Until a query succeeds again."""
         self.queried_at = -math.inf
         self._server = through_own_proxy(egress_address, config.upstream, "embeddings", ClientTimeout())
         self._misses = 0
@@ -142,8 +144,10 @@ class Embedder:
         started = time.monotonic()
         try:
             vectors = await self.embed(model, pieces, max(QUERY_TIMEOUT_S, self.wait_s))
-        except EmbeddingError:
+        except EmbeddingError as error:
+            self.query_error = str(error)
             return None
+        self.query_error = ""
         if time.monotonic() - started <= self.wait_s:
             self._misses = 0
         return Meaning(model, [vector.tobytes() for vector in vectors])

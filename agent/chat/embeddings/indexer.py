@@ -59,7 +59,7 @@ class EmbeddingIndexer:
             "embedded": self._embedded,
             "refused": self._refused,
             "missed_queries": self._embedder.missed_queries,
-            "error": self._error,
+            "error": self._error or self._embedder.query_error,
         }
 
     async def run(self) -> None:

@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 from agent.chat.embeddings.meaning import Meaning, Model
 from agent.chat.search.relevance import Array, find, numpy
 
-BLOCK_RECORDS_MAX: Final = 16_384
+BLOCK_RECORDS_MAX: Final = 40_000
 SKETCHED_RECORDS_MIN: Final = 2048
 SKETCH_CANDIDATES: Final = 384
 """Of a block with a sketch, this many records are compared exactly."""
@@ -55,7 +55,8 @@ def similarities(model: Model, records: Array, query: Array) -> Array:
 def _bits(signs: Array) -> Array:
     """Packs each row into 64-bit words."""
     packed = numpy.packbits(signs, axis=1)
-    return numpy.pad(packed, [(0, 0), (0, -packed.shape[1] % 8)]).view(numpy.uint64)
+    padding = numpy.zeros((len(packed), -packed.shape[1] % 8), numpy.uint8)
+    return numpy.concatenate([packed, padding], axis=1).view(numpy.uint64)
 
 
 class Block:
@@ -89,7 +90,7 @@ class Block:
             return self.records
         differences = numpy.bitwise_count(self._sketch ^ _bits((query > self._mean)[None]).T)
         distances = differences.sum(axis=0, dtype=numpy.uint16)
-        return self.records[distances.argpartition(SKETCH_CANDIDATES)[:SKETCH_CANDIDATES]]
+        return self.records.take(distances.astype(numpy.int32).argpartition(SKETCH_CANDIDATES)[:SKETCH_CANDIDATES])
 
 
 class VectorSet:

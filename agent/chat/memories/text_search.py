@@ -144,6 +144,9 @@ class MemoryScan:
         ranks = self.ranks(ranking)
         closenesses = [relevance.closeness_of(self._by_row(one))[places.argsort()] for one in similarities[: len(topics)]]
         rankings = [scorer.for_prompt(topic.words, closeness)[places] for topic, closeness in zip_longest(topics, closenesses)]
-        scores = relevance.interleave(rankings, [topic.weight for topic in topics], len(self.names))
+        scores = rankings[0]
+        if len(topics) > 1:
+            merged = relevance.interleave(list(map(relevance.best_first, rankings)), [topic.weight for topic in topics])
+            scores[list(merged)] = list(merged.values())
         scores[relevance.best_first(ranks, UNMATCHED_MAX)] += _UNMATCHED_SCORE
         return scores * ranks

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Iterator
-from functools import cache, partial
+from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from msgspec import Struct
@@ -17,9 +17,9 @@ from agent.chat.personas.model import COLLECTION
 from agent.chat.personas.request_names import persona_name
 from agent.chat.search.context_model import Context, ContextQuery, Fact, Passage, SimilarChat
 from agent.chat.search.excerpts import excerpt
+from agent.chat.search.passage_reader import QUOTE_BYTES_MAX, PassageReader
 from agent.chat.search.scopes import Scope
 from agent.chat.search.searches import Searches
-from agent.chat.search.speech import passage_of
 from agent.chat.search.topics import Topic, topics_of
 from agent.chat.search.word_cache import LOADING_WAIT_S
 from agent.core.replication.partitions import partition_of
@@ -37,7 +37,6 @@ if TYPE_CHECKING:
     from agent.chat.search.postings import Hit
 
 Quoted = TypeVar("Quoted", Fact, Passage)
-QUOTE_BYTES_MAX: Final = 1000
 MEMORY_BYTES: Final = 80
 """The size of a short memory, which determines how many are recalled."""
 BACKGROUND_SHARE: Final = 0.25
@@ -56,13 +55,14 @@ class ChatsQuery(Struct, frozen=True, array_like=True):
 _CHATS: Final = Operation("chats.context", ChatsQuery, Context)
 
 
-def _take(candidates: "Iterator[tuple[Hit, int]]", room: int) -> "list[Hit]":
-    hits = []
-    while room > 0 and (candidate := next(candidates, None)):
-        hit, size = candidate
-        hits.append(hit)
-        room -= min(size, QUOTE_BYTES_MAX)
-    return hits
+def _own_statements(passages: list[Passage], user: str, found: list[Passage]) -> list[Passage]:
+    """Those of the user that are new. "Who am I?" has no word in common with "I'm Cleo", so no search finds that."""
+    texts = {passage.content for passage in found}
+    own: dict[str, Passage] = {}
+    for passage in passages:
+        if passage.author == user and passage.content not in texts:
+            own.setdefault(passage.content, passage)
+    return list(own.values())
 
 
 async def _topics(query: ContextQuery) -> list[Topic]:
@@ -153,53 +153,30 @@ class ContextApi:
             return passages.candidates(corpus, query, topics, request.meaning, vector_sets), similar_chats.find(corpus, query)
 
         candidates, chats = await asyncio.to_thread(rank)
-        found = await self._read_passages(candidates, query.bytes)
-        found = await self._with_later_mentions(scope, query, topics, found)
+        reader = PassageReader(self._search)
+        found = await reader.fill(candidates, query.bytes)
+        found = await self._with_later_mentions(scope, query, topics[0], found, reader)
         quoted = await _shortened(found, topics, query.bytes)
         background_bytes = int(query.bytes * BACKGROUND_SHARE)
         room = query.bytes - sum(len(passage.content.encode()) for passage in quoted)
         if 0 < background_bytes <= room:
             hits = await asyncio.to_thread(passages.background, corpus, query)
-            background = await self._read_background(hits, query.user, found)
+            background = _own_statements(await reader.read(hits), query.user, found)
             quoted += await _shortened(background, topics, background_bytes)
         return Context(passages=quoted, chats=chats)
 
     async def _vector_sets(self, scope: Scope, meaning: Meaning | None) -> "list[VectorSet]":
         return [] if meaning is None else await self._vectors.sets([scope], meaning.model, LOADING_WAIT_S)
 
-    async def _with_later_mentions(self, scope: Scope, query: ContextQuery, topics: list[Topic], found: list[Passage]) -> list[Passage]:
+    async def _with_later_mentions(
+        self, scope: Scope, query: ContextQuery, topic: Topic, found: list[Passage], reader: PassageReader
+    ) -> list[Passage]:
         """The best passages are followed by what was said later about the people and things that they name."""
         from agent.chat.search import later_mentions
 
-        statements = later_mentions.statements(found, topics[0].words)
+        statements = later_mentions.statements(found, topic.words)
         if not statements:
             return found
         corpus = await self._words.corpus(scope, [term for one in statements for term in one.weights])
         hits = await asyncio.to_thread(later_mentions.find, corpus, query, statements)
-        shown = await self._search.read_shown(hits)
-        mentions = [passage for hit, versions in shown if (passage := passage_of(ids.conversation_name(hit.key), versions))]
-        return later_mentions.merged(found, mentions, query.bytes)
-
-    async def _read_background(self, hits: "list[Hit]", user: str, found: list[Passage]) -> list[Passage]:
-        """The user's own messages among the hits. "Who am I?" has no word in common with "I'm Cleo", so no search finds that."""
-        texts = {passage.content for passage in found}
-        background = []
-        for hit, versions in await self._search.read_shown(hits):
-            passage = passage_of(ids.conversation_name(hit.key), versions)
-            if passage is not None and passage.author == user and passage.content not in texts:
-                texts.add(passage.content)
-                background.append(passage)
-        return background
-
-    async def _read_passages(self, candidates: "Iterator[tuple[Hit, int]]", budget_bytes: int) -> list[Passage]:
-        """Reads on while repeated texts and abandoned branches leave much of the budget unused."""
-        by_text: dict[str, Passage] = {}
-        name_of = cache(ids.conversation_name)
-        room = budget_bytes
-        while room > budget_bytes // 8 and (hits := _take(candidates, room)):
-            for hit, versions in await self._search.read_shown(hits):
-                passage = passage_of(name_of(hit.key), versions)
-                if passage is not None and passage.content not in by_text:
-                    by_text[passage.content] = passage
-                    room -= min(len(passage.content.encode()), QUOTE_BYTES_MAX)
-        return list(by_text.values())
+        return later_mentions.merged(found, await reader.read(hits), query.bytes)

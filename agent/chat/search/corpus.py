@@ -18,10 +18,11 @@ from agent.documents.keys import DocumentKey
 PAUSE_S: Final = 6 * 3600
 RUN_POSTINGS_MAX: Final = 500_000
 """Longer runs are not merged, which bounds the work of an update."""
-SHORTLIST_REACH: Final = 4
+SHORTLIST_REACH: Final = 3
 _COUNT_BITS: Final = 6
 _COUNT_MAX: Final = (1 << _COUNT_BITS) - 1
-_BYTES_PER_MESSAGE: Final = 100
+_BYTES_PER_WORD: Final = 10
+_BYTES_PER_MESSAGE: Final = 60
 _BYTES_PER_SEGMENT: Final = 700
 
 
@@ -75,6 +76,11 @@ def _packed(searched: Searched, first_row: int) -> Array:
     return found["term"].astype(numpy.uint64) << 32 | rows << _COUNT_BITS | numpy.minimum(found["count"], _COUNT_MAX)
 
 
+def estimated_size(searched: list[Searched]) -> int:
+    """In bytes, of a corpus with all postings of these segments."""
+    return sum(_BYTES_PER_WORD * one.segment.words + _BYTES_PER_MESSAGE * one.segment.messages + _BYTES_PER_SEGMENT for one in searched)
+
+
 class Corpus:
     """It finds only the terms whose pages it was given."""
 
@@ -90,7 +96,7 @@ class Corpus:
         self.keys = list(self._parts_by_key)
 
     def updated(self, keys: list[DocumentKey], searched: list[Searched]) -> "Corpus":
-        """With these conversations' segments in place of their former ones. A segment that it has needs no pages."""
+        """Without the former segments of `keys`, and with those `searched`. One that it had needs no pages."""
         parts = dict(self._parts_by_key)
         row_count = self._row_count
         added = [numpy.empty(0, numpy.uint64)]
@@ -101,7 +107,7 @@ class Corpus:
                 part = Part(one.segment.name, one.key, one.segment.origin, one.pages[postings.DIRECTORY], row_count)
                 added.append(_packed(one, row_count))
                 row_count += one.segment.messages
-            parts.setdefault(one.key, []).append(part)
+            parts[one.key] = [*parts.get(one.key, ()), part]
         return Corpus(parts, _with_run(self._runs, numpy.concatenate(added)), row_count)
 
     def segments_of(self, keys: list[DocumentKey]) -> frozenset[int]:
@@ -125,19 +131,31 @@ class Corpus:
         return numpy.arange(len(self.keys)).repeat(part_counts).repeat(self._sizes)
 
     @cached_property
-    def _numbers(self) -> Array:
-        """By row. -1 if it has been replaced."""
-        first_rows = numpy.array([part.first_row for part in self._parts], int)
-        numbers = numpy.arange(len(self.messages))
-        by_row = numpy.full(self._row_count, -1, numpy.int32)
-        by_row[numbers + (first_rows - self._starts).astype(int).repeat(self._sizes)] = numbers
-        return by_row
+    def fingerprints(self) -> Array:
+        """A copy of the column, which is quicker to scan."""
+        return self.messages["fingerprint"].copy()
+
+    @cached_property
+    def _parts_by_row(self) -> tuple[Array, Array, Array]:
+        """The first row, the size and the first number of each part, after an empty one."""
+        first_rows = numpy.array([-1, *(part.first_row for part in self._parts)])
+        order = first_rows.argsort()
+        return first_rows[order], numpy.append(0, self._sizes)[order], numpy.array([0, *self._starts])[order]
+
+    def _numbers_of(self, rows: Array) -> Array:
+        """-1 for a row that has been replaced."""
+        first_rows, sizes, starts = self._parts_by_row
+        parts = first_rows.searchsorted(rows, "right") - 1
+        offsets = rows - first_rows[parts]
+        return numpy.where(offsets < sizes[parts], starts[parts] + offsets, -1)
 
     @cached_property
     def _sitting_starts(self) -> Array:
-        """A sitting is a run of messages that belong together. A long pause ends it."""
-        is_new = (numpy.diff(self.conversations) != 0) | (numpy.diff(self.messages["time"]) > PAUSE_S)
-        return numpy.concatenate([[0], numpy.flatnonzero(is_new) + 1])
+        """A sitting is a run of a conversation's messages that belong together. A long pause ends it."""
+        part_counts = numpy.fromiter(map(len, self._parts_by_key.values()), int)
+        conversation_starts = numpy.array(self._starts)[part_counts.cumsum() - part_counts]
+        after_pauses = numpy.flatnonzero(numpy.diff(self.messages["time"].copy()) > PAUSE_S) + 1
+        return numpy.union1d(conversation_starts, after_pauses)
 
     def holders(self, terms: Array) -> Array:
         """About how many messages have each term: it also counts replaced rows."""
@@ -154,7 +172,7 @@ class Corpus:
             found_terms.append(wanted.repeat(sizes))
             found_postings.append(run.postings[relevance.ranges(starts, sizes)])
         found = numpy.concatenate(found_postings)
-        numbers = self._numbers[found >> _COUNT_BITS]
+        numbers = self._numbers_of(found >> _COUNT_BITS)
         is_current = numbers >= 0
         return Occurrences(numpy.concatenate(found_terms)[is_current], numbers[is_current], found[is_current] & _COUNT_MAX)
 
@@ -179,12 +197,12 @@ class Corpus:
             found = Occurrences(found.terms[is_listed], texts[is_listed], found.counts[is_listed])
         depths = numbers - self._sitting_starts[self._sitting_starts.searchsorted(numbers, "right") - 1]
         starts_group = (depths == 0) | (numpy.diff(numbers, prepend=-1) != 1)
-        lengths = self.messages["words"][numbers]
-        return Scorer(Texts(lengths, starts_group.cumsum(), self.messages["traits"][numbers], depths), found, population)
+        scored = Texts(self.messages["words"][numbers], starts_group.cumsum(), self.messages["traits"][numbers], depths)
+        return Scorer(scored, found, population)
 
     def similarities(self, nearest: Nearest) -> Array:
         """For each message. 0 unless it is among the nearest."""
-        fingerprints = self.messages["fingerprint"]
+        fingerprints = self.fingerprints
         numbers = relevance.find(fingerprints, nearest.fingerprints.tolist())
         similarities = numpy.zeros(len(fingerprints), numpy.float32)
         similarities[numbers] = nearest.similarities[nearest.fingerprints.searchsorted(fingerprints[numbers])]

@@ -6,7 +6,7 @@ alone, the first would make the model confidently wrong.
 
 from typing import Final, NamedTuple
 
-from agent.chat.search import passages, relevance
+from agent.chat.search import relevance
 from agent.chat.search.context_model import ContextQuery, Passage
 from agent.chat.search.corpus import Corpus
 from agent.chat.search.fingerprints import fingerprint
@@ -23,6 +23,8 @@ RARE_HOLDERS: Final = 4
 """A word without a capital names something if only this many messages have it, or one in a thousand."""
 BUDGET_SHARE: Final = 0.15
 _SEARCHED_LENGTH_MAX: Final = 4000
+_ESTIMATE_MARGIN: Final = 8
+"""`Corpus.holders` may count a message this often."""
 
 
 class Statement(NamedTuple):
@@ -57,27 +59,30 @@ def _are_later(corpus: Corpus, numbers: Array, statement: Statement) -> Array:
     return (times > time) | ((times == time) & (numbers > own.max(initial=-1)))
 
 
-def _mentions(corpus: Corpus, statement: Statement, is_excluded: Array) -> list[int]:
+def _mentions(corpus: Corpus, statement: Statement, in_prompt: list[int]) -> list[int]:
     """A rare name counts most, and of its mentions the latest."""
-    rare_holders = max(RARE_HOLDERS, len(corpus.messages) // 1000)
-    found = corpus.occurrences(list(statement.weights))
-    is_later = _are_later(corpus, found.texts, statement) & ~is_excluded[found.texts]
+    count = len(corpus.messages)
+    rare_holders = max(RARE_HOLDERS, count // 1000)
+    estimates = zip(statement.weights.items(), corpus.holders(list(statement.weights)).tolist(), strict=True)
+    weights = {term: weight for (term, weight), holders in estimates if weight == NAME_WEIGHT or holders <= _ESTIMATE_MARGIN * rare_holders}
+    found = corpus.occurrences(list(weights))
+    is_wanted = _are_later(corpus, found.texts, statement)
+    is_wanted[relevance.find(corpus.fingerprints[found.texts], in_prompt)] = False
     scores: dict[int, float] = {}
-    for term, weight in statement.weights.items():
+    for term, weight in weights.items():
         has_term = found.terms == term
         holders = int(has_term.sum())
-        if weight == NAME_WEIGHT or holders <= rare_holders:
-            numbers = found.texts[has_term & is_later]
+        if holders > 1 and (weight == NAME_WEIGHT or holders <= rare_holders):
+            numbers = found.texts[has_term & is_wanted]
             latest_first = numbers[numpy.lexsort((numbers, corpus.messages["time"][numbers]))][::-1]
             for rank, number in enumerate(latest_first[:MENTIONS_PER_STATEMENT].tolist(), 1):
-                scores[number] = scores.get(number, 0.0) + weight * relevance.rarity(holders, len(corpus.messages)) / rank
+                scores[number] = scores.get(number, 0.0) + weight * relevance.rarity(holders, count) / rank
     return sorted(scores, key=scores.__getitem__, reverse=True)[:MENTIONS_PER_STATEMENT]
 
 
 def find(corpus: Corpus, query: ContextQuery, found: list[Statement]) -> list[Hit]:
     """Those of the best statement first."""
-    is_excluded = passages.excluded(corpus, query)
-    numbers = [number for statement in found for number in _mentions(corpus, statement, is_excluded)]
+    numbers = [number for statement in found for number in _mentions(corpus, statement, query.fingerprints)]
     return [corpus.hit(number, 0.0) for number in dict.fromkeys(numbers)]
 
 

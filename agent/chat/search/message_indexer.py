@@ -41,6 +41,8 @@ class Run(NamedTuple):
 
     entries: list[Entry]
     size: int
+    is_last: bool = False
+    """No entry follows it."""
 
     @property
     def is_full(self) -> bool:
@@ -50,7 +52,7 @@ class Run(NamedTuple):
 def _read_run(rows: Rows, key: DocumentKey, after: EntryId, before: EntryId | None) -> Run:
     """The first entries between two others, as many as fit a segment."""
     run = Run([], 0)
-    limit = 1  # most gaps are empty
+    limit = READ_ROWS if before is None else 1  # most gaps before a segment are empty
     while True:
         page = terms.entries_after(rows, key, after, limit)
         for data in page:
@@ -62,7 +64,7 @@ def _read_run(rows: Rows, key: DocumentKey, after: EntryId, before: EntryId | No
             run = Run(run.entries, run.size + len(data))
             after = entry.id
         if len(page) < limit:
-            return run
+            return run._replace(is_last=True)
         limit = READ_ROWS
 
 
@@ -149,6 +151,8 @@ class Indexer:
             built.append(segment)
         self._segments[start:end] = built
         self._gap = start + len(built)
+        if run.is_last and self._gap == len(self._segments):
+            self._gap += 1
         return run.size + SEGMENT_COST_BYTES
 
     def _merge_start(self, run: Run) -> int:

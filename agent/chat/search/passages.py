@@ -18,53 +18,51 @@ from agent.core.words import ABOUT_SPEAKER, ASKS, Word, terms_of
 CANDIDATES_MAX: Final = 1024
 SHORTLIST_FROM: Final = 4096
 """In a corpus with more messages, only those around the best matches of words and of meaning are scored."""
-SEEDS_MAX: Final = 192
-SEED_POSTINGS_MAX: Final = 50_000
+SEEDS_MAX: Final = 128
+SEED_POSTINGS_MAX: Final = 20_000
 BACKGROUND_CANDIDATES_MAX: Final = 16
 """The index does not know authors, so about half of these are the persona's."""
 INTRODUCTIONS_MAX: Final = 4
 
 
 def _rarest(corpus: Corpus, words: list[Word]) -> list[Word]:
-    """Those that the corpus has. It leaves out very common ones as long as another remains, which bounds the postings to read."""
+    """Those that the corpus has. In a large one, very common words are left out, which bounds the postings to read."""
     holders = relevance.most_holders([word.stems for word in words], corpus.holders)
     relatives = corpus.holders([word.root for word in words])
     order = numpy.lexsort((holders, holders == 0))
     order = order[(holders + relatives)[order] > 0][: 2 * PROMPT_WORDS_MAX]
-    is_affordable = (holders + relatives)[order].cumsum() <= SEED_POSTINGS_MAX
-    return [words[index] for index in order[: max(is_affordable.sum(), 1)]]
+    if len(corpus.messages) > SHORTLIST_FROM:
+        is_affordable = (holders + relatives)[order].cumsum() <= SEED_POSTINGS_MAX
+        order = order[: max(is_affordable.sum(), 1)]
+    return [words[index] for index in order]
 
 
-def _shortlist(corpus: Corpus, found: Occurrences, closeness: Array | None, is_excluded: Array) -> Array:
-    _, term_numbers, holders = numpy.unique(found.terms, return_inverse=True, return_counts=True)
-    rarities = relevance.rarity(holders, len(corpus.messages))
-    by_words = numpy.bincount(found.texts, rarities[term_numbers], len(corpus.messages))
-    by_words[is_excluded] = 0
+def _shortlist(corpus: Corpus, found: Occurrences, closeness: Array | None, in_prompt: Array) -> Array:
+    starts = numpy.flatnonzero(numpy.diff(found.terms, prepend=-1))  # a term's occurrences come in a few stretches
+    rarities = relevance.rarity(corpus.holders(found.terms[starts]), len(corpus.messages))
+    by_words = numpy.bincount(found.texts, rarities.repeat(numpy.diff(starts, append=len(found.terms))), len(corpus.messages))
+    by_words[in_prompt] = 0
     seeds = relevance.best_first(by_words, SEEDS_MAX)
     if closeness is not None:
         seeds += relevance.best_first(closeness, SEEDS_MAX)
     return corpus.around(numpy.array(seeds, int))
 
 
-def _scores(corpus: Corpus, topic: Topic, closeness: Array | None, is_excluded: Array) -> Array:
+def _ranking(corpus: Corpus, topic: Topic, closeness: Array | None, in_prompt: Array) -> list[int]:
+    """The numbers of the best messages for one topic."""
     words = _rarest(corpus, topic.words)
     found = corpus.occurrences(terms_of(words))
     if len(corpus.messages) <= SHORTLIST_FROM:
-        scores = corpus.scorer(found).for_prompt(words, closeness)
+        numbers = numpy.arange(len(corpus.messages))
+        scorer = corpus.scorer(found)
+    elif len(numbers := _shortlist(corpus, found, closeness, in_prompt)):
+        scorer = corpus.scorer(found, numbers)
     else:
-        scores = numpy.zeros(len(corpus.messages))
-        numbers = _shortlist(corpus, found, closeness, is_excluded)
-        if len(numbers):
-            scores[numbers] = corpus.scorer(found, numbers).for_prompt(words, None if closeness is None else closeness[numbers])
-    scores[is_excluded] = 0.0
-    return scores
-
-
-def excluded(corpus: Corpus, query: ContextQuery) -> Array:
-    """Whether each message is empty, or the prompt has it already."""
-    is_excluded = corpus.messages["bytes"] == 0
-    is_excluded[relevance.find(corpus.messages["fingerprint"], query.fingerprints)] = True
-    return is_excluded
+        return []
+    scores = scorer.for_prompt(words, None if closeness is None else closeness[numbers])
+    scores[numpy.isin(numbers, in_prompt) | (corpus.messages["bytes"][numbers] == 0)] = 0.0
+    best: list[int] = numbers[relevance.best_first(scores, CANDIDATES_MAX)].tolist()
+    return best
 
 
 def _closeness(corpus: Corpus, query: ContextQuery, vector_sets: list[VectorSet], vector: Array) -> Array:
@@ -78,12 +76,12 @@ def candidates(
     """With their sizes in bytes, the best first. Leaves out the texts that the prompt already has."""
     if not query.bytes:
         return iter(())
-    is_excluded = excluded(corpus, query)
+    in_prompt = relevance.find(corpus.fingerprints, query.fingerprints)
     closenesses = [_closeness(corpus, query, vector_sets, vector) for vector in vectors.queries_of(meaning)] if meaning else []
-    rankings = [_scores(corpus, topic, closeness, is_excluded) for topic, closeness in zip_longest(topics, closenesses[: len(topics)])]
-    scores = relevance.interleave(rankings, [topic.weight for topic in topics], CANDIDATES_MAX)
+    rankings = [_ranking(corpus, topic, closeness, in_prompt) for topic, closeness in zip_longest(topics, closenesses[: len(topics)])]
+    scores = relevance.interleave(rankings, [topic.weight for topic in topics])
     sizes = corpus.messages["bytes"]
-    return ((corpus.hit(number, scores[number]), int(sizes[number])) for number in relevance.best_first(scores, CANDIDATES_MAX))
+    return ((corpus.hit(number, score), int(sizes[number])) for number, score in scores.items())
 
 
 def background(corpus: Corpus, query: ContextQuery) -> list[Hit]:
@@ -96,7 +94,8 @@ def background(corpus: Corpus, query: ContextQuery) -> list[Hit]:
     is_statement = messages["traits"] & relevance.trait_bit(ASKS) == 0
     is_personal = messages["traits"] & relevance.trait_bit(ABOUT_SPEAKER) != 0
     ranks = 1 + is_statement.astype(int) + (is_statement & is_personal)
-    ranks[excluded(corpus, query)] = 0
+    ranks[messages["bytes"] == 0] = 0
+    ranks[relevance.find(corpus.fingerprints, query.fingerprints)] = 0
     oldest_first = numpy.lexsort((messages["sequence"], messages["time"]))
     ranks = ranks[oldest_first]
     introductions = numpy.flatnonzero(ranks >= max(ranks.max(), 1))[:INTRODUCTIONS_MAX].tolist()

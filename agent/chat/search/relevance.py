@@ -6,6 +6,7 @@ share of the words of those just before and after it. With embeddings, its rank 
 
 import os
 from collections.abc import Callable
+from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
 from agent.core import words
@@ -131,14 +132,12 @@ def most_holders(spellings: list[tuple[int, ...]], holders: Callable[[Array], Ar
     return numpy.maximum.reduceat(holders([term for word in spellings for term in word]), sizes.cumsum() - sizes)
 
 
-def interleave(rankings: list[Array], weights: list[float], limit: int) -> Array:
-    """Scores that merge the best of several rankings of the same texts. Each gets places in proportion to its weight."""
-    if len(rankings) == 1:
-        return rankings[0]
-    merged = numpy.zeros(len(rankings[0]))
-    for scores, weight in zip(rankings, weights, strict=True):
-        best = best_first(scores, limit)
-        merged[best] = numpy.maximum(merged[best], weight / numpy.arange(1, len(best) + 1))
+def interleave(rankings: list[list[int]], weights: list[float]) -> dict[int, float]:
+    """Scores that merge several rankings of the same texts, the best first. Each gets places in proportion to its weight."""
+    scored = [(weight / rank, text) for texts, weight in zip(rankings, weights, strict=True) for rank, text in enumerate(texts, 1)]
+    merged: dict[int, float] = {}
+    for score, text in sorted(scored, key=itemgetter(0), reverse=True):
+        merged.setdefault(text, score)
     return merged
 
 
@@ -283,7 +282,7 @@ class Scorer:
 
 def best_first(scores: Array, limit: int | None = None) -> list[int]:
     """The indexes of the scores above 0. Of equal ones, the later comes first."""
-    found = numpy.flatnonzero(scores)
+    found = numpy.flatnonzero(scores > 0)
     if limit is not None and 0 < limit < len(found):
         found = found[scores[found] >= numpy.partition(scores[found], -limit)[-limit]]
     order: list[int] = found[scores[found].argsort(kind="stable")[::-1][:limit]].tolist()

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from agent.core.words import Word, asks, query_words, sentences_of
 
-SHORT_LENGTH_MAX: Final = 300
+SHORT_BYTES_MAX: Final = 300
 CLOSING_LENGTH: Final = 120
 QUESTIONS_MAX: Final = 4
 WORDS_MAX: Final = 512
@@ -31,7 +31,7 @@ def _closing(sentences: list[str]) -> str:
 
 def topics_of(text: str) -> list[Topic]:
     """The most important first. A long message has three: its questions, its last sentences, and the whole."""
-    sentences = sentences_of(text) if len(text) > SHORT_LENGTH_MAX else []
+    sentences = sentences_of(text) if len(text.encode()) > SHORT_BYTES_MAX else []
     if len(sentences) < 2:
         return [Topic(text, query_words(text, WORDS_MAX), 1.0)]
     questions = [sentence for sentence in sentences if asks(sentence)]

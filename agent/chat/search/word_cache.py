@@ -18,10 +18,12 @@ from agent.documents.keys import DocumentKey
 
 if TYPE_CHECKING:
     from agent.chat.search.corpus import Corpus
+    from agent.chat.search.postings import Searched
 
 LOADING_WAIT_S: Final = 0.2
 """If a corpus takes longer to load, searches meanwhile read the pages of their own terms."""
-STEP_CONVERSATIONS: Final = 128
+STEP_WORDS: Final = 100_000
+"""Loading in steps bounds its memory, and lets other users' reads in between."""
 REPLACED_ROWS_MIN: Final = 8192
 """A corpus is loaded again when its replaced rows exceed this and its messages."""
 
@@ -34,6 +36,20 @@ class _Entry:
     changed: set[DocumentKey] = field(default_factory=set)
     updating: asyncio.Lock = field(default_factory=asyncio.Lock)
     created_at: float = field(default_factory=time.monotonic)
+
+
+def _steps(searched: "list[Searched]") -> "Iterator[list[Searched]]":
+    step = []
+    words = 0
+    for one in searched:
+        step.append(one)
+        words += one.segment.words
+        if words >= STEP_WORDS:
+            yield step
+            step = []
+            words = 0
+    if step:
+        yield step
 
 
 class WordCache:
@@ -105,20 +121,32 @@ class WordCache:
             self.entries.drop(scope)
 
     async def _load(self, scope: Scope) -> None:
-        from agent.chat.search.corpus import Corpus
+        from agent.chat.search.corpus import Corpus, estimated_size
 
         entry = self.entries.peek(scope)
         if entry is None or entry.loading is not asyncio.current_task():
             return
         with self._dropping_on_failure(scope):
+            searched = (await self._search.segments(await self._conversations(scope), [], [])).value
+            if estimated_size(searched) > self.entries.capacity:
+                return
             corpus = Corpus()
-            keys = await self._conversations(scope)
-            for start in range(0, len(keys), STEP_CONVERSATIONS):
-                corpus = await self._updated(corpus, keys[start : start + STEP_CONVERSATIONS], None)
-                if corpus.size > self.entries.capacity or self.entries.peek(scope) is not entry:
+            for step in _steps(searched):
+                if self.entries.peek(scope) is not entry:
                     return
+                corpus = await self._extended(corpus, scope, step, entry.changed)
             entry.corpus = corpus
             self.entries.resize(scope, entry, corpus.size)
+
+    async def _extended(self, corpus: "Corpus", scope: Scope, searched: "list[Searched]", changed: set[DocumentKey]) -> "Corpus":
+        """With all postings of these segments. The conversation of one that is not stored counts as changed."""
+        from agent.chat.search import postings
+
+        read = partial(postings.read, segments=[one.segment for one in searched], wanted=postings.Wanted(None, []))
+        (pages,) = await self._scanner.run([scope.partition], read)
+        changed.update(one.key for one in searched if one.segment.name not in pages)
+        found = [one._replace(pages=pages[one.segment.name]) for one in searched if one.segment.name in pages]
+        return await asyncio.to_thread(corpus.updated, [], found)
 
     async def _update(self, scope: Scope, entry: _Entry) -> None:
         async with entry.updating:
@@ -129,7 +157,8 @@ class WordCache:
             with self._dropping_on_failure(scope):
                 corpus = entry.corpus = await self._updated(entry.corpus, keys, None)
                 self.entries.resize(scope, entry, corpus.size)
-                if corpus.replaced_rows > max(len(corpus.messages), REPLACED_ROWS_MIN):
+                is_wasteful = corpus.replaced_rows > max(len(corpus.messages), REPLACED_ROWS_MIN)
+                if is_wasteful or corpus.size > self.entries.capacity:
                     self.entries.drop(scope)
 
     async def _conversations(self, scope: Scope) -> list[DocumentKey]:

@@ -97,6 +97,7 @@ def test_later_mentions_follow_a_quoted_statement(ann, question, fact, change, c
 
 def test_the_index_in_memory_agrees_with_the_stored_one(ann, monkeypatch):
     monkeypatch.setattr(message_indexer, "SEGMENT_ENTRIES_MAX", 5)
+    monkeypatch.setattr(word_cache, "STEP_WORDS", 8)
     monkeypatch.setattr(corpus, "RUN_POSTINGS_MAX", 40)
     monkeypatch.setattr(word_cache, "REPLACED_ROWS_MIN", 60)
     random, nouns = Random(1), ["wolf", "ale", "sword", "moon", "oak"]

@@ -13,6 +13,7 @@ from agent.cli.commands.documents import _storage_lines
 from pilotfish import Sidecar
 from tests.harness.agent import AgentProcess
 from tests.harness.completions import ScriptedModel
+from tests.harness.documents.regions import DocumentRegions
 from tests.harness.embeddings import EmbeddingServer, embed_concepts
 from tests.harness.postgres.server import PostgresServer
 from tests.harness.wait import wait_until
@@ -249,7 +250,7 @@ def test_words_still_match_while_the_server_is_down(tmp_path, server, fault):
         server.status_for = lambda texts: 200
         server.is_responding.set()
         wait_until(lambda: len(owner.quoted("ann")) == 3, "the recovery")
-        assert not owner.status()["error"]
+        wait_until(lambda: owner.quoted("ann") and not owner.status()["error"], "the end of the error")
 
 
 def test_a_refused_text_holds_up_no_other_and_is_not_logged(tmp_path, server):
@@ -296,3 +297,32 @@ def test_postgres_stores_and_removes_vectors(tmp_path, server, is_partitioned):
         assert not owner.found("ann", "home")
         assert owner.status()["embedded"] == 1102 + is_partitioned
         assert not owner.agent.get("/status")["documents"]["failures"]
+
+
+@pytest.mark.slow
+def test_each_region_embeds_what_both_have_written_and_a_new_owner_goes_on(tmp_path, server):
+    sections = server.added_to({"api": {"timeout": "60s"}})
+    with (
+        PostgresServer() as database,
+        DocumentRegions(tmp_path, "eu", "us", "us-2", "us-client", postgres={"us": database.url()}, **sections) as regions,
+    ):
+        europe, america = (Owner(regions.agents[name], regions.client(name), server, tmp_path / name) for name in ("eu", "us-client"))
+        users = [f"user{number}" for number in range(6)]
+
+        def finds(owner, text, expected):
+            return all(set(owner.found(user, text)) == expected for user in users)
+
+        for writer, text in ((europe, "A fine vessel"), (america, CHANGE), (europe, "A fine boat")):
+            for user in users:
+                writer.mira.add_message(f"{user}/1", user, text, id=text)
+        for owner in (europe, america):
+            wait_until(partial(finds, owner, "ship", {"A fine vessel", "A fine boat"}), "the vectors")
+            wait_until(partial(finds, owner, "home", {CHANGE}), "the vectors")
+        regions.agents["us-2"].stop()
+        for user in users:
+            america.mira.add_message(f"{user}/1", user, "My sibling")
+        wait_until(partial(finds, america, "family", {"My sibling"}), "the new owner's vectors")
+        wait_until(lambda: europe.vector_count() == 4 * len(users), "the other region's vectors")
+        america.mira.delete_message(f"{users[0]}/1", CHANGE)
+        america.sidecar.documents.erase(users[1])
+        wait_until(lambda: europe.stored_vectors() == 4 * len(users) - 5, "the removal")
