@@ -318,7 +318,7 @@ _REPLIES: Final = (
         "personas/{name}/stream",
         "replies.write",
         summary="Add tokens to a streaming message, or end it",
-        query=for_browsers(*CONSISTENCY, *REPLY),
+        query=for_browsers(*CONSISTENCY, *REPLY, Parameter("wait", "While nobody watches, respond only when further tokens are wanted")),
         body=model.ReplyTokens,
         response=responses.ReplyStatus,
         access=rules.write_persona,

@@ -87,8 +87,11 @@ class ReplyContinued(Served):
 
 
 class ReplyStatus(TypedDict):
+    """Tokens that were sent with `wait` get `watched`. If it is false, send the next ones at once, and again with `wait`."""
+
     status: Literal["streaming", "complete", "stopped", "interrupted"]
     session: NotRequired[str]
+    watched: NotRequired[bool]
 
 
 class ReplyText(ReplyStatus):

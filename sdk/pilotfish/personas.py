@@ -223,7 +223,10 @@ class Persona:
         return self._writer(conversation, start, idle_timeout_s)
 
     def _writer(self, conversation: str, start: Callable[[], Awaitable[dict[str, Any]]], idle_timeout_s: float) -> ReplyWriter:
-        async def post(tokens: dict[str, Any], **reply: str) -> dict[str, Any]:
+        async def post(tokens: dict[str, Any], wait: str = "", **reply: str) -> dict[str, Any]:
+            if wait:
+                query = {"conversation": conversation, **reply, **level_options(self._consistency)}
+                return await self._documents.request("POST", self._path("stream"), query, tokens, collection=COLLECTION, wait_s=float(wait))
             if await self._documents.offer_tokens(tokens, persona=self.name, conversation=conversation, **reply):
                 return {"status": STREAMING}
             return await self._request("POST", "stream", tokens, conversation=conversation, **reply)

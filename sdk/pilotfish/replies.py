@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import math
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import suppress
@@ -10,11 +11,13 @@ from functools import partial
 from typing import Any, Final, Self
 
 from pilotfish.conversations import ConversationChange, Message
-from pilotfish.errors import AgentUnreachable, Conflict, NotFound, OutcomeUnknown, SidecarError, TooLarge, Unavailable
+from pilotfish.errors import AccessDenied, AgentUnreachable, Conflict, NotFound, OutcomeUnknown, SidecarError, TooLarge, Unavailable
 from pilotfish.parts import Part, joined, last_pieces, length_of
 
 HEARTBEAT_S: Final = 2.0
 """The agent interrupts a reply after 10 seconds without a request."""
+HOLD_S: Final = 5.0
+"""While nobody watches, the agent may hold a request this long. It responds when it wants the tokens that were written meanwhile."""
 RETRY_S: Final = 0.2
 PIECE_LENGTH_MAX: Final = 65_536
 """The agent's limit for the text in one request."""
@@ -72,6 +75,10 @@ class ReplyWriter:
         self._acknowledged_text = 0
         self._acknowledged_parts = 0
         self._is_closed = False
+        self._offer_hold_at = 0.0
+        """Until then, tokens are sent as they come."""
+        self._held: asyncio.Future[Page] | None = None
+        self._part_added: asyncio.Future[Any] | None = None
         self._has_news = asyncio.Event()
         self._has_ended = asyncio.Event()
         self._sender: asyncio.Task[None] | None = None
@@ -119,6 +126,8 @@ class ReplyWriter:
         copy = json.loads(json.dumps(dict(part), allow_nan=False))
         self._begin_write()
         self._add_piece({**copy, "at": len(self.text)})
+        if self._part_added is not None and not self._part_added.done():  # a tool's effect must be known even if this process dies
+            self._part_added.set_result(None)
         return self.status == STREAMING
 
     async def wait_ended(self) -> str:
@@ -178,8 +187,12 @@ class ReplyWriter:
             if not self._is_closed:
                 await self._send_patiently(fields, time.monotonic() + patience_s)
                 self._is_closed = True
+                if self._held is not None:  # the end has released it, and cancelling it would close its connection
+                    await asyncio.wait([self._held], timeout=RETRY_S)
         finally:
             self._has_ended.set()
+            if self._held is not None:
+                self._held.cancel()
         return self.status
 
     async def _send_patiently(self, fields: Page, deadline: float) -> None:
@@ -217,8 +230,16 @@ class ReplyWriter:
             has_everything = (text_end, parts_end) == (len(self.text), self._parts_length)
             is_last = has_everything and not (pieces and fields)  # a part and a payload may not fit one request
             body = self._body(text_end, pieces) | (fields if is_last else {})
+            may_hold = is_last and not fields and time.monotonic() >= self._offer_hold_at
             try:
-                self.status = (await self._post(body, id=self.id, alternative=self.alternative))["status"]
+                response = await (self._post_and_wait(body) if may_hold else self._post(body, id=self.id, alternative=self.alternative))
+                if response is None:
+                    return
+                self.status = response["status"]
+            except AccessDenied:
+                if not may_hold:
+                    raise
+                self._offer_hold_at = math.inf  # the browser listener of version 0.5 refuses the offer
             except NotFound:
                 self.status = "deleted"
             except Conflict:  # a new owner has only the last checkpoint
@@ -230,6 +251,24 @@ class ReplyWriter:
                 self._acknowledged_parts = parts_end
                 if is_last:
                     return
+
+    async def _post_and_wait(self, body: Page) -> Page | None:
+        """Send tokens, and let the agent hold the response while it has no use for more. There is none if a part is added first."""
+        wait = f"{min(HOLD_S, self._idle_timeout_s):.3f}"
+        self._held = asyncio.ensure_future(self._post(body, id=self.id, alternative=self.alternative, wait=wait))
+        self._held.add_done_callback(lambda held: held.cancelled() or held.exception())
+        self._part_added = asyncio.get_running_loop().create_future()
+        await asyncio.wait([self._held, self._part_added], return_when=asyncio.FIRST_COMPLETED)
+        if not self._held.done():
+            return None
+        response = self._held.result()
+        if "watched" not in response:  # an agent before version 0.6 wants every token
+            self._offer_hold_at = math.inf
+        elif response["watched"]:
+            self._offer_hold_at = time.monotonic() + HEARTBEAT_S
+        else:
+            self._has_news.set()
+        return response
 
     def _body(self, text_end: int, pieces: list[Part]) -> Page:
         """It omits unused fields, which an agent of version 0.4 would refuse."""

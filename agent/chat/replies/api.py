@@ -113,16 +113,23 @@ class ReplyApi:
         fitting = within_limits(tokens, output)
         self._replies.write(reply, fitting)
         if fitting.end is None and reply.is_streaming:
-            return {"status": STREAMING}
+            return await self._acknowledge(call, reply)
         response = await self._end(call, reply, partial(reply_model.ended, last=fitting), may_withdraw=fitting.end == INTERRUPTED)
         if fitting is not tokens:
             raise ApiError(413, "too_large", _TOO_LONG, UNKNOWN)
         return response
 
+    async def _acknowledge(self, call: Call, reply: Reply) -> Response:
+        """A writer that offers to wait gets its response only when further tokens are wanted. Its next request finds out about an end."""
+        if "wait" not in call.plan.parameters:
+            return {"status": STREAMING}
+        return {"status": STREAMING, "watched": await self._replies.hold_writer(reply, min(wait_time(call), call.plan.timeout_s))}
+
     async def stop(self, call: Call) -> Response:
         reply = await self._reply(call)
         if reply.is_streaming and not call.plan.text("alternative"):  # the session may have selected another in a different region
             reply = await self._load(call, reply.key._replace(alternative=""))
+        await self._replies.catch_up(reply, call.plan.timeout_s / 2)  # the user may have seen the tokens on the writer's own response
         if not reply.is_streaming:
             return {"status": _status_of(reply.stored.version)}
         return await self._end(call, reply, reply_model.stopped)
@@ -141,7 +148,8 @@ class ReplyApi:
     async def follow(self, call: Call) -> Response:
         offset, parts_offset = parse_cursor(call.plan.text("after"))
         reply = await self._reply(call)
-        await self._replies.wait(reply, offset, parts_offset, wait_time(call))
+        async with self._replies.watching(reply, offset, call.plan.timeout_s / 2):
+            await self._replies.wait(reply, offset, parts_offset, wait_time(call))
         if reply.is_deleted:
             raise _not_found(reply.key)
         if reply.is_streaming and not reply.is_abandoned:

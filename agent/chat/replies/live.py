@@ -8,6 +8,9 @@ The stored message decides when a reply ends, so a stop, an edit, a deletion or 
 The owner in another replica keeps a copy while it has readers: it asks for tokens by broadcast, each second and from the length that it
 has, so a lost broadcast only delays them.
 
+Tokens that nobody reads need not travel. A writer's request may offer to wait, and the owner then holds its response until it wants the
+text: for a reader, a stop or a checkpoint. The writer, which has one request in flight, meanwhile gathers its tokens for the next.
+
 Tokens need no storage, so they flow during an outage. They pause only while a reply's end is being stored, which must include all that
 readers have received, and between a commit that may have deleted the reply and the read that finds out.
 """
@@ -15,8 +18,8 @@ readers have received, and between a commit that may have deleted the reply and 
 import asyncio
 import time
 import traceback
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager, suppress
 from copy import copy
 from functools import partial
 from typing import Final, NamedTuple
@@ -27,13 +30,12 @@ from msgspec import Raw, Struct
 from agent.chat.conversations import conversation_model as conversation
 from agent.chat.conversations.conversation_model import MESSAGES
 from agent.chat.conversations.stored_message import CHECKPOINT_S, SILENCE_S, STREAMING, Alternative, merge_versions
-from agent.chat.personas.model import COLLECTION, CONTENT_LENGTH_MAX, Part, ReplyTokens
+from agent.chat.personas.model import COLLECTION, CONTENT_LENGTH_MAX, MESSAGE_LENGTH_MAX, Part, ReplyTokens
 from agent.chat.replies import reply_model
 from agent.chat.replies.reply_model import Output
 from agent.core.crdt.document import Document
 from agent.core.crdt.editor import Editor
 from agent.core.crdt.partial import Selection
-from agent.core.replication.partitions import partition_of
 from agent.documents.interface.changes import Broadcasts
 from agent.documents.interface.jobs import Write
 from agent.documents.interface.service import Changed, DocumentService, Edit, NotOwnerError, State, Versioned
@@ -43,6 +45,8 @@ from agent.runtime.api.errors import NO, UNKNOWN, ApiError
 TICK_S: Final = 1.0
 INTEREST_S: Final = 5.0
 """How long a reader, or another replica's request for tokens, counts as present."""
+CATCH_UP_S: Final = 1.0
+"""How long a writer may take to send the tokens that it has gathered. After that, the reply goes on with the text that the owner has."""
 OUTAGE_S: Final = 600.0
 """How long after its writer's last request a reply waits in memory for storage to return."""
 Change = Callable[..., Alternative]
@@ -98,8 +102,14 @@ def _find(document: Document, key: ReplyKey) -> Stored | None:
     return Stored(message.author, version, conversation.render(entries), is_selected=version.id == message.selected_id)
 
 
+class Hold:
+    """A writer gathers its tokens until its request is answered, and then sends them in the next."""
+
+    is_released = False
+
+
 class Reply:
-    """Times are those of the event loop."""
+    """A streaming reply in the owner's memory, with its writer's and readers' state. Times are those of the event loop."""
 
     def __init__(self, key: ReplyKey, stored: Stored) -> None:
         self.key = key
@@ -122,6 +132,11 @@ class Reply:
         """Each is called when the output has grown, or the reply may have ended. It must only schedule its work."""
         self.read_until = 0.0
         self.broadcast_until = 0.0
+        self.watchers = 0
+        """The readers that want its tokens, and not only its end."""
+        self.watched_until = 0.0
+        self.hold: Hold | None = None
+        """While it is set, the writer may have more than `output`."""
 
     @property
     def is_streaming(self) -> bool:
@@ -162,7 +177,7 @@ class Reply:
         version = stored.version
         if version.run_number != self.run:
             self.output = Output.of(version)
-            self.written_at = self.unstored_end = None
+            self.written_at = self.unstored_end = self.hold = None
         self.stored = stored
         if not self.is_streaming:
             self.wake()
@@ -209,12 +224,19 @@ class Reply:
         with_output = partial(change, output=copy(self.output))
         return partial(reply_model.update, message_id=self.key.message, written=self.stored.version, change=with_output, now=time.time())
 
+    def release_writer(self) -> None:
+        if self.hold is not None and not self.hold.is_released:
+            self.hold.is_released = True
+            self.wake()
+
     def wake(self) -> None:
         for reader in self.readers:
             reader()
 
 
 class Replies:
+    """Keeps the streaming replies of this agent's partitions in memory, and runs a task for each that stores its checkpoints."""
+
     def __init__(self, service: DocumentService, broadcasts: Broadcasts) -> None:
         self._service = service
         self._broadcasts = broadcasts
@@ -279,8 +301,40 @@ class Replies:
         else:
             self._send(reply, Tokens(0, "", run=reply.run))  # the heartbeat, for which checkpoints cannot stand in an outage
 
+    async def hold_writer(self, reply: Reply, wait_s: float) -> bool:
+        """Keep a writer's request until its next tokens are wanted. Returns True at once if somebody watches. Raises NotOwnerError."""
+        is_watched = reply.watchers > 0 or self._loop.time() < max(reply.watched_until, reply.broadcast_until)
+        hold = reply.hold = None if is_watched else Hold()
+        reply.wake()
+        if hold is not None:
+            await self._wait_until(reply, lambda: hold.is_released or reply.hold is not hold or not reply.is_streaming, wait_s)
+        return is_watched
+
+    async def catch_up(self, reply: Reply, timeout_s: float = CATCH_UP_S) -> None:
+        """Fetch the tokens that the writer has gathered. Raises NotOwnerError."""
+        if (hold := reply.hold) is None:
+            return
+        reply.release_writer()
+        await self._wait_until(reply, lambda: reply.hold is not hold or not reply.is_streaming, min(timeout_s, CATCH_UP_S))
+        if reply.hold is hold:  # the writer may be dead, so nobody else waits for it
+            reply.hold = None
+
+    @asynccontextmanager
+    async def watching(self, reply: Reply, offset: int, timeout_s: float = CATCH_UP_S) -> AsyncIterator[None]:
+        """Within it, the reply has all its text so far, and gets each further token. A reader beyond any text wants only the end."""
+        if offset > MESSAGE_LENGTH_MAX:
+            yield
+            return
+        reply.watchers += 1
+        try:
+            await self.catch_up(reply, timeout_s)
+            yield
+        finally:
+            reply.watchers -= 1
+            reply.watched_until = self._loop.time() + INTEREST_S
+
     async def wait(self, reply: Reply, offset: int, parts_offset: int | None, timeout_s: float) -> None:
-        """Until the text or the parts are longer than their offsets, or the reply has ended. Raises NotOwnerError."""
+        """Wait until the text or the parts are longer than their offsets, or the reply has ended. Raises NotOwnerError."""
 
         def has_news() -> bool:
             return len(reply.output.text) > offset or (parts_offset is not None and reply.output.parts_length > parts_offset)
@@ -288,7 +342,7 @@ class Replies:
         await self._wait_until(reply, lambda: has_news() or not reply.is_streaming or reply.is_abandoned, timeout_s)
 
     async def wait_for_end(self, reply: Reply, timeout_s: float) -> None:
-        """Until the end that is being stored has been stored or refused. Raises ApiError or NotOwnerError."""
+        """Wait until the end that is being stored has been stored or refused. Raises ApiError or NotOwnerError."""
         await self._wait_until(reply, lambda: not reply.is_ending, timeout_s)
         if reply.is_ending:
             raise ApiError(503, "storage_unavailable", "the reply has ended, but document storage has not taken its end yet", NO)
@@ -375,7 +429,7 @@ class Replies:
         now = self._loop.time()
         has_writer = reply.written_at is not None and now < reply.written_at + OUTAGE_S
         has_readers = bool(reply.readers) or now < reply.read_until
-        is_owned = self._service.serves(partition_of(reply.key.document.id))
+        is_owned = self._service.serves(reply.key.document.partition)
         return reply.is_streaming and is_owned and (has_writer or has_readers)
 
     async def _tend_until_changed(self, reply: Reply) -> None:
@@ -395,10 +449,17 @@ class Replies:
             await self._store_end(reply, reply.unstored_end)
         elif reply.written_at is not None and now >= reply.checkpoint_at:
             reply.checkpoint_at = now + CHECKPOINT_S
-            is_silent = now > max(reply.written_at + SILENCE_S, reply.alive_until)
-            change = partial(reply_model.checkpoint, now=time.time(), is_silent=is_silent)
-            store = self._store_end if is_silent else self._store
-            await store(reply, change)
+            await self.catch_up(reply)
+            await self._checkpoint(reply)
+
+    async def _checkpoint(self, reply: Reply) -> None:
+        """Store the text so far. If the writer has fallen silent, that ends the reply."""
+        if reply.written_at is None or not reply.is_streaming:
+            return
+        is_silent = self._loop.time() > max(reply.written_at + SILENCE_S, reply.alive_until)
+        change = partial(reply_model.checkpoint, now=time.time(), is_silent=is_silent)
+        store = self._store_end if is_silent else self._store
+        await store(reply, change)
 
     async def _store(self, reply: Reply, change: Change) -> None:
         await self._service.write(reply.key.document, Write(reply.edit(change), selection=reply.key.selection(), unlimited=True))
@@ -448,4 +509,5 @@ class Replies:
                 reply.extend(tokens.offset, tokens.text, tokens.parts_offset, msgspec.json.decode(tokens.parts))
         elif reply.written_at is not None:
             reply.broadcast_until = self._loop.time() + INTEREST_S
+            reply.release_writer()
             self._send_from(reply, tokens.offset, tokens.parts_offset)

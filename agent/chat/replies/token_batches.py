@@ -13,11 +13,11 @@ from typing import Annotated, Final
 from msgspec import Meta, Struct
 from msgspec.json import Decoder, encode
 
+from agent.chat.personas import ids
 from agent.chat.personas.model import ReplyTokens
 from agent.chat.replies.live import Replies
 from agent.chat.replies.reply_tokens import is_plain_addition, spread_key
 from agent.core.access import RequiredGrant
-from agent.core.replication.partitions import partition_of
 from agent.documents.interface.owners import Forwarder, Operation
 from agent.runtime.api.bodies import Body
 from agent.runtime.api.call import Call
@@ -57,7 +57,7 @@ async def _write(forwarder: Forwarder, call: Call, batch: TokenBatch) -> TokensA
     deadline = asyncio.get_running_loop().time() + OWNER_WAIT_S
     by_partition: dict[int, list[int]] = defaultdict(list)
     for index, reply in enumerate(batch.replies):
-        by_partition[partition_of(reply.conversation)].append(index)
+        by_partition[ids.home_partition(reply.conversation)].append(index)
 
     async def write_share(partitions: list[int]) -> None:
         indexes = [index for partition in partitions for index in by_partition[partition]]
@@ -79,11 +79,11 @@ def serve_batches(forwarder: Forwarder, replies: Replies) -> None:
 
 async def _write_here(forwarder: Forwarder, replies: Replies, share: bytes, peer: str) -> list[bool]:
     items = _BATCH.decode(share).replies
-    served = set(filter(forwarder.serves, {partition_of(item.conversation) for item in items}))
+    served = set(filter(forwarder.serves, {ids.home_partition(item.conversation) for item in items}))
 
     def accept(item: AddressedTokens) -> bool:
         reply = replies.get(spread_key(item.persona, item.conversation, item.id, item.alternative))
-        if reply is None or partition_of(item.conversation) not in served or not is_plain_addition(item.tokens, reply):
+        if reply is None or ids.home_partition(item.conversation) not in served or not is_plain_addition(item.tokens, reply):
             return False
         replies.write(reply, item.tokens)
         return True

@@ -18,7 +18,6 @@ from agent.chat.conversations.stored_message import STREAMING
 from agent.chat.personas.request_names import persona_name
 from agent.chat.replies.live import ReplyKey
 from agent.chat.replies.reply_tokens import parse_cursor, spread_key
-from agent.core.replication.partitions import partition_of
 from agent.documents.interface.owners import Forwarder, Notification, Operation
 from agent.documents.interface.routes import wait_time
 from agent.runtime.api import wire
@@ -158,7 +157,7 @@ class TokenFeeds:
 
     async def _hold(self, query: FeedQuery) -> bool:
         async with asyncio.timeout(query.hold_s + FIND_OWNER_S):
-            return await self._forwarder.call(partition_of(query.key.document.id), FOLLOW, query, self._loop.time() + FIND_OWNER_S)
+            return await self._forwarder.call(query.key.document.partition, FOLLOW, query, self._loop.time() + FIND_OWNER_S)
 
     def _on_pages(self, pages: list[TokenPage]) -> None:
         for page in pages:

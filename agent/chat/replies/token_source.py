@@ -12,7 +12,6 @@ from agent.chat.conversations.stored_message import STREAMING
 from agent.chat.replies.live import Replies, Reply
 from agent.chat.replies.reply_tokens import page_of, parse_cursor
 from agent.chat.replies.token_feeds import FOLLOW, PAGES, UNSENT_BYTES_MAX, FeedQuery, TokenPage
-from agent.core.replication.partitions import partition_of
 from agent.documents.interface.owners import Forwarder
 from agent.runtime.api import wire
 
@@ -25,7 +24,7 @@ class _Follower:
         self._run = reply.run
         self._feed = query.feed
         self._cursor = query.after
-        self._offset, self._parts_offset = parse_cursor(query.after)
+        self.offset, self._parts_offset = parse_cursor(query.after)
 
     def next_page(self) -> TokenPage | None:
         """None if there is nothing new, or the feed has ended."""
@@ -35,16 +34,16 @@ class _Follower:
             return None
         length, parts_length = reply.output.lengths
         has_parts = self._parts_offset is not None and parts_length > self._parts_offset
-        if length <= self._offset and not has_parts:
+        if length <= self.offset and not has_parts:
             return None
-        page = page_of(reply.output, self._offset, self._parts_offset)
+        page = page_of(reply.output, self.offset, self._parts_offset)
         json = wire.to_json({"status": STREAMING, **page})
         if len(json) > UNSENT_BYTES_MAX:
             self.ended.set()
             return None
         after = self._cursor
         self._cursor = str(page["cursor"])
-        self._offset = max(self._offset, length)
+        self.offset = max(self.offset, length)
         if has_parts:
             self._parts_offset = parts_length
         return TokenPage(self._feed, after, self._cursor, json)
@@ -60,13 +59,14 @@ class TokenSource:
 
     async def _follow(self, query: FeedQuery, peer: str) -> bool:
         reply = self._replies.get(query.key)
-        if reply is None or not self._forwarder.serves(partition_of(query.key.document.id)):
+        if reply is None or not self._forwarder.serves(query.key.document.partition):
             return False
         follower = _Follower(reply, query, peer)
-        self._on_change(follower)
-        with self._replies.reading(reply, partial(self._on_change, follower)), suppress(TimeoutError):
-            async with asyncio.timeout(query.hold_s):
-                await follower.ended.wait()
+        async with self._replies.watching(reply, follower.offset):
+            self._on_change(follower)
+            with self._replies.reading(reply, partial(self._on_change, follower)), suppress(TimeoutError):
+                async with asyncio.timeout(query.hold_s):
+                    await follower.ended.wait()
         self._send_pages()  # they must arrive before the response
         return not follower.ended.is_set()
 

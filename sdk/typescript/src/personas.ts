@@ -138,10 +138,12 @@ export class Persona {
 
   #writer(conversation: string, started: StartedReply, call: CallOptions, options: WriterOptions): ReplyWriter {
     const query = { conversation, id: started.id, alternative: started.alternative ?? started.id };
-    const post = async (json: object): Promise<Pick<ReplyText, "status">> => {
+    const batches = tokenBatches.get(this.#session.transport);
+    const post = async (json: object, hold_s?: number): Promise<Pick<ReplyText, "status" | "watched">> => {
       call.signal?.throwIfAborted();
-      const isAccepted = await tokenBatches.get(this.#session.transport)?.offer(json, { persona: this.name, ...query });
-      return isAccepted ? { status: "streaming" } : this.#send("POST", "stream", { ...call, query, json });
+      const wait_s = batches && hold_s; // a browser has few connections, so it does not wait
+      const isAccepted = !wait_s && (await batches?.offer(json, { persona: this.name, ...query }));
+      return isAccepted ? { status: "streaming" } : this.#send("POST", "stream", { ...call, query, json, wait_s });
     };
     const waitForEnd = async (signal: AbortSignal) => {
       const pages = this.#replyPages(query, BEYOND_ANY_TEXT, signal);

@@ -8,6 +8,8 @@ import { sleep } from "./transport.js";
 
 /** The agent interrupts a reply after 10 seconds without a request. */
 const HEARTBEAT_S = 2;
+/** While nobody watches, the agent may hold a request this long. It responds when it wants the tokens that were written meanwhile. */
+const HOLD_S = 5;
 const RETRY_S = 0.2;
 const IDLE_TIMEOUT_S = 600;
 /** How long the end of a reply is retried in an outage. The writer may have the only copy of its text. */
@@ -21,6 +23,7 @@ type ReplyTokens = Body<"/v1/personas/{name}/stream", "post">;
 type LastFields = Pick<ReplyTokens, "end" | "payload" | "metadata">;
 type Outcome = { payload?: object; metadata?: Record<string, unknown> };
 export type ReplyStatus = Result<"/v1/personas/{name}/stream", "post">["status"] | "deleted";
+type Acknowledgement = { status: ReplyStatus; watched?: boolean };
 export type StartedReply = { id: string; alternative?: string; run?: number; content?: string; parts?: Piece[] };
 
 export interface WriterOptions {
@@ -29,7 +32,7 @@ export interface WriterOptions {
 }
 
 interface Requests {
-  post(tokens: ReplyTokens): Promise<{ status: ReplyStatus }>;
+  post(tokens: ReplyTokens, wait_s?: number): Promise<Acknowledgement>;
   /** Settles when the reply has ended. */
   waitForEnd(signal: AbortSignal): Promise<void>;
 }
@@ -42,9 +45,13 @@ class Sender {
   text: string;
   readonly pieces: Piece[];
   readonly ended = new AbortController();
+  /** Stops waiting for a response that the agent holds. */
+  leaveHold = () => {};
   #acknowledged: typeof NOTHING;
   #writtenAt = now();
   #hasNews = new AbortController();
+  /** Until then, tokens are sent as they come. */
+  #offerHoldAt = 0;
   #isEnding = false;
   #isClosed = false;
   #isListening = false;
@@ -83,6 +90,7 @@ class Sender {
     const fields = { end: this.status === "streaming" ? end : "interrupted", payload, metadata } as LastFields;
     this.#isEnding = true;
     this.#hasNews.abort(null);
+    this.leaveHold();
     await this.#sending;
     try {
       if (this.#error instanceof TooLarge) throw this.#error; // the agent has ended the reply, without the rest of the text
@@ -134,8 +142,12 @@ class Sender {
       const isLast = hasEverything && !(batch.length && fields.end); // a part and a payload may not fit one request
       // An agent of version 0.4 would refuse these fields.
       const parts = this.pieces.length ? { parts: joined([], batch), parts_offset: partsOffset } : {};
+      const tokens = { ...(isLast ? fields : {}), ...parts, run: this.#run, offset, text };
+      const mayHold = isLast && !fields.end && !this.#isEnding && now() >= this.#offerHoldAt;
       try {
-        this.status = (await this.requests.post({ ...(isLast ? fields : {}), ...parts, run: this.#run, offset, text })).status;
+        const response = await (mayHold ? this.#postAndWait(tokens) : this.requests.post(tokens));
+        if (!response) return;
+        this.status = response.status;
         this.#acknowledged = {
           units: units + text.length,
           offset: offset + codePoints(text),
@@ -149,6 +161,19 @@ class Sender {
         this.#acknowledged = NOTHING; // a new owner has only the last checkpoint
       }
     }
+  }
+
+  /** Send tokens, and let the agent hold the response while it has no use for more. There is none after `leaveHold`. */
+  async #postAndWait(tokens: ReplyTokens): Promise<Acknowledgement | undefined> {
+    const response = await new Promise<Acknowledgement | undefined>((resolve, reject) => {
+      this.leaveHold = () => resolve(undefined);
+      this.requests.post(tokens, Math.min(HOLD_S, this.idle_timeout_s)).then(resolve, reject);
+    });
+    if (!response) return undefined;
+    if (response.watched === undefined) this.#offerHoldAt = Infinity; // an agent before version 0.6 wants every token
+    else if (response.watched) this.#offerHoldAt = now() + HEARTBEAT_S;
+    else this.#hasNews.abort(null);
+    return response;
   }
 
   /** As many pieces as fit one request. */
@@ -231,6 +256,7 @@ export class ReplyWriter {
     }
     this.#sender.beginWrite();
     this.#sender.pieces.push({ ...copy, at: codePoints(this.text) });
+    this.#sender.leaveHold(); // a tool's effect must be known even if this process dies
     this.#isReasoning = copy.type === "reasoning";
     return this.status === "streaming";
   }

@@ -141,10 +141,12 @@ def test_the_sdk_gathers_the_tokens_of_its_replies(agent):
             mira = sidecar.persona("mira")
             replies = {user: mira.stream_message(f"{user}/chat", "mira", id="r") for user in "ghijklmn"}
             await asyncio.gather(*map(stack.enter_async_context, replies.values()))
-            for user, reply in replies.items():
-                reply.write(user)
-            for user in replies:
-                assert await anext(mira.follow_message(f"{user}/chat", "r")) == user
+            followers = {user: mira.follow_message(f"{user}/chat", "r") for user in replies}
+            for _ in range(20):  # a reply's first request finds out whether anybody watches
+                for user, reply in replies.items():
+                    reply.write(user)
+                for user, follower in followers.items():
+                    assert await anext(follower) == user
 
     batches = []
     post = Transport._post_tokens

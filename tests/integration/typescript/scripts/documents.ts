@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { subscribe, unsubscribe } from "node:diagnostics_channel";
 import { after, test } from "node:test";
 import { setFlagsFromString } from "node:v8";
 import { runInNewContext } from "node:vm";
@@ -175,6 +176,31 @@ test("a page sees a streamed reply, and stops it", async () => {
   await see(poem);
   await watch.return();
   dee.close();
+});
+
+test("unwatched tokens stay with the writer until a reader or a stop needs them", async () => {
+  const bard = sidecar.persona("quiet");
+  const sent: string[] = [];
+  const count = (message: unknown) => sent.push((message as { request: { method: string; path: string } }).request.method);
+  async function writeSlowly(id: string) {
+    const reply = await bard.streamMessage("hal/1", "quiet", { id });
+    assert.ok(!reply.signal.aborted); // waiting for the end is not watching
+    for (let token = 0; token < 30; token++) await new Promise((resolve) => setTimeout(resolve, reply.write("la ") ? 30 : 0));
+    return reply;
+  }
+  const began = performance.now();
+  subscribe("http.client.request.start", count);
+  const read = await writeSlowly("read");
+  unsubscribe("http.client.request.start", count);
+  const posts = sent.filter((method) => method === "POST").length;
+  assert.ok(posts >= 2 && posts <= 3 + (performance.now() - began) / 3000, `${posts} requests`);
+  const pieces = bard.followMessage("hal/1", "read");
+  assert.equal((await pieces.next()).value, read.text);
+  await pieces.return();
+  await read.finish();
+  const stopped = await writeSlowly("stopped");
+  assert.deepEqual([await bard.stopMessage("hal/1", "stopped"), await stopped.finish()], ["stopped", "stopped"]);
+  assert.deepEqual((await bard.history("hal/1")).map(({ content }) => content), [read.text, stopped.text]);
 });
 
 test("parts, the abort signal, continuing and abandoned writers", async () => {
