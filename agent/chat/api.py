@@ -48,6 +48,8 @@ def _adjust(editor: Editor, group: tuple[str, ...], changes: dict[str, float]) -
 
 
 class PersonaApi:
+    """Handles the routes of memories, emotions and relationships."""
+
     def __init__(self, requests: ChatRequests, memories: Memories, recall: Recall, relationships: Relationships) -> None:
         self._requests = requests
         self._service = requests.service

@@ -28,7 +28,7 @@ class Removal(NamedTuple):
 
     @classmethod
     def of(cls, document: Document, change: Change | None) -> "Removal | None":
-        """None for an edit, after which no message is gone."""
+        """The messages that a change has removed. None for an edit, after which no message is gone."""
         if change is None or change.removed_events is None or not document.exists:
             return cls(None, is_retention=False)
         written = {entry.key for entry in change.adds if entry.kind == Kind.LOG}
@@ -37,6 +37,8 @@ class Removal(NamedTuple):
 
 
 class PersonaIndex(CollectionIndex[Replica]):
+    """Keeps the terms of memories, the ranks of conversations and their search index in step with each change."""
+
     version = f"w{words.VERSION}or"  # the owners and the recency of conversations are indexed
     keeps_vectors = False
     """Set while messages are embedded. Retention then spares the vectors of the messages that stay."""

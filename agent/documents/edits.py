@@ -20,7 +20,10 @@ class Edit(Struct, frozen=True, array_like=True, gc=False):
 
 
 def edit_of(change: Change, document: Document, added: list[Entry], removed: list[EntryId]) -> Edit | None:
-    """None unless the change alone tells what became of everything that it touched. `document` is the result of applying it."""
+    """Make a change into an edit that watchers can show without a read.
+
+    None unless the change alone tells what became of everything that it touched. `document` is the result of applying it.
+    """
     removed_events = change.removed_events or []
     is_applied_in_full = len(added) == len(change.adds) and len(removed) == len(change.removes)
     removes_only_events = len(removed) == len(removed_events)

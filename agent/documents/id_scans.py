@@ -40,7 +40,7 @@ def between(source: Source, collection: str, first: str, end: str) -> list[str]:
 
 
 def has_stored(source: Source, collection: str, name: str) -> bool:
-    """Also true of a deleted document."""
+    """Whether the document has a row, which a deleted one keeps."""
     return bool(between(source, collection, name, name + _LOWEST))
 
 

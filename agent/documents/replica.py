@@ -148,14 +148,14 @@ class Replica(ABC):
 
     @abstractmethod
     def query(self, statement: str, *parameters: object) -> list[Row]:
-        """Sees the current batch's writes."""
+        """Run a statement that also sees the current batch's writes."""
 
     @abstractmethod
     def execute(self, statement: str, *parameters: object) -> None: ...
 
     @abstractmethod
     def begin(self) -> None:
-        """Call before the batch's first change."""
+        """Join the batch's transaction. Call it before the first change."""
 
     @abstractmethod
     def document(self, key: DocumentKey) -> Document:

@@ -24,7 +24,7 @@ BUILT_IN: Final[dict[str, Callable[[list[Any]], Any]]] = {"latest": lambda value
 
 
 def load_resolver(name: str) -> Callable[[list[Any]], Any]:
-    """Raises ValueError."""
+    """Find a resolver by its built-in name, its entry point or `module:function`. Raises ValueError."""
     if name in BUILT_IN:
         return BUILT_IN[name]
     from importlib.metadata import entry_points  # slow to import

@@ -30,12 +30,12 @@ class Reader:
         return self._database.query(statement.replace("$", self._prefix).format(scope=self._scope), *parameters)
 
     def has_index(self, name: str) -> bool:
-        """`name` lacks the format's prefix."""
+        """Whether the database has a complete index. `name` lacks the format's prefix."""
         return self._database.has_index(self._prefix.removeprefix("@") + name)
 
 
 class Scanner:
-    """Threads and connections start with the first scan that needs them."""
+    """Runs scans on a few threads with their own connections. Threads and connections start with the first scan that needs them."""
 
     def __init__(self, service: DocumentService, databases: Sequence[Database]) -> None:
         self._service = service
@@ -85,7 +85,7 @@ class Scanner:
         return scan(Reader(self._connections[key], partitions))
 
     def close(self) -> None:
-        """Blocks until the running scans have ended."""
+        """Wait for the running scans, and close the connections."""
         for pool in (self._quick, self._slow):
             pool.shutdown(cancel_futures=True)
         for connection in self._connections.values():

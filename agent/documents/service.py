@@ -144,7 +144,7 @@ class DocumentService:
 
     @property
     def may_share_partitions(self) -> bool:
-        """Also true while a shared database has never been reached."""
+        """Whether other agents may own partitions of this store. That includes a shared database that has never been reached."""
         return self.database.shared and not self.state.has_single_log
 
     @property
@@ -164,7 +164,7 @@ class DocumentService:
         return time.monotonic() < self.others_work_until and self.is_impaired
 
     def watch_outage(self) -> None:
-        """Call once a second. It counts calls, so that a stall of this agent is not taken for an outage."""
+        """Count how long storage has been failing. Call it once a second: a stall of this agent is then not taken for an outage."""
         is_failing = bool(self.state.down) or not self.health.works
         self._outage_polls = self._outage_polls + 1 if is_failing else 0
 
@@ -298,7 +298,7 @@ class DocumentService:
         return result
 
     async def write(self, key: DocumentKey, write: Write, partition: int | None = None) -> Versioned[None]:
-        """Returns once the change is durable."""
+        """Commit a write, and return once it is durable. It waits while the document is being deleted."""
         if write.edit is Editor.delete:
             return await self.transact(key, partial(deletion.delete, key=key, write=write), Need(key, Selection(), write.request))
         deadline = self._loop.time() + DELETION_WAIT_S

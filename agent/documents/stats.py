@@ -1,14 +1,18 @@
 """Counters behind the document metrics, and the status report."""
 
+import threading
+import time
+import traceback
 from collections import Counter, deque
-from typing import Final, Literal, NotRequired, TypedDict
+from typing import Final, Literal, NamedTuple, NotRequired, TypedDict
 
 from agent.core.histogram import Histogram
 from agent.core.units import Count
-from agent.documents.failures import Failures
 
 LAG_BOUNDS_S: Final = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0, 30.0, 300.0)
 RECENT_S: Final = 60.0
+SHOWN_S: Final = 600.0
+SHOWN_MAX: Final = 20
 
 
 class PeerStatus(TypedDict):
@@ -61,6 +65,50 @@ class ReplicaStatus(TypedDict):
     qdrant_error: NotRequired[str]
     embeddings: NotRequired[EmbeddingStatus]
     personas: NotRequired[Literal["unused", "by_persona", "moving", "by_user"]]
+
+
+class Failure(NamedTuple):
+    cause: str
+    at: float
+
+
+class Failures:
+    """The recent failures of single jobs, changes and deliveries. They stop no other work, so the status must name them.
+
+    Any thread may use it.
+    """
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._recent: dict[str, Failure] = {}
+        self._unlogged: list[str] = []
+
+    def record(self, work: str, cause: BaseException | str) -> None:
+        """The status shows only an exception's type, since its message may quote user data."""
+        is_text = isinstance(cause, str)
+        with self._lock:
+            is_new = self._recent.pop(work, None) is None
+            self._recent[work] = Failure(str(cause) if is_text else type(cause).__name__, time.monotonic())
+            if len(self._recent) > SHOWN_MAX:
+                del self._recent[next(iter(self._recent))]
+            if is_new and isinstance(cause, BaseException) and len(self._unlogged) < SHOWN_MAX:
+                self._unlogged.append(f"{work}: {''.join(traceback.format_exception(cause))}")
+
+    def clear(self, work: str) -> None:
+        with self._lock:
+            self._recent.pop(work, None)
+
+    def describe(self) -> list[str]:
+        with self._lock:
+            since = time.monotonic() - SHOWN_S
+            self._recent = {work: failure for work, failure in self._recent.items() if failure.at > since}
+            return [f"{work}: {failure.cause}" for work, failure in self._recent.items()]
+
+    def take_unlogged(self) -> list[str]:
+        with self._lock:
+            unlogged = self._unlogged
+            self._unlogged = []
+        return unlogged
 
 
 class DocumentStats:

@@ -27,6 +27,8 @@ LOST_AFTER_POLLS: Final = 5
 
 
 class Status:
+    """Reports how far the other replicas are from this one, and which are unreachable or have yet to report."""
+
     def __init__(self, service: DocumentService) -> None:
         self.contributors: list[Callable[[ReplicaStatus], None]] = []
         """Each adds an application's fields to the report."""

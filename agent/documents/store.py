@@ -80,7 +80,10 @@ class Environment:
 
 
 def cause_of_move(previous: str, location: str) -> str:
-    """In a failover, only the timeline in the middle of a location changes."""
+    """Why the database has another location: a failover or a restore.
+
+    In a failover, only the timeline in the middle of a location changes.
+    """
     old = previous.split(":")
     new = location.split(":")
     return FAILOVER if len(old) == len(new) == 3 and (old[0], old[2]) == (new[0], new[2]) else RESTORE
@@ -134,7 +137,10 @@ class Store(ABC):
 
     @abstractmethod
     def prepare(self, needs: Sequence[Need], *, writes: bool, fresh: bool) -> None:
-        """`fresh` makes the batch see everything that any agent of this replica has committed."""
+        """Begin a batch, and load what its jobs need.
+
+        `fresh` makes the batch see everything that any agent of this replica has committed.
+        """
 
     def prefetch(self, keys: Iterable[DocumentKey], selection: Selection | None = None) -> None:
         """Load documents that a job is about to read: whole, or only with the selected events."""
@@ -194,7 +200,7 @@ class Store(ABC):
         """Documents with unresolved conflicts, in the whole replica."""
 
     def delete_expired(self) -> bool:
-        """Returns whether more may be due."""
+        """Delete some documents whose time is up. Returns whether more may be due."""
         due = self.find_by_subject(expiry.subject(0), expiry.subject(self.environment.wall_time()))
         self.prefetch(due)
         for key in due:
@@ -275,7 +281,10 @@ class Store(ABC):
         return self.format == PARTITIONED or len(roster) > len(encode({}))
 
     def refuse_older_releases(self) -> None:
-        """Call in the batch that stores something which they would damage. It must not lock out agents that are still running."""
+        """Keep earlier releases from opening the store.
+
+        Call in the batch that stores something which they would damage. It must not lock out agents that are still running.
+        """
         if not self.may_share_with_older:
             number = FormatNumber(RELEASE, self.format).encode()
             self.execute("UPDATE @replica SET format = ? WHERE format < ?", number, number)

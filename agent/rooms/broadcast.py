@@ -16,6 +16,8 @@ PAUSE_MAX_S: Final = 0.04
 
 
 class Broadcaster:
+    """Writes one room's updates and presence to its clients."""
+
     def __init__(self) -> None:
         self.clients: set[Client] = set()
         self._loop = asyncio.get_running_loop()

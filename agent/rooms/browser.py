@@ -23,7 +23,10 @@ PIPELINE_MAX: Final = 4
 
 
 class BrowserListener(ApiServer):
-    """`check_head` may refuse a request before its body is read, by raising ApiError."""
+    """Accepts browsers' connections to rooms and to their users' data.
+
+    `check_head` may refuse a request before its body is read, by raising ApiError.
+    """
 
     def __init__(self, config: RoomsBrowserConfig, hub: RoomHub, check_head: Callable[[RequestHead], None], erased: ErasedUsers) -> None:
         super().__init__(

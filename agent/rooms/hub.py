@@ -21,6 +21,8 @@ LOADED_BYTES_ASSURED: Final = 32 * 1024 * 1024
 
 
 class RoomHub:
+    """Loads a room for its first client, and keeps it while it is in use."""
+
     def __init__(self, config: RoomsConfig, store: RoomStore, wheel: TimerWheel, log: Logger) -> None:
         self.config = config
         self.loop = asyncio.get_running_loop()

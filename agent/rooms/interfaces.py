@@ -80,6 +80,6 @@ class RoomRecords(Protocol):
         """Returns all versions. `request` is an idempotency key."""
 
     async def load_version(self, name: str, version: str, deadline: float) -> list[bytes]:
-        """Empty if there is no such version."""
+        """The updates of a version, or none if there is no such version."""
 
     async def delete_version(self, name: str, version: str, deadline: float) -> bool: ...

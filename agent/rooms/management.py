@@ -96,6 +96,8 @@ class _Visitor:
 
 
 class RoomManagement:
+    """Handles the routes for a room's content, versions and participants."""
+
     def __init__(self, hub: RoomHub, records: RoomRecords) -> None:
         self._hub = hub
         self._records = records

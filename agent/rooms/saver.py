@@ -15,6 +15,8 @@ RETRY_S: Final = 1.0
 
 
 class Saver:
+    """Gathers one room's edits, and stores them in order."""
+
     def __init__(self, write: Callable[[bytes], Awaitable[None]], on_error: Callable[[RoomError], None], clock: RoomClock) -> None:
         self.unsaved_bytes = 0
         self.task: asyncio.Task[None] | None = None

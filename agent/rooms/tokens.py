@@ -44,7 +44,7 @@ def issue(grant: Grant, secret: str) -> str:
 
 
 def verify(token: bytes, room: str, secrets: Sequence[str]) -> Grant:
-    """Raises RoomError."""
+    """Check a room token, and return what it grants. Raises RoomError."""
     import jwt
 
     if not token:

@@ -38,6 +38,8 @@ TURN_S_MIN: Final = 0.1
 
 
 class SceneApi:
+    """Handles the routes of scenes, for one consensus group."""
+
     def __init__(self, scenes: Scenes, check_token: Callable[[CallPlan], Awaitable[None]] | None = None) -> None:
         """`check_token` raises ApiError if the request's user token may no longer write."""
         self._check_token = check_token
@@ -69,7 +71,7 @@ class SceneApi:
         return view.state
 
     async def events(self, call: Call) -> SceneEvents | None:
-        """None if the call is a live watch that has been parked."""
+        """Read a page of events, or wait for one. None if the call is a live watch that has been parked."""
         plan = call.plan
         is_resumed = "after" in plan.parameters
         if is_resumed and "last" in plan.parameters:

@@ -12,7 +12,10 @@ class Subscription(Protocol):
 
     @property
     def is_active(self) -> bool:
-        """False once the scene has passed to an owner that cannot push. That is reported like a change."""
+        """Whether the subscription still reports changes.
+
+        False once the scene has passed to an owner that cannot push. That is reported like a change.
+        """
 
     def close(self) -> None: ...
 
@@ -47,7 +50,10 @@ class DocumentAccess(Protocol):
     """One request's access to a scene in format 2."""
 
     async def view(self, keys: Keys, request: str, deadline: float) -> View | None:
-        """None if the keys must be read again. `request` is the idempotency key that `View.earlier` will look up."""
+        """The scene as of these keys.
+
+        None if the keys must be read again. `request` is the idempotency key that `View.earlier` will look up.
+        """
 
     async def has_events(self, deadline: float) -> bool:
         """Whether documents hold a scene of this name, regardless of the consensus store."""

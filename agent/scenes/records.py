@@ -90,7 +90,10 @@ def _draft_entries(document: Document, draft: str) -> list[Entry]:
 
 
 def is_unsettled(document: Document, pointer: Pointer) -> bool:
-    """False also if the pointer has nothing to build on, because the scene was erased or a failover has lost its documents."""
+    """Whether consensus has committed a change that the document does not show yet.
+
+    False also if the pointer has nothing to build on, because the scene was erased or a failover has lost its documents.
+    """
     head = head_of(document)
     return pointer.order > head.order and pointer.previous == head.draft and bool(head.draft or _draft_entries(document, pointer.draft))
 

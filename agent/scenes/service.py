@@ -97,7 +97,7 @@ class Scene:
             return change.event(await self._commit(change, deadline))
 
     async def view_in_documents(self, deadline: float, check_hidden: bool) -> View | None:
-        """None if the scene is in format 1 or does not exist. Unlike `read`, this records no timeout."""
+        """The scene as it is now. None if the scene is in format 1 or does not exist. Unlike `read`, this records no timeout."""
         try:
             view = await self._view(deadline, check_hidden=check_hidden)
         except NotAScene:

@@ -73,7 +73,10 @@ _EVENTS: Final = Operation("scene.events", Query[EventRange], tuple[list[bytes],
 
 
 def document_id(name: str, group: str) -> str:
-    """It starts with the name, so that a subject owns the scenes `SUBJECT` and `SUBJECT/…` like any document."""
+    """The ID of a scene's document.
+
+    It starts with the name, so that a subject owns the scenes `SUBJECT` and `SUBJECT/…` like any document.
+    """
     if len(name) > NAME_LENGTH_MAX or not records.subject_of(name):
         name = blake2b(name.encode(errors="surrogateescape"), digest_size=16).hexdigest()
     return f"{name}/@{group}"
@@ -94,7 +97,7 @@ class SceneDocuments:
         return await self._call(_LOAD, load, deadline)
 
     async def store(self, store: Store, deadline: float) -> bool:
-        """Returns whether deleted events remain to be purged."""
+        """Write to the scene's documents. Returns whether deleted events remain to be purged."""
         return await self._call(_STORE, store, deadline)
 
     async def events(self, generation: int, first: int, last: int, deadline: float) -> list[SceneEvent]:

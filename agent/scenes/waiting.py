@@ -56,7 +56,10 @@ class SceneWatcher:
         return view
 
     async def follow(self, scene: Scene, view: View, deadline: float) -> None:
-        """Call this without an `idle_state`. Returns when the scene should be read again, or at the deadline."""
+        """Wait for the scene to change.
+
+        Call this without an `idle_state`. Returns when the scene should be read again, or at the deadline.
+        """
         if self._has_changed:
             return
         if self._subscription is None and view.pushed_for_s() > 0:

@@ -72,6 +72,8 @@ def _require_last(key: DocumentKey, message_id: str, replica: Replica) -> None:
 
 
 class ConversationApi:
+    """Handles the routes that read and change conversations."""
+
     def __init__(self, requests: ChatRequests, scanner: Scanner, replies: Replies) -> None:
         self._requests = requests
         self._service = requests.service

@@ -98,6 +98,8 @@ def _touched(reader: Reader, key: DocumentKey, after: dict[str, int], seen: dict
 
 
 class ConversationChanges:
+    """Finds what has changed in a conversation after a cursor."""
+
     def __init__(self, service: DocumentService, scanner: Scanner) -> None:
         self._service = service
         self._scanner = scanner

@@ -20,6 +20,8 @@ from agent.runtime.api.errors import ApiError
 
 
 class FollowUps:
+    """Runs the work that `PersonaIndex` has queued during a commit."""
+
     def __init__(self, service: DocumentService, pruner: Pruner) -> None:
         self._service = service
         self._pruner = pruner

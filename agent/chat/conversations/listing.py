@@ -71,7 +71,7 @@ def _names_in_range(reader: Reader, query: ConversationQuery, is_spread: bool) -
 
 
 def summarize(replica: Replica, key: DocumentKey) -> Summary | None:
-    """None for a deleted conversation."""
+    """A conversation's entry in a list, with its last message. None for a deleted conversation."""
 
     def view(document: Document) -> tuple[bool, object, int, int]:
         return document.exists, conversation.metadata(document), conversation.message_count(document), document.stamp

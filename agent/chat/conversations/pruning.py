@@ -79,6 +79,8 @@ def _apply(editor: Editor, step: Step) -> None:
 
 
 class Pruner:
+    """Runs one task for each conversation that has deleted branches."""
+
     def __init__(self, service: DocumentService) -> None:
         self._service = service
         self._tasks: dict[DocumentKey, asyncio.Task[None]] = {}
@@ -109,7 +111,7 @@ class Pruner:
         return step is not None
 
     async def prune_concurrent(self, key: DocumentKey, deleted: DeletedBranches) -> None:
-        """Call after another replica's deletion has been applied."""
+        """Delete the messages that this replica has added to branches which another has just deleted."""
         with suppress(ApiError, NotOwnerError):
             rest = await self._read(key, partial(_still_deleted, deleted=deleted))
             while rest is not None:

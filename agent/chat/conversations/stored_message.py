@@ -45,7 +45,10 @@ class Alternative(Struct, frozen=True):
 
     @property
     def is_unfinished(self) -> bool:
-        """Its writer may still be at work: a stop takes time to arrive, and a lease also runs out during a partition."""
+        """Whether the version is a reply that has not been completed.
+
+        Its writer may still be at work: a stop takes time to arrive, and a lease also runs out during a partition.
+        """
         return self.status is not UNSET
 
     def lease_left(self, now: float) -> float:

@@ -126,7 +126,7 @@ class RecentChats:
         self._cache: DocumentCache[Versioned[Summary | None]] = DocumentCache(service.config.cache // 8)
 
     async def is_indexed(self, share: list[int]) -> bool:
-        """False until the conversations of an earlier release have been spread and indexed."""
+        """Whether the list is complete. It is not until the conversations of an earlier release have been spread and indexed."""
         is_built = await self._service.on_replicas(share, lambda replicas: not backfill.pending(replicas, COLLECTION), fresh=True)
         return is_built and describe_layout(self._service) == "by_user"
 
@@ -160,6 +160,8 @@ class RecentChats:
 
 
 class UserChatApi:
+    """Handles the routes that list and search a user's conversations."""
+
     def __init__(self, requests: ChatRequests, scanner: Scanner, searches: Searches) -> None:
         self._requests = requests
         self._service = requests.service

@@ -65,7 +65,10 @@ class ConversationWrite:
         self._guards = guards
 
     def write(self) -> Write:
-        """Only `messages_max` bounds a conversation. With a limit in bytes, long messages would fill it for good."""
+        """The write, without a limit in bytes.
+
+        Only `messages_max` bounds a conversation. With a limit in bytes, long messages would fill it for good.
+        """
         return Write(self._apply, self._subject, selection=self._selection, unlimited=True, guard=self._check)
 
     def _check(self, replica: Replica) -> None:

@@ -51,7 +51,7 @@ def parse(document_id: str) -> Parts:
 
 
 def conversation_name(key: DocumentKey) -> str:
-    """Empty if the document is no conversation."""
+    """The name of the conversation that the key stands for, or an empty string."""
     if key.collection != COLLECTION:
         return ""
     parts = parse(key.id)

@@ -54,7 +54,7 @@ def is_vacated(state: State, key: DocumentKey) -> bool:
 
 
 def describe_layout(service: DocumentService) -> Literal["unused", "by_persona", "moving", "by_user"]:
-    """For the status. `moving` concerns this agent's partitions."""
+    """The layout's name in the status. `moving` concerns this agent's partitions."""
     state = service.state
     if not has_spread(state):
         return "by_persona" if state.has_received(COLLECTION) else "unused"
@@ -69,6 +69,8 @@ def record_spreading(replica: Replica) -> None:
 
 
 class PersonaLayout(Layout):
+    """Stores a persona's documents in their users' partitions, once the cluster has begun to spread them."""
+
     def __init__(self, service: DocumentService, status: Status, forwarder: Forwarder) -> None:
         self._service = service
         self._status = status

@@ -56,7 +56,7 @@ class Relationships:
         return ids.relationship_key(persona, user)
 
     async def of_all_users(self, persona: str, deadline: float) -> Versioned[dict[str, Raw]]:
-        """For the spread layout."""
+        """The aspects of all the persona's relationships, in the spread layout."""
         await self._layout.settle(persona, [persona], deadline)
         parts = await self._layout.gather(persona, None, _LIST, lambda share: RelationshipQuery(persona, share), deadline)
         by_user = sorted(item for part in parts for item in part.by_user.items())

@@ -23,7 +23,10 @@ _decode_addressed = msgspec.json.Decoder(_Addressed).decode
 
 
 def concerns_personas(path: str, call: Call) -> bool:
-    """`path` is the route's. The document API reaches conversations too, which is how the SDK of version 0.2 watches them."""
+    """Whether a request may touch a persona's documents.
+
+    `path` is the route's. The document API reaches conversations too, which is how the SDK of version 0.2 watches them.
+    """
     if path.startswith("documents/"):
         return call.plan.name.partition(b"/")[0] == _RAW_PATH
     return path.startswith("personas/")

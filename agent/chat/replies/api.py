@@ -41,6 +41,8 @@ def _status_of(version: Alternative) -> str:
 
 
 class ReplyApi:
+    """Handles the routes that write, follow, stop and continue a reply."""
+
     def __init__(self, requests: ChatRequests, replies: Replies) -> None:
         self._requests = requests
         self._replies = replies

@@ -61,7 +61,7 @@ class ReplyKey(NamedTuple):
 
     @property
     def topic(self) -> str:
-        """It lies in the document's partition, but concerns none of the document's watchers."""
+        """The name of its broadcasts. It lies in the document's partition, but concerns none of the document's watchers."""
         return f"{self.document.id}/\x00{self.message}/\x00{self.alternative}"
 
     def selection(self) -> Selection:
@@ -159,7 +159,7 @@ class Reply:
         return self.stored.version.run_number
 
     def extend(self, offset: int, text: str, parts_offset: int, pieces: list[Part]) -> bool:
-        """Returns whether any of it was new."""
+        """Add text and parts, and wake the readers. Returns whether any of it was new."""
         before = self.output.lengths
         self.output.extend_text(offset, text)
         self.output.extend_parts(parts_offset, pieces)

@@ -27,7 +27,7 @@ class _Follower:
         self.offset, self._parts_offset = parse_cursor(query.after)
 
     def next_page(self) -> TokenPage | None:
-        """None if there is nothing new, or the feed has ended."""
+        """The tokens after the follower's cursor. None if there is nothing new, or the feed has ended."""
         reply = self._reply
         if not reply.is_streaming or reply.has_moved or reply.is_abandoned or reply.run != self._run:
             self.ended.set()

@@ -42,6 +42,8 @@ _INSTALL: Final = Operation("personas.install", Shipment, bool)
 
 
 class Mover:
+    """Moves the documents that a request needs at once, and sweeps this agent's partitions for the rest."""
+
     def __init__(self, requests: ChatRequests, scanner: Scanner) -> None:
         self._requests = requests
         self._service = requests.service

@@ -134,6 +134,22 @@ def _labelled(replica: Replica, parcels: list[Parcel], others: list[KnownReplica
     return labelled
 
 
+def _copy(parcel: Parcel, erased_at: dict[str, float], editor: Editor) -> None:
+    """Copy the entries that the target has not received, unless their owner has been erased since they were written."""
+    markers = editor.document.markers(MarkerPath.MOVED_ENTRIES)
+    received = [entry_id for marker in markers for entry_id in _decode_received(marker.value)]
+    latest = {entry_id[0]: entry_id for entry_id in sorted(received)}  # by origin
+    for entry in parcel.entries:
+        origin = entry.id[0]
+        if origin not in latest or entry.id > latest[origin]:
+            latest[origin] = entry.id
+            written_at = physical_ms(entry.stamp) / 1000
+            if not any(written_at <= erased_at[subject] for subject in parcel.owners_of(entry) & erased_at.keys()):
+                editor.copy(entry)
+    editor.drop(markers)
+    editor.mark(MarkerPath.MOVED_ENTRIES, encode(list(latest.values())))
+
+
 def install(replica: Replica, parcel: Parcel) -> Change:
     """Write the entries that the target lacks, except those that an erasure has overtaken on their way."""
     missed = {}
@@ -141,27 +157,8 @@ def install(replica: Replica, parcel: Parcel) -> Change:
         here = erasure_state(replica, subject)
         if here.requested_at > at_source + SAME_ERASURE_S:
             missed[subject] = max(here.requested_at, here.done_at)
-
-    def is_erased(entry: Entry) -> bool:
-        written_at = physical_ms(entry.stamp) / 1000
-        erased_owners = parcel.owners_of(entry) & missed.keys()
-        return any(written_at <= missed[subject] for subject in erased_owners)
-
-    def copy(editor: Editor) -> None:
-        markers = editor.document.markers(MarkerPath.MOVED_ENTRIES)
-        received = [entry_id for marker in markers for entry_id in _decode_received(marker.value)]
-        latest = {entry_id[0]: entry_id for entry_id in sorted(received)}  # by origin
-        for entry in parcel.entries:
-            origin = entry.id[0]
-            if origin not in latest or entry.id > latest[origin]:
-                latest[origin] = entry.id
-                if not is_erased(entry):
-                    editor.copy(entry)
-        editor.drop(markers)
-        editor.mark(MarkerPath.MOVED_ENTRIES, encode(list(latest.values())))
-
     key = DocumentKey(COLLECTION, parcel.target)
-    return replica.write(key, Write(indexing_conversation(key, copy), unlimited=True, guard=record_spreading))
+    return replica.write(key, Write(indexing_conversation(key, partial(_copy, parcel, missed)), unlimited=True, guard=record_spreading))
 
 
 def drop(replica: Replica, parcels: list[Parcel]) -> Change:

@@ -32,6 +32,8 @@ _UPGRADE: Final = Decoder(FormatUpgrade)
 
 
 class DocumentApi:
+    """Handles the routes of documents and replicas, at the owner of the request's partition."""
+
     def __init__(self, requests: Requests, upkeep: Upkeep) -> None:
         self._requests = requests
         self._service = requests.service

@@ -23,7 +23,10 @@ class FormatUpgrade(Struct, frozen=True, forbid_unknown_fields=True):
 
 @dataclass(frozen=True, eq=False, kw_only=True)
 class DocumentEndpoint(Endpoint[str]):
-    """Its handler is `API.METHOD`. Agents forward requests under that name, so it must not change."""
+    """A route that runs at the owner of its partition.
+
+    Its handler is `API.METHOD`. Agents forward requests under that name, so it must not change.
+    """
 
     needs_data: bool = True
     """False: any agent with a store responds itself, even before it has joined."""

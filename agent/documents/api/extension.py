@@ -16,7 +16,7 @@ from agent.runtime.api.call import Call
 
 
 class Extension(StorageHooks[Replica]):
-    """Has no state, so any thread may call it."""
+    """Tells the store how an application's documents are placed, watched, indexed and exported. Has no state, so any thread may call it."""
 
     watchers: Mapping[str, type[Watcher]] = MappingProxyType({})
     """By the handler of a route that can be watched."""

@@ -52,6 +52,8 @@ def _places(reader: Reader, name: int, wanted: IndexRange, limit: int) -> list[P
 
 
 class QueryApi:
+    """Answers a query from every owner's share of an index."""
+
     def __init__(self, requests: Requests, scanner: Scanner) -> None:
         self._requests = requests
         self._service = requests.service
@@ -106,7 +108,7 @@ class QueryApi:
 
     async def _scan(self, scan: IndexScan, peer: str) -> Matches:
         wanted = scan.range
-        index = self._service.worker.engine.store.indexes.get(scan.collection)
+        index = self._service.index_of(scan.collection)
         if index is None or wanted.fields not in index.declared:
             raise ApiError(503, "index_building", f"agent {self._service.agent} does not have the index {list(wanted.fields)} yet", NO)
         await self._wait_built(scan)

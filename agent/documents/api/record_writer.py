@@ -65,6 +65,8 @@ class _Started(NamedTuple):
 
 
 class RecordWriter:
+    """Commits the records of one frame, and answers them together."""
+
     def __init__(self, requests: Requests, routes: Mapping[str, RecordRoute]) -> None:
         self._requests = requests
         self._service = requests.service

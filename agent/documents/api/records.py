@@ -67,6 +67,8 @@ class _Pending(NamedTuple):
 
 
 class RecordSender:
+    """Gathers plain writes into frames, and hands those that an owner declines to the general route."""
+
     def __init__(self, forwarder: Forwarder, general_route: GeneralRoute, log: Logger) -> None:
         self._log = log
         self._forwarder = forwarder
@@ -77,7 +79,7 @@ class RecordSender:
         self._is_old_until: dict[str, float] = {}
 
     def take(self, endpoint: DocumentEndpoint, call: Call, partition: int) -> bool:
-        """False if the request is not plain, or its owner cannot be reached."""
+        """Send the request as a record. False if the request is not plain, or its owner cannot be reached."""
         plan = call.plan
         parameters = plan.parameters
         if plan.sender.conditional or len(call.body) > BODY_BYTES_MAX or not _PLAIN_PARAMETERS.issuperset(parameters):

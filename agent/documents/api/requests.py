@@ -167,11 +167,14 @@ class Requests:
         return Requirement(level, floor, session, self.service.now() - staleness, self.deadline(call), partition, plan.fails_fast)
 
     def deadline(self, call: Call) -> float:
-        """In event loop time."""
+        """When the request times out, in event loop time."""
         return self.loop.time() + call.plan.timeout_s
 
     def listing_requirement(self, call: Call, collection: str) -> Requirement:
-        """Strong is per document. For several, zero staleness also includes every completed write."""
+        """The consistency that a read of several documents must meet.
+
+        Strong is per document. For several, zero staleness also includes every completed write.
+        """
         required = self.requirement(call, DocumentKey(collection, ""))
         if required.level != "strong":
             return required

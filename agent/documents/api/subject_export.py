@@ -80,7 +80,21 @@ class DocumentExport:
         return [entry for entry in entries if is_content(entry) and (is_owner or entry.subject == self._subject)]
 
 
+def _owned(subject: str, replicas: list[Replica]) -> list[DocumentKey]:
+    return [key for replica in replicas for key in owned_documents(replica, subject)]
+
+
+def _tagged(subject: str, reader: Reader) -> list[DocumentKey]:
+    return [DocumentKey(*row) for row in reader.query(_TAGGED, subject)]
+
+
+def _in_order(groups: list[list[DocumentKey]], after: tuple[str, ...]) -> list[DocumentKey]:
+    return sorted({key for keys in groups for key in keys if _public_key(key) > after}, key=_public_key)
+
+
 class Exporter:
+    """Renders the pages of a subject's export from this agent's partitions."""
+
     def __init__(self, service: DocumentService, scanner: Scanner, extensions: Sequence[Extension]) -> None:
         self._service = service
         self._scanner = scanner
@@ -98,23 +112,13 @@ class Exporter:
                 needs = [Need(export.key, Selection()) for export in islice(queue, 1)]
 
     async def _keys(self, partitions: list[int], subject: str, cursor: str) -> list[DocumentKey]:
-        worker = self._service.worker
         after = tuple(cursor.split("/", 1))
-
-        def find_owned(share: list[int]) -> list[DocumentKey]:
-            return [key for partition in share for key in owned_documents(worker.engine.store.replica(partition), subject)]
-
-        def find_tagged(reader: Reader) -> list[DocumentKey]:
-            return [DocumentKey(*row) for row in reader.query(_TAGGED, subject)]
-
-        def in_order(groups: list[list[DocumentKey]]) -> list[DocumentKey]:
-            return sorted({key for keys in groups for key in keys if _public_key(key) > after}, key=_public_key)
-
         found = []
         for start in range(0, len(partitions), STEP_PARTITIONS):
-            found.append(await worker.submit(partial(find_owned, partitions[start : start + STEP_PARTITIONS]), fresh=True))
-        found += await self._scanner.run(partitions, find_tagged, slow=True)
-        return await asyncio.to_thread(in_order, found)
+            share = partitions[start : start + STEP_PARTITIONS]
+            found.append(await self._service.on_replicas(share, partial(_owned, subject), fresh=True))
+        found += await self._scanner.run(partitions, partial(_tagged, subject), slow=True)
+        return await asyncio.to_thread(_in_order, found, after)
 
     def _step(self, queue: deque[DocumentExport]) -> list[DocumentExport]:
         """Returns the exports that it has completed and taken from the queue."""

@@ -11,6 +11,7 @@ from typing import Final, TypeVar
 from msgspec import Struct
 
 from agent.core.clocks.hybrid import make
+from agent.core.replication.roster import KnownReplica
 from agent.documents import queries
 from agent.documents.api.extension import Extension
 from agent.documents.api.requests import Requests, Response, path_name, wait_time
@@ -86,6 +87,8 @@ def _has_entry_since(reader: Reader, collection: str, subject: str, stamp: int) 
 
 
 class SubjectApi:
+    """Handles export and erasure by asking every partition's owner for its share."""
+
     def __init__(self, requests: Requests, scanner: Scanner, extensions: Sequence[Extension]) -> None:
         self._extensions = extensions
         self._exporter = Exporter(requests.service, scanner, extensions)
@@ -258,31 +261,29 @@ class SubjectApi:
                 raise
         return any(part.documents for part in await self._scatter(call, _EXPORT, subject))  # an owner runs version 0.4
 
+    def _check_step(self, subject: str, others: list[KnownReplica], regions: set[str], replicas: list[Replica]) -> ErasurePart:
+        """How far the subject's erasure has come in some partitions. It runs on the storage thread."""
+        confirmed = self._engine.store.confirmed_erasures()
+        is_known = False
+        is_done = True
+        is_removing = any(subject in replica.erasing for replica in replicas)
+        pending: set[str] = set()
+        for replica in replicas:
+            waiting = erasure.unconfirmed(replica, subject, others)
+            if waiting is None:  # the request has not reached this partition
+                waiting = others
+                is_done = False
+            else:
+                is_known = True
+                is_done = is_done and erasure.has_received(replica, subject, confirmed)
+            pending.update(known.label() for known in waiting)
+            pending.update(pending_stores(replica, subject, regions))
+        return ErasurePart(is_known, is_done and not is_removing, list(pending), is_removing)
+
     async def _check_part(self, query: SubjectQuery, peer: str) -> ErasurePart:
-        others = self._service.replicas
-        undiscovered = self._status.undiscovered(ERASURES)
-        regions = self._service.regions
-
-        def check(replicas: list[Replica]) -> ErasurePart:
-            confirmed = self._engine.store.confirmed_erasures()
-            is_known = False
-            is_done = True
-            is_removing = any(query.subject in replica.erasing for replica in replicas)
-            pending = set(undiscovered)
-            for replica in replicas:
-                waiting = erasure.unconfirmed(replica, query.subject, others)
-                if waiting is None:  # the request has not reached this partition
-                    waiting = others
-                    is_done = False
-                else:
-                    is_known = True
-                    is_done = is_done and erasure.has_received(replica, query.subject, confirmed)
-                pending.update(known.label() for known in waiting)
-                pending.update(pending_stores(replica, query.subject, regions))
-            return ErasurePart(is_known, is_done and not is_removing, list(pending), is_removing)
-
-        steps = await self._in_steps(query, check)
-        pending = {label for step in steps for label in step.pending}
+        undiscovered = set(self._status.undiscovered(ERASURES))
+        steps = await self._in_steps(query, partial(self._check_step, query.subject, self._service.replicas, self._service.regions))
+        pending = undiscovered | {label for step in steps for label in step.pending}
         is_known = any(step.is_known for step in steps)
         is_done = all(step.is_done for step in steps)
         part = ErasurePart(is_known, is_done, sorted(pending), any(step.is_removing for step in steps))

@@ -208,6 +208,8 @@ class Watcher:
 
 
 class Watches:
+    """Serves long polls and live watches from the change streams, and reads from an owner only after a change."""
+
     def __init__(self, streams: ChangeStreams, kinds: Mapping[str, type[Watcher]]) -> None:
         self._kinds: dict[str, type[Watcher]] = {"documents.get": Watcher, **kinds}
         self._loop = asyncio.get_running_loop()

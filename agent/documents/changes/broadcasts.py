@@ -41,7 +41,7 @@ class Broadcasts:
             network.on_broadcast = self._on_broadcast
 
     def send(self, collection: str, name: str, payload: bytes) -> None:
-        """Raises ApiError."""
+        """Pass a message to the document's subscribers on other agents. Raises ApiError."""
         if len(payload) > BROADCAST_BYTES_MAX:
             raise ApiError(413, "too_large", f"a broadcast may have at most {BROADCAST_BYTES_MAX} bytes", NO)
         self._pass_on(Broadcast(getrandbits(63), collection, name, payload), "")

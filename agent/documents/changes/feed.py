@@ -74,7 +74,10 @@ class FeedReader:
         self._size = 0
 
     def step(self, store: Store) -> FeedPart | None:
-        """Includes deleted documents. One that changes again between two steps appears in its new state, and again on a later page."""
+        """Render some more of the page, and return it once it is whole.
+
+        Includes deleted documents. One that changes again between two steps appears in its new state, and again on a later page.
+        """
         query = self._query
         replicas = {partition: store.replica(partition) for partition in query.after}
         if self._rows is None:

@@ -28,7 +28,10 @@ class OwnerTooOldError(Exception):
 
 
 class ChangeStream:
-    """It runs only while it has topics, and follows its partition to each new owner."""
+    """Receives one partition's notices for this agent's watchers.
+
+    It runs only while it has topics, and follows its partition to each new owner.
+    """
 
     def __init__(self, partition: int, forwarder: Forwarder, log: Logger) -> None:
         self._log = log

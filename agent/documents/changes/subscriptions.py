@@ -104,6 +104,8 @@ class Subscriber:
 
 
 class Subscriptions:
+    """Tells each agent of the commits to the topics that it watches."""
+
     def __init__(self, service: DocumentService, scanner: Scanner, forwarder: Forwarder) -> None:
         self._service = service
         self._scanner = scanner

@@ -90,7 +90,7 @@ class Claims:
 
     @asynccontextmanager
     async def hold(self, registers: Registers, claim: Claim, deadline: float) -> AsyncIterator[None]:
-        """Raises LevelUnavailable if the claim cannot be taken by the deadline."""
+        """Hold the claim for the block. Raises LevelUnavailable if the claim cannot be taken by the deadline."""
         queue = self._queues.setdefault(claim.name, asyncio.Lock())
         holder = Holder(claim.partition, secrets.token_hex(8))
         await within(deadline, queue.acquire())

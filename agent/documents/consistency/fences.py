@@ -38,7 +38,7 @@ class FenceGuard:
         self._noted = received[self._partition % len(received)].get(FENCES, EMPTY).seen
 
     def check(self, replica: Replica) -> None:
-        """Runs on the storage thread, in the transaction of the write."""
+        """Refuse a write whose claim may have been taken over. Runs on the storage thread, in the transaction of the write."""
         if not descends(self._noted, replica.received.get(FENCES, EMPTY).seen):
             raise EditError(REVOKED, "another agent may have taken over the claim on the document")
 

@@ -86,6 +86,8 @@ class SingleWrite:
 
 
 class Consistency:
+    """Runs a read or write once its consistency level is met, and falls back to a weaker one if the request allows that."""
+
     def __init__(
         self, service: DocumentService, status: Status, forwarder: Forwarder, registers: Registers | None, takeover: Takeover | None = None
     ) -> None:

@@ -17,6 +17,8 @@ SLOW_CALL_S: Final = 1.0
 
 
 class StorageHealth:
+    """Tracks whether batches and lease renewals succeed, and for how long they have failed or hung."""
+
     def __init__(self, databases: Sequence[Database], log: Logger) -> None:
         self.batch_started_at: float | None = None
         """By `time.monotonic`. The storage thread sets it, and clears it between batches."""

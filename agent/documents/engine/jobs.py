@@ -160,7 +160,9 @@ class Outcome(NamedTuple):
 
 
 class Engine:
-    """`store` and `replicator` are replaced when the format changes, so jobs must look them up when they run.
+    """Runs batches of jobs as transactions, and recovers from their failures.
+
+    `store` and `replicator` are replaced when the format changes, so jobs must look them up when they run.
 
     `on_received` gets the documents whose cached values must go before a commit, since another owner may rely on that commit at once.
     """

@@ -42,7 +42,10 @@ class Pacer:
         self.tick_ends_at = 0.0
 
     def on_commit(self, began_at: float, now: float, shared_now: float, *, is_write_waiting: bool) -> None:
-        """`shared_now` is the time by a clock that all owners of the replica have. If theirs differ, replication only takes longer."""
+        """Decide whether the next writes wait for a tick.
+
+        `shared_now` is the time by a clock that all owners of the replica have. If theirs differ, replication only takes longer.
+        """
         duration_s = now - began_at
         into_tick_s = (shared_now - duration_s + CLOCK_ERROR_S) % TICK_S - CLOCK_ERROR_S
         wait_s = TICK_S - into_tick_s - duration_s

@@ -27,14 +27,14 @@ STREAMED_BYTES_MAX: Final = 16 * 1024
 
 
 class Listener(Protocol):
-    """Runs on the event loop, before the futures of the batch resolve."""
+    """Receives the outcome of each batch. Runs on the event loop, before the futures of the batch resolve."""
 
     def on_received(self, keys: set[DocumentKey] | None) -> None: ...
     def on_outcome(self, outcome: Outcome) -> None: ...
 
 
 class StorageWorker:
-    """Use `engine` only inside jobs."""
+    """Queues jobs for the storage thread, and delivers their results to the event loop. Use `engine` only inside jobs."""
 
     def __init__(self, environment: Environment, listener: Listener, health: StorageHealth) -> None:
         self._background = BackgroundThread(self._wake)

@@ -31,7 +31,10 @@ Ask = Callable[[str, bool], Awaitable[Owners]]
 
 
 class Directory:
-    """`service` is None on a client, and `network` and `rpc` without a cluster."""
+    """Knows which agent owns each partition, and asks the others when that seems to have changed.
+
+    `service` is None on a client, and `network` and `rpc` without a cluster.
+    """
 
     def __init__(self, service: DocumentService | None, network: Network | None, rpc: Rpc | None) -> None:
         self.owners = NO_OWNERS

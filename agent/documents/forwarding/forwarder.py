@@ -133,7 +133,7 @@ class Forwarder:
         return rank(name, "home")[0] % PARTITIONS
 
     def reachable_owner(self, partition: int) -> str | None:
-        """Empty for this agent. None if a call would have to wait for an owner."""
+        """The partition's owner, if it can be called now. Empty for this agent. None if a call would have to wait for an owner."""
         if self.serves(partition):
             return ""
         owner = self._remote_owner(partition)
@@ -166,7 +166,10 @@ class Forwarder:
         query: Callable[[], Q],
         deadline: float,
     ) -> R:
-        """`target` is a partition, or chooses one for each attempt. Raises ApiError, also if no owner is found by `deadline`."""
+        """Run `local` here, or the operation at the agent that owns the partition.
+
+        `target` is a partition, or chooses one for each attempt. Raises ApiError, also if no owner is found by `deadline`.
+        """
         backoff = Backoff(*RETRY_S)
         applied = NO
         while True:

@@ -58,6 +58,8 @@ def first_hop(route: str) -> str:
 
 
 class Relay:
+    """Calls an agent directly, or through a third one while the direct link is down."""
+
     def __init__(self, network: Network, rpc: Rpc) -> None:
         self._network = network
         self._rpc = rpc

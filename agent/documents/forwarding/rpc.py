@@ -43,7 +43,10 @@ def _parts(number: int, *, is_response: bool, operation: str, data: bytes) -> It
 
 
 class Rpc:
-    """`serve(peer, operation, payload)` produces each response. `listeners` take the operations that have none."""
+    """Carries requests and their responses between agents.
+
+    `serve(peer, operation, payload)` produces each response. `listeners` take the operations that have none.
+    """
 
     def __init__(self, network: Network, serve: Callable[[str, str, bytes], Awaitable[bytes]], log: Logger) -> None:
         self._network = network
@@ -59,7 +62,7 @@ class Rpc:
         network.on_lost = self._on_lost
 
     async def call(self, peer: str, operation: str, payload: bytes) -> bytes:
-        """Raises PeerLostError."""
+        """Send a request, and return its response. Raises PeerLostError."""
         if peer not in self._network.connected:
             raise PeerLostError
         number = next(self._ids)

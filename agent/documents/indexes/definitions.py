@@ -47,11 +47,11 @@ class CollectionIndex(Generic[ReplicaT]):
     def on_update(
         self, replica: ReplicaT, key: DocumentKey, document: Document, added: list[Entry], removed: list[EntryId], change: Change | None
     ) -> None:
-        """Call after each change, or with None a snapshot. The document may be partial."""
+        """Maintain further rows after a change, or with None a snapshot. The document may be partial."""
         return
 
     def on_removal(self, replica: ReplicaT, key: DocumentKey, document: Document, change: Change | None) -> None:
-        """Call after a change, or with None a snapshot, has removed entries. A covered document's terms have been replaced already."""
+        """Drop further rows after a change, or with None a snapshot, has removed entries. A covered document has its new terms."""
         return
 
     def repair(self, replica: ReplicaT, key: DocumentKey) -> bool:

@@ -60,7 +60,7 @@ def _decode_cursor(cursor: str) -> Place:
 
 
 def plan_query(query: DocumentQuery, collection: str, indexes: Sequence[tuple[str, ...]]) -> IndexRange:
-    """Raises ApiError, which names the index that the query needs."""
+    """Choose the index and the range of keys that answer a query. Raises ApiError, which names the index that the query needs."""
     equal = {field: value for field, value in query.where.items() if not isinstance(value, ValueRange)}
     ordered = {field for field in (*query.where, query.order_by) if field and field not in equal}
     if len(ordered) > 1:

@@ -34,7 +34,10 @@ class Ranked(NamedTuple):
 
 
 def set_rank(replica: Replica, key: DocumentKey, owner: str, rank: bytes | None) -> None:
-    """None takes the document off the list. It reads nothing, and joins the batch's one statement."""
+    """Put the document at this place in its owner's list.
+
+    None takes the document off the list. It reads nothing, and joins the batch's one statement.
+    """
     terms = [] if rank is None else [Term(repeated_name_hash(IndexName.RANKS, key.collection, owner), rank)]
     replica.set_terms(DocumentKey(key.collection, DocumentPrefix.RANK + key.id), terms)
 
@@ -61,7 +64,7 @@ def add_guests(replica: Replica, key: DocumentKey, subjects: Iterable[str]) -> N
 
 
 def drop_departed_guests(replica: Replica, key: DocumentKey, document: Document) -> None:
-    """Call after a subject may have lost its last entry."""
+    """Remove the rows of the guests who have no entry left in the document."""
     if not document.exists:
         replica.set_terms(DocumentKey(key.collection, DocumentPrefix.GUESTS + key.id), [])
         return

@@ -122,7 +122,7 @@ def remove(replica: Replica, key: DocumentKey, name: int, keys: list[bytes]) -> 
 
 
 def ids_with_prefixes(rows: Rows, collection: str, prefixes: list[str]) -> list[str]:
-    """Includes deleted documents."""
+    """The IDs that start with one of the prefixes, including those of deleted documents."""
     select = "SELECT id FROM $documents WHERE {scope} AND collection = ? AND id >= ? AND id < ?"
     parameters = [value for prefix in prefixes for value in (collection, prefix, prefix + "\U0010ffff")]
     return [name for (name,) in rows.query(" UNION ALL ".join([select] * len(prefixes)), *parameters)]

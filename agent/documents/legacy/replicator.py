@@ -18,6 +18,8 @@ LEASE_S: Final = 3.0
 
 
 class UnpartitionedReplicator(Replicator):
+    """Streams the single log, at whichever agent of the replica holds the lease for that."""
+
     _store: UnpartitionedStore
 
     def __init__(self, store: UnpartitionedStore) -> None:

@@ -79,7 +79,7 @@ class UnpartitionedStore(Store):
 
     @contextmanager
     def reading(self) -> Iterator[None]:
-        """Includes the commits of other agents that share the database."""
+        """Read at one point in time, which includes the commits of other agents that share the database."""
         if not self.database.shared or self.database.in_transaction:
             yield
             return
@@ -124,6 +124,8 @@ class UnpartitionedStore(Store):
 
 
 class UnpartitionedReplica(Replica):
+    """All documents and the single log of a store in format 1."""
+
     window_bytes = 4 * 1024 * 1024
     deflate_bits = 15
     has_owner = False

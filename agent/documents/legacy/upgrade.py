@@ -36,7 +36,7 @@ def _parse(flag: str) -> list[int]:
 
 
 def step(store: UnpartitionedStore) -> bool:
-    """Returns whether the store has the new format once the batch commits."""
+    """Convert some more of the store. Returns whether the store has the new format once the batch commits."""
     store.begin()
     store.load_flags()
     store.database.create_partitioned()

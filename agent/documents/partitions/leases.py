@@ -52,7 +52,7 @@ _decode_candidate = Decoder(Candidate).decode
 
 
 def sole_lease(candidate: Candidate) -> Leases:
-    """For an embedded store, which a file lock protects."""
+    """The endless lease of an embedded store, which a file lock protects."""
     return Leases(candidate.name, {candidate.name: candidate}, float("inf"), float("inf"))
 
 
@@ -124,7 +124,10 @@ def balance(store: PartitionedStore, leases: Leases) -> None:
 
 
 def owners(store: PartitionedStore, leases: Leases) -> Owners:
-    """For the partitions of a server that is down, this agent names itself: it can at least tell clients the cause."""
+    """The table of the partitions' owners.
+
+    For the partitions of a server that is down, this agent names itself: it can at least tell clients the cause.
+    """
     names = []
     addresses = {}
     for position in store.view.positions:

@@ -26,7 +26,7 @@ TABLES: Final = ("entries", "changes", "snapshot_chunks", "terms", "documents")
 
 
 class Mover:
-    """Call `step` between batches, with no uncommitted changes."""
+    """Moves this agent's partitions to their database servers, one at a time. Call `step` between batches, with no uncommitted changes."""
 
     def __init__(self, store: PartitionedStore) -> None:
         self._store = store

@@ -183,7 +183,7 @@ class Database(ABC):
 
     @abstractmethod
     def commit(self) -> None:
-        """Returns once the transaction is durable."""
+        """End the transaction, and return once it is durable."""
 
     @abstractmethod
     def abort(self) -> None:
@@ -210,11 +210,14 @@ class Database(ABC):
 
     @property
     def is_full(self) -> bool:
-        """Only writes that free space may use what is left. A read-only server refuses those too."""
+        """Whether the database has run out of space.
+
+        Only writes that free space may use what is left. A read-only server refuses those too.
+        """
         return self.is_read_only
 
     def release_reserve(self) -> bool:
-        """Call when the disk is full. Returns whether that made room."""
+        """Give the reserved space to a full disk. Returns whether that made room."""
         return False
 
     def reclaim(self) -> None:

@@ -21,7 +21,7 @@ def has_single_log(format: int) -> bool:
 
 
 def check_supported(format: int) -> None:
-    """Raises StorageError."""
+    """Raise StorageError if this release cannot open the format."""
     if format not in (UNPARTITIONED, PARTITIONED):
         raise StorageError(f"the store has format {format}, but this version supports only formats {UNPARTITIONED} and {PARTITIONED}")
 

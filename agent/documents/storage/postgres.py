@@ -17,6 +17,8 @@ from typing import ClassVar, Final, TypeVar
 import psycopg
 from msgspec.json import encode
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
+from psycopg.pq import DiagnosticField, ExecStatus, Format
+from psycopg.pq.abc import PGconn, PGresult
 
 from agent.core.backoff import Backoff
 from agent.documents.storage.batches import Lookup, Rows
@@ -31,7 +33,6 @@ from agent.documents.storage.database import (
     StorageError,
 )
 from agent.documents.storage.hosts import Hosts, with_addresses
-from agent.documents.storage.postgres_calls import DirectCalls
 from agent.documents.storage.postgres_functions import FENCED, FUNCTIONS
 from agent.documents.storage.watchdog import WatchedSocket
 from agent.runtime.postgres.libpq import through_mesh
@@ -73,6 +74,7 @@ DO $$ BEGIN
 EXCEPTION WHEN lock_not_available OR insufficient_privilege THEN NULL;
 END $$
 """
+_NOT_PREPARED: Final = b"26000"
 _READ: Final = "SELECT * FROM @read_batch(?::float8, ?::jsonb)"
 _WRITE: Final = "SELECT @write_batch(?::float8, ?::jsonb)"
 _WRITE_WITH_TERMS: Final = f"{_WRITE}, @write_terms(?::jsonb)"
@@ -83,7 +85,7 @@ logging.getLogger("psycopg").addHandler(logging.NullHandler())  # its warnings r
 
 
 def with_defaults(dsn: str) -> str:
-    """Raises ValueError, without quoting the password."""
+    """Complete a connection string with the store's defaults. Raises ValueError, without quoting the password."""
     try:
         return make_conninfo("", **{**CONNECTION_DEFAULTS, **conninfo_to_dict(dsn)})
     except psycopg.Error:
@@ -123,6 +125,42 @@ def _storage_error(error: psycopg.Error) -> StorageError:
     if isinstance(error, psycopg.errors.UndefinedColumn | psycopg.errors.UndefinedTable):
         return FormatChangedError(f"PostgreSQL: {error}")
     return StorageError(f"PostgreSQL: {error}", full=isinstance(error, psycopg.errors.DiskFull))
+
+
+class DirectCalls:
+    """Runs a batch's two statements directly on libpq, outside transactions. Parameters are text, and results binary.
+
+    A cursor's call costs more CPU than a small batch itself, and takes the interpreter lock back several times while it waits.
+    """
+
+    def __init__(self, connection: PGconn, *, may_prepare: bool) -> None:
+        self._connection = connection
+        self._may_prepare = may_prepare
+        self._names: dict[bytes, bytes] = {}
+
+    def run(self, statement: bytes, *parameters: bytes) -> PGresult:
+        """Run a statement, as a prepared one if the connection allows that. Raises psycopg.Error."""
+        if not self._may_prepare:
+            return _checked(self._connection.exec_params(statement, parameters, result_format=Format.BINARY))
+        result = self._run_prepared(statement, parameters)
+        if result.error_field(DiagnosticField.SQLSTATE) == _NOT_PREPARED:  # psycopg deallocates all statements after a DROP
+            self._names.clear()
+            result = self._run_prepared(statement, parameters)
+        return _checked(result)
+
+    def _run_prepared(self, statement: bytes, parameters: tuple[bytes, ...]) -> PGresult:
+        name = self._names.get(statement)
+        if name is None:
+            name = b"pilotfish_%d" % len(self._names)
+            _checked(self._connection.prepare(name, statement))
+            self._names[statement] = name
+        return self._connection.exec_prepared(name, parameters, result_format=Format.BINARY)
+
+
+def _checked(result: PGresult) -> PGresult:
+    if result.status == ExecStatus.TUPLES_OK or result.status == ExecStatus.COMMAND_OK:
+        return result
+    raise psycopg.errors.error_from_result(result)
 
 
 class PostgresDatabase(Database):

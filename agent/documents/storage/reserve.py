@@ -18,7 +18,7 @@ class Reserve:
         self.restore(0)
 
     def release(self) -> bool:
-        """Returns whether that freed any space."""
+        """Give the space back to the file system. Returns whether that freed any space."""
         was_held = self.is_held
         self.is_held = False
         self._path.unlink(missing_ok=True)

@@ -53,7 +53,7 @@ class LocalStores(Protocol):
     """The external stores that the agent which receives a request can reach."""
 
     async def export(self, subject: str, timeout_s: float) -> tuple[list[Rendered], set[str]]:
-        """Also returns the names of the stores that it has read."""
+        """The subject's data, and the names of the stores that have been read."""
 
     async def erase(self, subject: str, timeout_s: float) -> None:
         """Best effort, for data that is not registered yet."""
@@ -95,7 +95,10 @@ def pending_stores(replica: Replica, subject: str, regions: Collection[str]) -> 
 
 
 class ExternalStores:
-    """`service` is None on a client. Failures raise ApiError, and deadlines are in event loop time."""
+    """Tracks the stores outside the documents that must confirm an erasure, and adds their data to exports.
+
+    `service` is None on a client. Failures raise ApiError, and deadlines are in event loop time.
+    """
 
     local: LocalStores | None = None
 

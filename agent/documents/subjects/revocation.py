@@ -48,7 +48,7 @@ def _issued(plan: CallPlan) -> Issued | None:
 
 
 def token_user(plan: CallPlan) -> str:
-    """Empty for a request without a user token."""
+    """The user of the request's token, or an empty string if it has none."""
     issued = _issued(plan)
     return "" if issued is None else issued.user
 

@@ -40,7 +40,10 @@ class FormatChoice:
         return self._service.state.format == UNPARTITIONED
 
     async def advance(self, stores: list[Advertisement], *, is_first: bool) -> None:
-        """`stores` are the other agents' stores. With `is_first`, this one may start the cluster."""
+        """Take the next step in choosing or upgrading the format.
+
+        `stores` are the other agents' stores. With `is_first`, this one may start the cluster.
+        """
         if not self.may_change:
             return
         others_upgrade = any(store.upgrades for store in stores)

@@ -271,7 +271,7 @@ class Following:
 
 
 class YjsDocuments:
-    """`service` is None on a client."""
+    """Reaches the rooms' documents from any agent. `service` is None on a client."""
 
     def __init__(
         self,
@@ -295,16 +295,16 @@ class YjsDocuments:
             forwarder.handle(_REMOVE, partial(self._serve_removal, service))
 
     def key(self, collection: str, name: str) -> DocumentKey:
-        """Raises ApiError."""
+        """The key of a room's document. Raises ApiError for a bad name, or a collection that this region may not store."""
         return DocumentKey(check_collection(self._config, self._region, collection), check_name("document ID", name))
 
     def follow(self, collection: str, name: str, follower: Follower) -> Following:
-        """Raises ApiError."""
+        """Subscribe to a document's updates. Raises ApiError."""
         key = self.key(collection, name)
         return Following(self._forwarder, self._streams[key.partition], key, follower)
 
     async def remove_user(self, collection: str, name: str, user: str, time: float) -> None:
-        """Raises ApiError."""
+        """Record that a user's earlier tokens no longer admit them. Raises ApiError."""
         key = self.key(collection, name)
         await _call(self._forwarder, key, _REMOVE, Removal(key, user, time))
 

@@ -72,7 +72,7 @@ def since_of(entries: Iterable[Entry]) -> int | None:
 
 
 def stored_updates(entries: Iterable[Entry]) -> list[Stored]:
-    """In the order of their writes, without those whose last parts are still replicating."""
+    """The Yjs updates in the order of their writes, without those whose last parts are still replicating."""
     groups: dict[tuple[str, int, int], list[Entry]] = defaultdict(list)
     found = []
     for entry in sorted(entries, key=Entry.order):
@@ -85,7 +85,7 @@ def stored_updates(entries: Iterable[Entry]) -> list[Stored]:
 
 
 def write_update(replica: Replica, key: DocumentKey, update: bytes, replaces: dict[str, int] | None = None) -> Change:
-    """With `replaces`, the update is a snapshot that takes the place of those changes' entries."""
+    """Store a Yjs update. With `replaces`, the update is a snapshot that takes the place of those changes' entries."""
     count = max(-(-len(update) // PART_BYTES), 1)
 
     def add(index: int, editor: Editor) -> None:

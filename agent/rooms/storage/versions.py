@@ -6,6 +6,7 @@ therefore still read, and written while one of them runs.
 
 import asyncio
 import time
+from functools import partial
 from hashlib import blake2b
 from typing import Final
 
@@ -64,7 +65,10 @@ def _versions(index: Document) -> list[RoomVersion]:
 
 
 class YjsVersions:
-    """`service` is None on a client. Failures raise ApiError, and deadlines are in event loop time."""
+    """Lists, saves, loads and deletes a room's versions from any agent.
+
+    `service` is None on a client. Failures raise ApiError, and deadlines are in event loop time.
+    """
 
     def __init__(self, forwarder: Forwarder, service: DocumentService | None) -> None:
         self._forwarder = forwarder
@@ -93,7 +97,24 @@ class YjsVersions:
         return await self._forwarder.call(DocumentKey(*query.room).partition, operation, query, deadline)
 
 
+def _write_version(query: Query, content_key: DocumentKey, fingerprint: str, replica: Replica) -> Change:
+    """Store the snapshot and list it, unless the request has done so before."""
+    for earlier in replica.changes_of_request(query.index_key, query.request):
+        if earlier.fingerprint not in (query.name.encode(), query.name_hash.encode()):
+            raise EditError("idempotency_mismatch", "this Idempotency-Key was already used for a different request")
+        return earlier
+    if query.name in replica.document(query.index_key).root.children:
+        raise EditError("conflict", f"the room already has a version named {query.name!r}")
+    yjs_entries.write_update(replica, content_key, query.snapshot)
+    replica.write(content_key, Write(lambda editor: editor.set(("name",), query.name), unlimited=True))  # for exports
+    version = RoomVersion(query.name, round(time.time(), 3), len(query.snapshot))
+    listing = Write(lambda editor: editor.set((query.name,), version), "", query.request, fingerprint.encode())
+    return replica.write(query.index_key, listing)
+
+
 class _Owner:
+    """Serves `YjsVersions` at the owner of the room's partition."""
+
     def __init__(self, service: DocumentService) -> None:
         self._service = service
 
@@ -112,25 +133,13 @@ class _Owner:
         return [stored.update() for stored in yjs_entries.stored_updates(entries)]
 
     async def save(self, query: Query, peer: str) -> list[RoomVersion]:
-        def write(replica: Replica) -> Change:
-            for earlier in replica.changes_of_request(query.index_key, query.request):
-                if earlier.fingerprint not in (query.name.encode(), query.name_hash.encode()):
-                    raise EditError("idempotency_mismatch", "this Idempotency-Key was already used for a different request")
-                return earlier
-            if query.name in replica.document(query.index_key).root.children:
-                raise EditError("conflict", f"the room already has a version named {query.name!r}")
-            yjs_entries.write_update(replica, content_key, query.snapshot)
-            replica.write(content_key, Write(lambda editor: editor.set(("name",), query.name), unlimited=True))  # for exports
-            version = RoomVersion(query.name, round(time.time(), 3), len(query.snapshot))
-            listing = Write(lambda editor: editor.set((query.name,), version), "", query.request, fingerprint.encode())
-            return replica.write(query.index_key, listing)
-
         await self._prepare(query)
         content_key = query.content_key
         fingerprint = query.name_hash
         if outdated_agents(self._service):
             content_key = query.named_content_key
             fingerprint = query.name
+        write = partial(_write_version, query, content_key, fingerprint)
         await self._service.transact(query.index_key, write, Need(query.index_key, None, query.request))
         return await self.list_all(query, peer)
 
