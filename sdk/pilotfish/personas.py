@@ -127,9 +127,9 @@ class Persona:
         body = _given(limit=limit, query=query, embedding=_floats(embedding), user=user, lore=lore or None, where=where)
         return list(map(Memory.of, (await self._request("POST", "recall", body))["memories"]))
 
-    async def context(self, user: str, query: str, *, size: int = 8000) -> Context:
-        """What a prompt for the user's message `query` should quote, with about `size` bytes of each kind."""
-        response = await self._request("POST", "context", {"user": user, "query": query, "bytes": size})
+    async def context(self, user: str, query: str, *, size: int = 8000, story: str = "") -> Context:
+        """What a prompt for the user's message `query` should quote, with about `size` bytes of each kind, from the chats of `story`."""
+        response = await self._request("POST", "context", _given(user=user, query=query, bytes=size, story=story or None))
         return Context.of(response)
 
     async def feel(self, changes: Mapping[str, float]) -> None:
@@ -206,15 +206,16 @@ class Persona:
         question: str,
         *,
         conversation: str = "",
+        story: str = "",
         size: int = 8000,
         metadata: Mapping[str, Any] | None = None,
         idle_timeout_s: float = IDLE_TIMEOUT_S,
     ) -> Turn:
         """Store the user's message, find its `context`, and open the persona's reply, all in one request. Use it with `async with`.
 
-        `conversation` starts with `USER/`, and defaults to a new one. `metadata` is the reply's.
+        `conversation` starts with `USER/`, and defaults to a new one in `story`. `metadata` is the reply's.
         """
-        body = _given(user=user, question=question, conversation=conversation, bytes=size, metadata=metadata)
+        body = _given(user=user, question=question, conversation=conversation, story=story, bytes=size, metadata=metadata)
         return Turn(partial(self._request, "POST", "turns", body), partial(self._writer, idle_timeout_s=idle_timeout_s))
 
     def continue_message(self, conversation: str, id: str, *, idle_timeout_s: float = IDLE_TIMEOUT_S) -> ReplyWriter:

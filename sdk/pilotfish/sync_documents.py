@@ -225,9 +225,9 @@ class Persona:
         """
         return self._portal.run(self.asynchronous.recall(limit, query=query, embedding=embedding, user=user, lore=lore, where=where))
 
-    def context(self, user: str, query: str, *, size: int = 8000) -> Context:
-        """What a prompt for the user's message `query` should quote, with about `size` bytes of each kind."""
-        return self._portal.run(self.asynchronous.context(user, query, size=size))
+    def context(self, user: str, query: str, *, size: int = 8000, story: str = "") -> Context:
+        """What a prompt for the user's message `query` should quote, with about `size` bytes of each kind, from the chats of `story`."""
+        return self._portal.run(self.asynchronous.context(user, query, size=size, story=story))
 
     def feel(self, changes: Mapping[str, float]) -> None:
         """Add to emotions, which start at 0 and stay between -1 and 1. Concurrent changes add up."""
@@ -324,17 +324,20 @@ class Persona:
         question: str,
         *,
         conversation: str = "",
+        story: str = "",
         size: int = 8000,
         metadata: Mapping[str, Any] | None = None,
         idle_timeout_s: float = IDLE_TIMEOUT_S,
     ) -> Turn:
         """Store the user's message, find its `context`, and open the persona's reply, all in one request. Use it with `with`.
 
-        `conversation` starts with `USER/`, and defaults to a new one. `metadata` is the reply's.
+        `conversation` starts with `USER/`, and defaults to a new one in `story`. `metadata` is the reply's.
         """
         return Turn(
             self._portal,
-            self.asynchronous.turn(user, question, conversation=conversation, size=size, metadata=metadata, idle_timeout_s=idle_timeout_s),
+            self.asynchronous.turn(
+                user, question, conversation=conversation, story=story, size=size, metadata=metadata, idle_timeout_s=idle_timeout_s
+            ),
         )
 
     def continue_message(self, conversation: str, id: str, *, idle_timeout_s: float = IDLE_TIMEOUT_S) -> ReplyWriter:

@@ -116,10 +116,10 @@ class CompletionsApi:
 
     async def get_model(self, call: Call) -> None:
         name = path_name(call)
-        model = self._models(call).get(name)
+        model = self._models(call).get(name.partition("/")[0])
         if model is None:
             raise _unknown_model(name)
-        call.answer(model)
+        call.answer({**model, "id": name})
 
     async def revoke_api_keys(self, call: Call) -> None:
         user = path_name(call)
@@ -154,7 +154,7 @@ class CompletionsApi:
         token = token_of(call, self._verify)
         is_large = len(call.body) > INLINE_BYTES_MAX
         request = await asyncio.to_thread(parse_request, call.body) if is_large else parse_request(call.body)
-        character = self._characters.get(request.model)
+        character = self._characters.get(request.persona)
         if character is None:
             raise _unknown_model(request.model)
         caller = identify(call, token, request, self._default_user)

@@ -5,6 +5,7 @@ from typing import Final, NamedTuple
 from urllib.parse import unquote
 
 from agent.chat.completions.request import CompletionRequest
+from agent.chat.personas import stories
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError, bad
 from agent.runtime.api.user_grant import VerifiedToken
@@ -24,6 +25,7 @@ class Caller(NamedTuple):
     """Empty unless a header names it."""
     wants_storage: bool | None
     """None leaves it to `side_calls`."""
+    story: str
 
     @property
     def display_name(self) -> str:
@@ -57,7 +59,7 @@ def _header(call: Call, *names: bytes) -> str:
 
 def identify(call: Call, token: VerifiedToken | None, request: CompletionRequest, default_user: str) -> Caller:
     """With a token, the body's `user` is only the client's own name for its user. Raises ApiError."""
-    persona = request.model
+    persona = request.persona
     if not may_chat(token, persona):
         raise forbidden(f"the token has no write access to the conversations of {persona[:100]!r}")
     user = _header(call, b"pilotfish-user", b"x-openwebui-user-id") or request.user or default_user
@@ -69,7 +71,15 @@ def identify(call: Call, token: VerifiedToken | None, request: CompletionRequest
         raise bad("user", user, "a user token as the API key, or the user's ID in `user`, Pilotfish-User or completions.default_user")
     if len(user) > USER_LENGTH_MAX or "/" in user or not user.isprintable() or user == persona:
         raise bad("user", user, f"at most {USER_LENGTH_MAX} printable characters, without a slash, other than the persona's name")
-    return Caller(user, token, _named_conversation(call, user), _wants_storage(call, request))
+    story = _story(call, request)
+    return Caller(user, token, _named_conversation(call, user, story), _wants_storage(call, request), story)
+
+
+def _story(call: Call, request: CompletionRequest) -> str:
+    story = _header(call, b"pilotfish-story") or request.model.partition("/")[2]
+    if len(story) > stories.NAME_LENGTH_MAX or "/" in story or not story.isprintable():
+        raise bad("story", story, f"at most {stories.NAME_LENGTH_MAX} printable characters without a slash")
+    return story
 
 
 def _wants_storage(call: Call, request: CompletionRequest) -> bool | None:
@@ -84,12 +94,12 @@ def _wants_storage(call: Call, request: CompletionRequest) -> bool | None:
     return False if is_task or chat.startswith(_TEMPORARY_CHATS) else None
 
 
-def _named_conversation(call: Call, user: str) -> str:
+def _named_conversation(call: Call, user: str, story: str) -> str:
     name = _header(call, b"pilotfish-chat", b"x-openwebui-chat-id")
     if not name:
         return ""
-    prefix = f"{user}/"
-    conversation = prefix + name.removeprefix(prefix)
+    prefix = stories.prefix(user, story)
+    conversation = prefix + name.removeprefix(prefix).removeprefix(f"{user}/")
     if len(conversation) > CONVERSATION_LENGTH_MAX or not name.isprintable():
         raise bad("Pilotfish-Chat", name, f"at most {CONVERSATION_LENGTH_MAX - len(prefix)} printable characters")
     return conversation

@@ -4,6 +4,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from agent.chat.completions.config import CompletionsConfig
+from agent.chat.personas.stories import Reach
 from pilotfish.cards import Card, read_card
 
 
@@ -13,6 +14,7 @@ class Character(NamedTuple):
     prompt: str
     card: Card
     makes_room: bool = False
+    remembers: Reach = "story"
 
     def system_prompt(self, user_name: str) -> str:
         return self.card.fill(f"{self.prompt}\n\n{self.card.prompt}".strip(), user_name)
@@ -23,6 +25,6 @@ def load_character(config: CompletionsConfig, persona: str) -> Character:
     settings = config.personas[persona]
     model = settings.model or config.model or persona
     if not settings.card:
-        return Character(persona, model, settings.prompt, Card(persona, "", [], []), settings.make_room)
+        return Character(persona, model, settings.prompt, Card(persona, "", [], []), settings.make_room, settings.remember)
     card = read_card(Path(settings.card).read_bytes())
-    return Character(persona, model, settings.prompt or "You are {{char}}. Stay in character.", card, settings.make_room)
+    return Character(persona, model, settings.prompt or "You are {{char}}. Stay in character.", card, settings.make_room, settings.remember)

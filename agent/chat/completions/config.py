@@ -1,6 +1,6 @@
 """Settings of the chat completions endpoint."""
 
-from typing import Annotated
+from typing import Annotated, Literal
 
 from msgspec import Meta, Struct
 
@@ -14,6 +14,8 @@ class CompletionsPersona(Struct, frozen=True, kw_only=True, forbid_unknown_field
     """The system prompt of such requests. With `card`, it precedes the card's."""
     model: str = ""
     """Replaces `completions.model` for this persona."""
+    remember: Literal["story", "all", "chat"] = "story"
+    """Which of a user's chats it recalls: those of the same story, all of them, or only the current one. Chats without a story form one."""
     make_room: bool = False
     """Once a chat fills the model's context, drop its oldest turns from the prompt to make room for what is recalled."""
 

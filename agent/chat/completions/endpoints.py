@@ -46,7 +46,7 @@ class _Addressed(Struct):
 
 def _write_persona(call: Call) -> Iterator[RequiredGrant]:
     yield RequiredGrant("documents")
-    persona = call.read_body(Decoder(_Addressed)).model
+    persona = call.read_body(Decoder(_Addressed)).model.partition("/")[0]
     yield RequiredGrant("documents", "write", f"personas/{persona}/".encode())
 
 
@@ -64,6 +64,7 @@ API: Final = Api(
             headers=(
                 Parameter("Pilotfish-User", "The user, instead of the body's `user`"),
                 Parameter("Pilotfish-Chat", "Names the conversation, which is otherwise recognized by its messages"),
+                Parameter("Pilotfish-Story", "Selects a story, as the model `PERSONA/STORY` does"),
                 Parameter("Pilotfish-Store", "`false` for a background call, or `true` for a message that looks like one"),
             ),
             body=Named("ChatCompletionRequest", {"type": "object", "required": ["model", "messages"]}),

@@ -22,6 +22,7 @@ class _Known(Struct):
 
 class CompletionRequest(NamedTuple):
     model: str
+    """`PERSONA`, or `PERSONA/STORY`."""
     user: str
     is_streamed: bool
     max_tokens: int
@@ -29,6 +30,10 @@ class CompletionRequest(NamedTuple):
     fields: dict[str, Raw]
     messages: list[dict[str, Any]]
     raw_messages: list[Raw]
+
+    @property
+    def persona(self) -> str:
+        return self.model.partition("/")[0]
 
     @property
     def has_instructions(self) -> bool:

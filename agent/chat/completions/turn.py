@@ -82,6 +82,8 @@ class Turn:
             self.caller.user,
             messages=self.request.messages,
             conversation=self.caller.conversation,
+            story=self.caller.story,
+            remember=self.character.remembers,
             bytes=self.budget_bytes,
             metadata={GENERATED_BY: self.character.model},
             store=_STORE[self.caller.wants_storage],

@@ -34,6 +34,7 @@ from agent.runtime.api.errors import bad
 
 if TYPE_CHECKING:
     from agent.chat.embeddings.vectors import VectorSet
+    from agent.chat.search.corpus import Corpus
     from agent.chat.search.postings import Hit
 
 Quoted = TypeVar("Quoted", Fact, Passage)
@@ -102,6 +103,8 @@ class ContextApi:
         query = call.read_body(_QUERY)
         if "/" in check_name("user", query.user):
             raise bad("user", query.user, "a name without a slash")
+        if query.remember == "chat" and query.bytes and not query.conversation:
+            raise bad("conversation", "", 'a conversation, since `remember` is "chat"')
         persona = persona_name(call)
         key = self._service.key(COLLECTION, ids.conversation_id(persona, query.user))
         if self._requests.layout.is_spread:
@@ -120,6 +123,7 @@ class ContextApi:
             self._requests.layout.gather(persona, [partition_of(query.user)], _CHATS, share_of, deadline),
             self._recall.for_prompt(persona, query.user, query.query, meaning, query.bytes // MEMORY_BYTES, deadline),
         )
+        memories = [one for one in memories if query.includes_memory(one.metadata)]
         shortened = partial(_shortened, topics=topics, budget_bytes=query.bytes)
         context = Context(
             lore=await shortened([Fact(one.id, one.content) for one in memories if one.user is None]),
@@ -142,7 +146,7 @@ class ContextApi:
             return Context()
         topics = await _topics(query)
         corpus, vector_sets = await asyncio.gather(
-            self._words.corpus(scope, terms_of([word for topic in topics for word in topic.words])),
+            self._corpus(scope, query, terms_of([word for topic in topics for word in topic.words])),
             self._vector_sets(scope, request.meaning),
         )
         if not corpus.keys:
@@ -165,6 +169,11 @@ class ContextApi:
             quoted += await _shortened(background, topics, background_bytes)
         return Context(passages=quoted, chats=chats)
 
+    async def _corpus(self, scope: Scope, query: ContextQuery, terms: list[int]) -> "Corpus":
+        """Of the chats that the prompt may quote."""
+        corpus = await self._words.corpus(scope, terms)
+        return corpus.only(lambda key: query.includes(ids.conversation_name(key)))
+
     async def _vector_sets(self, scope: Scope, meaning: Meaning | None) -> "list[VectorSet]":
         return [] if meaning is None else await self._vectors.sets([scope], meaning.model, LOADING_WAIT_S)
 
@@ -177,6 +186,6 @@ class ContextApi:
         statements = later_mentions.statements(found, topic.words)
         if not statements:
             return found
-        corpus = await self._words.corpus(scope, [term for one in statements for term in one.weights])
+        corpus = await self._corpus(scope, query, [term for one in statements for term in one.weights])
         hits = await asyncio.to_thread(later_mentions.find, corpus, query, statements)
         return later_mentions.merged(found, await reader.read(hits), query.bytes)

@@ -4,14 +4,15 @@ from typing import Annotated, Final
 
 from msgspec import Meta, Struct
 
-from agent.chat.personas.model import Content, Name
+from agent.chat.personas.model import Content, Metadata, Name
+from agent.chat.personas.stories import MEMORY_KEY, Reach, StoryName, story_of
 
 TRANSCRIPT_MESSAGES_MAX: Final = 20_000
 ALIGNED_MESSAGES: Final = 100
 """Only this many of a transcript's latest messages are compared with the stored chat."""
 
 
-class ContextQuery(Struct, frozen=True, forbid_unknown_fields=True):
+class ContextQuery(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     user: Name
     query: Content = ""
     bytes: Annotated[int, Meta(ge=0, le=128_000)] = 0
@@ -20,6 +21,18 @@ class ContextQuery(Struct, frozen=True, forbid_unknown_fields=True):
     """Of the messages that the prompt already has; see `fingerprints.py`."""
     conversation: Annotated[str, Meta(max_length=200, pattern=r"^[^\x00]*$")] = ""
     """The only one that `chats` may name for its texts."""
+    story: StoryName = ""
+    """Empty: the chats outside any story."""
+    remember: Reach = "story"
+    """Quote from the chats of `story`, from `all` the user's chats, or only from the `chat` that `conversation` names."""
+
+    def includes(self, conversation: str) -> bool:
+        if self.remember == "chat" and self.conversation:
+            return conversation == self.conversation
+        return self.remember == "all" or story_of(conversation) == self.story
+
+    def includes_memory(self, metadata: Metadata | None) -> bool:
+        return self.remember == "all" or (metadata or {}).get(MEMORY_KEY, self.story) == self.story
 
 
 class Fact(Struct, frozen=True):

@@ -5,6 +5,7 @@ by its *row*, which it keeps until its segment is replaced. Callers use its *num
 """
 
 from bisect import bisect_right
+from collections.abc import Callable
 from functools import cached_property
 from itertools import chain
 from typing import Final, NamedTuple
@@ -109,6 +110,11 @@ class Corpus:
                 row_count += one.segment.messages
             parts[one.key] = [*parts.get(one.key, ()), part]
         return Corpus(parts, _with_run(self._runs, numpy.concatenate(added)), row_count)
+
+    def only(self, is_wanted: Callable[[DocumentKey], bool]) -> "Corpus":
+        """A view of some conversations, to which the others' rows look replaced."""
+        parts = {key: parts for key, parts in self._parts_by_key.items() if is_wanted(key)}
+        return self if len(parts) == len(self.keys) else Corpus(parts, self._runs, self._row_count)
 
     def segments_of(self, keys: list[DocumentKey]) -> frozenset[int]:
         return frozenset(part.name for key in keys for part in self._parts_by_key.get(key, ()))

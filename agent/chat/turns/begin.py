@@ -80,8 +80,8 @@ class _Beginning:
 
     async def from_question(self, question: str) -> None:
         request = self._request
-        conversation = request.conversation or self._calls.new_conversation(request.user)
-        query = ContextQuery(request.user, question[-CONTENT_LENGTH_MAX:], request.bytes)
+        conversation = request.conversation or self._calls.new_conversation(request.user, request.story)
+        query = request.context_query(question[-CONTENT_LENGTH_MAX:], [], conversation)
         self.start = replace(self.start, context=await self._patiently(self._context(query)))
         if request.store == "never":
             return
@@ -130,8 +130,13 @@ class _Beginning:
     async def _recall(self, prompt: Prompt, recognition: Recognition) -> tuple[Chat, Context]:
         request = self._request
         fingerprints = list(map(fingerprint, self._shown(prompt).likely_texts()[-TRANSCRIPT_MESSAGES_MAX:]))
-        context = await self._context(ContextQuery(request.user, prompt.query(), request.bytes, fingerprints, request.conversation))
-        return await recognition.find(context.chats), context
+        query = request.context_query(prompt.query(), fingerprints, request.conversation)
+        if request.remember != "chat":
+            context = await self._context(query)
+            return await recognition.find(context.chats), context
+        candidates = (await self._context(replace(query, bytes=0, remember="story"))).chats
+        chat = await recognition.find(candidates)
+        return chat, await self._calls.query(Context, "context.gather", replace(query, conversation=chat.conversation))
 
     def _quotable(self, context: Context, prompt: Prompt, chat: Chat) -> Context:
         """Without the passages that the prompt has, and those that the client has just replaced or deleted."""

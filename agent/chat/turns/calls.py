@@ -9,6 +9,7 @@ from msgspec import MsgspecError, Raw, Struct
 from msgspec.json import decode, encode
 
 from agent.chat.conversations.stored_message import StoredMessage
+from agent.chat.personas import stories
 from agent.chat.personas.model import MessageImport, NewMessage
 from agent.chat.transcripts.hidden_branches import Placed
 from agent.runtime.api.user_request import TOKEN_PARAMETER
@@ -51,8 +52,8 @@ class PersonaCalls:
         """A request that is repeated with its idempotency key gets the same ID for the same purpose."""
         return blake2b(f"{purpose}/{self._request_key}".encode(), digest_size=12).hexdigest()
 
-    def new_conversation(self, user: str) -> str:
-        return f"{user}/{self.new_id('conversation')[:16]}"
+    def new_conversation(self, user: str, story: str) -> str:
+        return stories.prefix(user, story) + self.new_id("conversation")[:16]
 
     async def call(self, handler: str, body: object = None, *, name: str = "", **parameters: str) -> bytes:
         """`name` replaces the persona's in the route's path."""

@@ -5,7 +5,8 @@ from typing import Annotated, Any, Final, Literal
 from msgspec import Meta, Struct
 
 from agent.chat.personas.model import MessageText, Metadata, Name
-from agent.chat.search.context_model import TRANSCRIPT_MESSAGES_MAX, Context
+from agent.chat.personas.stories import Reach, StoryName, story_of
+from agent.chat.search.context_model import TRANSCRIPT_MESSAGES_MAX, Context, ContextQuery
 
 BACKGROUND: Final = "background"
 """The reason for not storing a side call."""
@@ -21,6 +22,10 @@ class TurnRequest(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults
     """A chat client's whole prompt, in OpenAI's format. The agent finds the chat that it continues, and stores what is new."""
     conversation: Annotated[str, Meta(max_length=200, pattern=r"^[^\x00]*$")] = ""
     """It starts with `USER/`. Empty: the chat that `messages` continue, or else a new one."""
+    story: StoryName = ""
+    """The story of a new chat. A named `conversation` tells its own."""
+    remember: Reach = "story"
+    """Recall from the chats of the same `story`, from `all` the user's chats, or only from this `chat`."""
     bytes: Annotated[int, Meta(ge=0, le=128_000)] = 0
     """About how much text to recall of each kind."""
     metadata: Metadata = {}
@@ -43,6 +48,15 @@ class TurnRequest(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults
             raise ValueError("`user` must not have a slash")
         if self.conversation and not self.conversation.startswith(f"{self.user}/"):
             raise ValueError("`conversation` must start with the user's ID and a slash")
+        if self.conversation and self.story not in ("", story_of(self.conversation)):
+            raise ValueError("`conversation` must start with `USER/story:STORY/`")
+
+    @property
+    def own_story(self) -> str:
+        return self.story or story_of(self.conversation)
+
+    def context_query(self, text: str, fingerprints: list[int], conversation: str) -> ContextQuery:
+        return ContextQuery(self.user, text, self.bytes, fingerprints, conversation, self.own_story, self.remember)
 
 
 class OpenReply(Struct, frozen=True):

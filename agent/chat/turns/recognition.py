@@ -6,6 +6,7 @@ from functools import partial
 from typing import Final, NamedTuple, TypeVar
 
 from agent.chat.conversations.stored_message import StoredMessage
+from agent.chat.personas.stories import story_of
 from agent.chat.search.context_model import ALIGNED_MESSAGES, SimilarChat
 from agent.chat.transcripts import hidden_branches, matching, scaffolding, side_calls
 from agent.chat.transcripts.alignment import STRONG_SHARE, Alignment, Rewrite, Transcript
@@ -49,6 +50,7 @@ class Recognition:
     async def find(self, candidates: list[SimilarChat]) -> Chat:
         """The best candidate is usually right, so the others are read only if it leaves a doubt."""
         named = self._request.conversation
+        candidates = [one for one in candidates if story_of(one.conversation) == self._request.own_story]
         if named and all(one.conversation != named for one in candidates):
             candidates = [SimilarChat(named, 0), *candidates]
         candidates = sorted(candidates, key=lambda one: one.conversation != named)
@@ -67,7 +69,7 @@ class Recognition:
         same = [chat for chat in chats if chat.alignment.is_same_chat()]
         if same:
             return await self._with_older_part(max(same, key=lambda chat: chat.alignment.fit()))
-        return await self._new_chat(named or self._calls.new_conversation(self._request.user))
+        return await self._new_chat(named or self._calls.new_conversation(self._request.user, self._request.story))
 
     async def read_again(self, chat: Chat) -> Chat:
         """After a change to it."""

@@ -115,12 +115,12 @@ export class Persona {
 
   /**
    * Store the user's message, find its `context`, and open the persona's reply, all in one request. Finishing the reply ends the turn.
-   * `conversation` starts with `USER/`, and defaults to a new one. `metadata` is the reply's.
+   * `conversation` starts with `USER/`, and defaults to a new one in `story`. `metadata` is the reply's.
    */
   async turn(
     user: string,
     question: string,
-    options: Options<WriterOptions & { conversation?: string; size?: number; metadata?: Record<string, unknown> }> = {},
+    options: Options<WriterOptions & { conversation?: string; story?: string; size?: number; metadata?: Record<string, unknown> }> = {},
   ): Promise<Turn> {
     const [call, { idle_timeout_s, size = 8000, ...fields }] = splitOptions(options);
     const json = { ...fields, user, question, bytes: size };
@@ -360,9 +360,9 @@ export class Persona {
   }
 
   /** What a prompt for the user's message `query` should quote, with about `size` bytes of each kind. Each list has its best first. */
-  async context(user: string, query: string, options: CallOptions & { size?: number } = {}): Promise<Schemas["Context"]> {
-    const [call, { size = 8000 }] = splitOptions(options);
-    return this.#send<Schemas["Context"]>("POST", "context", { ...call, json: { user, query, bytes: size } });
+  async context(user: string, query: string, options: CallOptions & { size?: number; story?: string } = {}): Promise<Schemas["Context"]> {
+    const [call, { size = 8000, story }] = splitOptions(options);
+    return this.#send<Schemas["Context"]>("POST", "context", { ...call, json: { user, query, bytes: size, story } });
   }
 
   /** Add to emotions, which start at 0 and stay between -1 and 1. Concurrent changes add up. */

@@ -1,0 +1,25 @@
+"""A story is a group of a user's chats with a persona that remember only each other. Its conversations are named `USER/story:NAME/…`."""
+
+from typing import Annotated, Final, Literal
+
+from msgspec import Meta
+
+NAME_LENGTH_MAX: Final = 40
+MEMORY_KEY: Final = "only_in_story"
+"""A memory with a story's name under this key of its metadata is quoted only there."""
+_MARK: Final = "story:"
+
+StoryName = Annotated[str, Meta(max_length=NAME_LENGTH_MAX, pattern=r"^[^/\x00]*$")]
+Reach = Literal["story", "all", "chat"]
+"""Which of a user's chats a prompt may quote. The chats outside any story form one too."""
+
+
+def prefix(user: str, story: str) -> str:
+    """Of the story's conversations. With an empty name, of all the user's."""
+    return f"{user}/{_MARK}{story}/" if story else f"{user}/"
+
+
+def story_of(conversation: str) -> str:
+    """Empty for a conversation outside any story."""
+    segments = conversation.split("/", 2)
+    return segments[1].removeprefix(_MARK) if len(segments) == 3 and segments[1].startswith(_MARK) else ""

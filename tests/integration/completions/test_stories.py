@@ -1,0 +1,81 @@
+"""A persona remembers within a story, across all of a user's chats, or within one chat."""
+
+import openai
+import pytest
+
+from pilotfish import Sidecar
+from tests.harness.agent import AgentProcess
+from tests.harness.completions import ScriptedModel
+from tests.integration.completions.test_completions import User
+
+QUESTION = "What is my horse called?"
+
+
+@pytest.fixture(scope="module")
+def model():
+    with ScriptedModel() as server:
+        yield server
+
+
+@pytest.fixture(scope="module")
+def agent(model, tmp_path_factory):
+    sections = model.sections(finn={"remember": "all"}, oren={"remember": "chat"})
+    with AgentProcess({**sections, "documents": {"data": str(tmp_path_factory.mktemp("stories"))}}) as process:
+        yield process
+
+
+@pytest.fixture
+def ann(agent):
+    with Sidecar(agent.addresses["api"][0], timeout_s=60) as sidecar:
+        user = User(agent, sidecar)
+        user.client.api_key = sidecar.user_token(user.name, conversations_by_prefix={"": "write"}, api_key=True)
+        yield user
+
+
+def horses_in(text):
+    return [horse for horse in ("Frost", "Ember", "Soot") if horse in text]
+
+
+def test_stories_recall_only_their_own_chats_and_memories(model, ann):
+    horses = {"mira/winter": "Frost", "mira/winter 2": "Ember", "mira": "Soot"}
+    for name, horse in horses.items():
+        ann.say([], f"My horse is called {horse}.", model=name)
+    ann.persona.remember("Fears wolves", user=ann.name, metadata={"only_in_story": "winter"})
+    ann.persona.remember("Is left-handed", user=ann.name)
+    for name, horse in horses.items():
+        ann.say([], QUESTION, model=name)
+        assert horses_in(model.recalled) == [horse]
+        assert "left-handed" in model.recalled and ("wolves" in model.recalled) == (name == "mira/winter")
+    assert horses_in(str(ann.persona.context(ann.name, QUESTION, story="winter").passages)) == ["Frost"]
+    with ann.persona.turn(ann.name, QUESTION, story="winter 2") as turn:
+        assert horses_in(str(turn.context.passages)) == ["Ember"] and turn.conversation.startswith(f"{ann.name}/story:winter 2/")
+
+
+def test_the_same_opening_in_another_story_is_another_chat(ann):
+    ann.say([], "Hello", model="mira/winter")
+    transcript = ann.say([], "Hello", "Go on", model="mira/summer")
+    assert ann.stored() == transcript and ann.message_counts() == [2, 4]
+
+
+def test_headers_name_a_story_and_a_chat_in_it(model, ann):
+    ann.say([], "My horse is called Frost.", extra_headers={"Pilotfish-Story": "winter", "Pilotfish-Chat": "inn"})
+    assert ann.chat == f"{ann.name}/story:winter/inn"
+    ann.say([], QUESTION, extra_headers={"Pilotfish-Chat": ann.chat})
+    assert horses_in(model.recalled) == ["Frost"] and ann.message_counts() == [4]
+    with pytest.raises(openai.BadRequestError, match="story"):
+        ann.say([], "Hello", model="mira/a/b")
+
+
+def test_a_persona_can_remember_across_stories(model, ann):
+    ann.say([], "My horse is called Frost.", model="finn/winter")
+    ann.say([], "My horse is called Soot.", model="finn")
+    ann.say([], QUESTION, model="finn/summer")
+    assert horses_in(model.recalled) == ["Frost", "Soot"]
+
+
+def test_a_persona_can_remember_only_the_current_chat(model, ann):
+    ann.say([], "My horse is called Soot.", model="oren")
+    transcript = ann.say([], "My horse is called Frost.", "It rains.", model="oren")
+    assert model.recalled == ""
+    ann.say(transcript[-2:], QUESTION, model="oren")
+    assert horses_in(model.recalled) == ["Frost"]
