@@ -38,6 +38,7 @@ from agent.core.failure.budget import (
     total_load,
 )
 from agent.core.failure.evidence import missing_evidence
+from agent.core.failure.memory import Baseline, next_baseline
 from agent.core.schema import Schema, operation, response_schemas
 
 PREFIX: Final = "recovery/v1/"
@@ -72,6 +73,7 @@ class RecoveryPart(Part):
         self._recoveries: dict[str, Recovery] = {}
         self._considered_at: dict[int, float] = {}
         self._short_since: dict[int, float] = {}
+        self._baselines: dict[int, Baseline | None] = {}
         self._pods = PodMonitor(context)
         self._evidence = StoredEvidence(context.store)
         self._counts = dict.fromkeys(get_args(Phase), 0)
@@ -80,6 +82,7 @@ class RecoveryPart(Part):
         entries, _ = await self.context.store.list(PREFIX)
         self._recoveries = {entry.key: msgspec.json.decode(entry.value, type=Recovery) for entry in entries}
         self._short_since.clear()
+        self._baselines.clear()
         await self._evidence.load()
         try:
             async with asyncio.TaskGroup() as tasks:
@@ -95,6 +98,7 @@ class RecoveryPart(Part):
 
     async def _step(self, term: Term) -> None:
         self._gather_evidence()
+        self._follow_loads()
         for recovery in [recovery for recovery in self._recoveries.values() if recovery.running]:
             await (self._hold if recovery.drained_until else self._advance)(recovery, term)
         for candidate in self._candidates():
@@ -120,6 +124,10 @@ class RecoveryPart(Part):
                     if recovery is not None and history.false_alarm_at > recovery.started_at:
                         evidence = evidence.with_false_alarm(history.false_alarm_at)
                 self._evidence.put(group, signal, evidence, self.context.wall())
+
+    def _follow_loads(self) -> None:
+        records = [record for record in self.context.fleet.agents.values() if "insights" in record.sections]
+        self._baselines = {one.instance: next_baseline(self._baselines.get(one.instance), insights_of(one)) for one in records}
 
     def _revision(self, record: AgentRecord) -> str:
         pod = self._pods.pod_of(record)
@@ -159,11 +167,13 @@ class RecoveryPart(Part):
         for record in self.context.fleet.agents.values():
             gone = record.state == "left" or (record.state == "dead" and self.context.now() - record.heard_at > self._config.timeout)
             if not gone and self._service(record) == group[0] and self._group(record) == group:
-                available = self._is_available(record)
-                replicas.append(
-                    Replica(record.id, record.instance, available, insights_of(record), retirement_of(record), self._revision(record))
-                )
+                replicas.append(self._replica(record))
         return replicas
+
+    def _replica(self, record: AgentRecord) -> Replica:
+        available = self._is_available(record)
+        baseline = self._baselines.get(record.instance)
+        return Replica(record.id, record.instance, available, insights_of(record), retirement_of(record), self._revision(record), baseline)
 
     def _applies_to(self, service: str) -> bool:
         return self._config.mode != "dry_run" and (not self._config.services or service in self._config.services)

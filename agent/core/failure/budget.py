@@ -7,6 +7,7 @@ from typing import Final, Literal, NamedTuple
 from msgspec import Struct
 
 from agent.core.anomaly.observations import InsightsReport, Prediction
+from agent.core.failure import memory
 from agent.core.failure.config import RecoveryConfig
 from agent.core.replica.log import Members
 
@@ -45,6 +46,7 @@ class Replica(NamedTuple):
     retirement: RetirementReport = RetirementReport()
     revision: str = ""
     """Identifies its pod's template."""
+    baseline: memory.Baseline | None = None
 
 
 class Recovery(Struct, frozen=True, kw_only=True):
@@ -119,6 +121,10 @@ def _futility(remaining: Sequence[Replica], config: RecoveryConfig) -> str:
     return "every other replica is predicted to fail too" if is_futile else ""
 
 
+def _fullest(remaining: Sequence[Replica], added_share: float) -> float:
+    return max(memory.level_with_more_traffic(one.insights, one.baseline, added_share) for one in remaining)
+
+
 def shortage(recovery: Recovery, replicas: Sequence[Replica], config: RecoveryConfig) -> str:
     """Why a drained instance is needed after all, or an empty string."""
     remaining = [one for one in replicas if one.available and one.agent != recovery.agent]
@@ -126,6 +132,8 @@ def shortage(recovery: Recovery, replicas: Sequence[Replica], config: RecoveryCo
         return "no other replica is available"
     if max(recovery.load, total_load(remaining) or 0.0) / len(remaining) > config.utilization_max:
         return "the remaining replicas exceed utilization_max"
+    if _fullest(remaining, 0.0) > memory.FULL:
+        return "a remaining replica is short of memory"
     quorum_objections = (quorum_objection(one, (), config) for one in replicas if one.agent == recovery.agent)
     return _futility(remaining, config) or next(quorum_objections, "")
 
@@ -150,6 +158,8 @@ def objection(candidate: Replica, replicas: Sequence[Replica], history: Sequence
         return "the replicas' load is unknown; install metrics-server, or set insights.process, metrics_url or capacity"
     if load / len(remaining) > config.utilization_max:
         return "the remaining replicas would exceed utilization_max"
+    if _fullest(remaining, 1 / len(remaining)) > memory.FULL:
+        return "a remaining replica may lack the memory for its share"
     if any(prediction.signal in SATURATION for one in remaining for prediction in one.insights.predictions):
         return "a remaining replica is predicted to saturate"
     return _futility(remaining, config)

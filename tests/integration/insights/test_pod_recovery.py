@@ -124,7 +124,7 @@ def test_a_drained_pod_returns_once_the_other_leaks_too(start):
     cluster.leak("a")
     reaches(head, "draining", "until the application restarts")
     cluster.leak("b")
-    reaches(head, "done", "every other replica is predicted to fail too")
+    reaches(head, "done", "a remaining replica is short of memory")
     wait_until(lambda: is_ready(first), "the pod to return")
     assert not second.event("retiring")
 

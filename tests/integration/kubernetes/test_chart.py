@@ -444,10 +444,10 @@ def production(kind: str, name: str, **overrides: Any) -> dict[str, Any]:
 @pytest.mark.parametrize(
     ("recovery", "mode", "evicting_roles"),
     [
-        ({}, "drain", []),
+        ({}, "dry_run", []),
         ({"evict": True}, "evict", ["ClusterRole"]),
         ({"evict": True, "namespaces": ["games"]}, "evict", ["Role"]),
-        ({"namespaces": ["games"]}, "drain", ["Role"]),
+        ({"namespaces": ["games"]}, "dry_run", ["Role"]),
     ],
 )
 def test_the_platform_predicts_failures_and_one_value_evicts(recovery: dict[str, Any], mode: str, evicting_roles: list[str]) -> None:

@@ -5,9 +5,10 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from agent.core.anomaly.observations import InsightsReport, Prediction
+from agent.core.anomaly.observations import InsightsReport, Prediction, SignalHistory
 from agent.core.failure.budget import Recovery, Replica, RetirementReport, member_report, objection, quorum_objection, shortage
 from agent.core.failure.config import RecoveryConfig
+from agent.core.failure.memory import next_baseline
 from agent.core.failure.retry_storm import StormDetector
 from agent.core.failure.trend import FAILURE_MODEL, LEAD, Predictor
 from agent.core.modes.forest import Forest
@@ -129,6 +130,37 @@ def test_a_leak_in_every_replica_drains_none_and_evicts_one_at_a_time():
     evict = RecoveryConfig(mode="evict")
     assert not objection(leaking[0], leaking, [], evict, 10_000)
     assert "unavailable_max" in objection(leaking[1], leaking, [replace(past("replacing"), agent="a")], evict, 10_000)
+
+
+def using_memory(name, *samples):
+    """A replica that has reported these pairs of utilization and memory level."""
+    baseline = None
+    for utilization, level in samples:
+        report = InsightsReport(utilization=utilization, histories={"memory": SignalHistory(peak=level)})
+        baseline = next_baseline(baseline, report)
+    return Replica(name, 1, True, report, baseline=baseline)
+
+
+@pytest.mark.parametrize("mode", ["drain", "evict"])
+@pytest.mark.parametrize(
+    ("samples", "is_blocked"),
+    [
+        pytest.param([(0.3, 0.4)], False, id="room to spare"),
+        pytest.param([(0.3, 0.7)], True, id="steady and large"),
+        pytest.param([(0.2 + step / 100, 0.4 + step / 60) for step in range(20)], True, id="surge"),
+        pytest.param([(0.3, 0.3), (0.31, 0.5), (0.3, 0.7)], False, id="leak under a level load"),
+        pytest.param([(0.3, 0.3), (0.3, 0.9)], True, id="leak that leaves no room"),
+    ],
+)
+def test_no_replica_is_removed_whose_share_the_others_lack_the_memory_for(mode, samples, is_blocked):
+    replicas = [using_memory(name, *samples) for name in "abc"]
+    reason = objection(replicas[0], replicas, [], RecoveryConfig(mode=mode), 10_000)
+    assert reason == ("a remaining replica may lack the memory for its share" if is_blocked else "")
+
+
+def test_a_drained_replica_returns_when_another_runs_short_of_memory():
+    assert not shortage(past("draining"), [using_memory("a", (0.3, 0.8))], DRAIN)
+    assert "short of memory" in shortage(past("draining"), [using_memory("a", (0.3, 0.97))], DRAIN)
 
 
 def test_a_drain_in_vain_pauses_drains_but_not_evictions():

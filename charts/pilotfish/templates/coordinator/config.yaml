@@ -27,7 +27,7 @@
 {{- if ($c.recovery).evict }}
 {{- $_ := set $own.coordinator "recovery" (dict "mode" "evict") }}
 {{- else if (.Values.platform).enabled }}
-{{- $_ := set $own.coordinator "recovery" (dict "mode" "drain") }}
+{{- $_ := set $own.coordinator "recovery" (dict "mode" "dry_run") }}
 {{- end }}
 {{- $scaling := dict }}
 {{- if include "pilotfish.metricsSecret" . }}
