@@ -57,9 +57,14 @@ def run_check(source_url: str, keys: Sequence[str]) -> int:
     except FAILURES as error:
         print(f"error: {error}", file=sys.stderr)
         return 2
-    print(f"{len(found.obstacles)} obstacle(s)")
+    print(f"{len(found.obstacles)} obstacle(s), {len(found.consequences)} consequence(s)")
     for obstacle in found.obstacles:
         print(f"  {obstacle}")
+    if found.consequences:
+        print("Sharding changes these, and only a dump and restore undoes it:")
+    for consequence in found.consequences:
+        print(f"  {consequence}")
+    print("This check sees neither your rows nor your queries, nor SQL that functions generate. Try queries with `database explain`.")
     if references := [name for name, key in found.keys.items() if not key]:
         print(f"Foreign keys would put a copy of these tables on every shard: {', '.join(references)}")
     print("Run your migrations through a router with no tables listed. Then list these, and run `pilotfish database distribute`:")

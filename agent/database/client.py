@@ -8,6 +8,7 @@ from agent.core.sql import literals
 from agent.core.sql.errors import SqlError
 from agent.core.sql.plan import BEGIN, COMMIT, QUERY, Arguments, StatementPlan
 from agent.core.sql.user_names import with_user_names
+from agent.database.last_values import LastValues
 from agent.database.pool import Pool
 from agent.database.routing import RoutingTable, Statement
 from agent.runtime.postgres import wire
@@ -66,7 +67,7 @@ class ClientConnection(Receiver):
         """The fast path opened the transaction, and the session has not taken it over."""
         self.borrowed_from: Pool | None = None
         """The pool of `pinned`, if the fast path must return it."""
-        self.drew_from: ServerConnection | None = None
+        self.last_values = LastValues()
         """The connection that has the session's last sequence value, unless another client has drawn one there since."""
         self._table = table
         self._start = start
@@ -262,16 +263,15 @@ class ClientConnection(Receiver):
         server.translator = translator
         server.has_read = server.has_read or plan.uses_rows
         if plan.writes:
-            self.record_write(server, draws=plan.draws)
+            self.record_write(server, plan)
         table.stats.count_single_shard(plan, arguments)
         self._start_relay(server, request, begin=begin)
         return True
 
-    def record_write(self, server: ServerConnection, *, draws: bool) -> None:
+    def record_write(self, server: ServerConnection, plan: StatementPlan | None = None) -> None:
         server.has_written = True
-        if draws:
-            server.last_drawer = self
-            self.drew_from = server
+        if plan is not None and plan.draws:
+            self.last_values.record(server, plan.drawn_for)
 
     def _start_relay(self, server: ServerConnection, request: bytes, *, begin: bool) -> None:
         self._relaying = True

@@ -30,6 +30,7 @@ async def route(
     """The server for a statement, or the shards whose rows it needs. A `standalone` statement ends its request."""
     table = transaction.plans.table
     version = table.schema_version
+    transaction.drawing_servers.clear()
     if standalone and transaction.settings.max_lag_s:
         replica = await _replica(transaction, plan, arguments)
         if replica is not None:
@@ -37,6 +38,9 @@ async def route(
     while True:
         owners = table.owners
         shard = plan.route(arguments, owners, table.home)
+        if shard == MANY_SHARDS and plan.connection_function:
+            hint = "Select its value first, or restrict the statement to one shard key. For a new row's id, use INSERT ... RETURNING."
+            raise unsupported(f"{plan.connection_function}() differs between shards, and the statement needs several", hint)
         if shard == MANY_SHARDS:
             shards = plan.shards(arguments, owners)
             if plan.inserts and not transaction.servers:
@@ -73,6 +77,9 @@ async def _one_server(transaction: Transaction, plan: StatementPlan, shard: str)
         server = await _last_drawer(transaction)
         if shard not in (ANY_SHARD, server.shard):
             raise SqlError("0A000", "the session's last value is on another shard than these rows", "Use INSERT ... RETURNING.")
+        schema = transaction.plans.table.map.schema
+        if any(transaction.client.last_values.is_stale(name, schema) for name in plan.last_values):
+            raise unsupported("the session drew that sequence's last value on another server connection", "Use INSERT ... RETURNING.")
         return server
     if shard != ANY_SHARD:
         return await transaction.join(shard)
@@ -87,13 +94,14 @@ async def _one_server(transaction: Transaction, plan: StatementPlan, shard: str)
 
 async def _last_drawer(transaction: Transaction) -> ServerConnection:
     """currval and lastval need the connection that drew the session's last value, if no other client has drawn one there since."""
-    client, wanted = transaction.client, transaction.client.drew_from
-    if wanted is not None and wanted.last_drawer is client:
+    client = transaction.client
+    wanted = client.last_values.server
+    if wanted is not None and wanted.last_drawer is client.last_values:
         idle = transaction.backends.pool(transaction.account, wanted.shard).idle
         if wanted in idle and wanted.settings == client.settings:
             idle.remove(wanted)
             idle.append(wanted)  # the next to be taken
-        if await transaction.join(wanted.shard) is wanted and wanted.last_drawer is client:
+        if await transaction.join(wanted.shard) is wanted and wanted.last_drawer is client.last_values:
             return wanted
     raise SqlError(NOT_READY, "the last value is not defined in this session", "Ask in the same transaction, or use INSERT ... RETURNING.")
 

@@ -443,7 +443,7 @@ class Session:
         """Drivers use this message for large objects, which are on the home shard."""
         self._check_not_failed()
         server = await self.transaction.join(self._table.home)
-        self.client.record_write(server, draws=False)
+        self.client.record_write(server)
         if wire.read_int32(body, 0) >= FIRST_USER_OID:
             raise errors.unsupported("the function call protocol is limited to built-in functions", "Call it with SELECT.")
         await self._stream(server, wire.message(b"F", body), 0)

@@ -238,7 +238,8 @@ class Executor:
         transaction.release()
         self._notifications.unlisten("", self._subscriber)
         transaction.settings.discard()
-        client.settings, client.drew_from = transaction.settings.sql(), None
+        client.settings = transaction.settings.sql()
+        client.last_values.clear()
         client.statements.clear()
         transaction.report((await transaction.any_server()).parameters)
 

@@ -91,6 +91,8 @@ class Transaction:
         """All shards have joined, with snapshots that agree."""
         self.decider = ""
         """A shard that has done something that rules out PREPARE."""
+        self.drawing_servers: set[ServerConnection] = set()
+        """Those on which the current statement may draw from sequences."""
         self.writes_rows_elsewhere = False
         self.writes_references = False
         self.reference_reads: list[Callable[[Transaction, ServerConnection], Awaitable[None]]] = []
@@ -262,8 +264,12 @@ class Transaction:
         for server in servers:
             server.has_read |= plan.uses_rows
             if plan.writes:
-                self.client.record_write(server, draws=plan.draws)
+                self.client.record_write(server, plan)
                 self.writes_rows_elsewhere |= server.shard != self.backends.table.home
+        if plan.draws:
+            self.drawing_servers.update(servers)
+            if len(self.drawing_servers) > 1:
+                self.client.last_values.server = None
         holds_locks_elsewhere = any(server.has_written and server not in servers for server in self.servers)
         await self.limit_lock_waits(always=plan.takes_session_lock and holds_locks_elsewhere)
         if plan.uses_rows:

@@ -19,6 +19,10 @@ _SESSION_LOCKS: Final = re.compile(r"pg_(try_)?advisory_(un)?lock(_shared)?")
 _SESSION_STATE: Final = re.compile(r"setseed|dblink.*|lo_.*|loread|lowrite")
 _HOME_FUNCTIONS: Final = re.compile(r"pg_(try_)?advisory_xact_lock(_shared)?")
 _CATALOG_FUNCTIONS: Final = re.compile(r"pg_get_\w+|to_reg\w+|\w+_description|format_type|pg_\w+_size|pg_(cancel|terminate)_backend")
+_CONNECTION_FUNCTIONS: Final = re.compile(
+    r"currval|lastval|pg_backend_pid|pg_my_temp_schema|inet_(client|server)_(addr|port)|pg_export_snapshot"
+    r"|txid_(current\w*|status)|pg_current_(xact_id\w*|snapshot|wal_\w+)|pg_xact_(status|commit_timestamp\w*)|pg_postmaster_start_time"
+)
 _CHANGED_SETTINGS: Final = {"set_limit": "pg_trgm.similarity_threshold", "isn_weak": "isn.weak"}
 """The functions of PostgreSQL's own extensions that change a setting."""
 _STRING: Final = r"\b[eE]'(?:[^'\\]|\\.|'')*'|'(?:[^']|'')*'"
@@ -190,6 +194,8 @@ def apply_calls(plan: StatementPlan, analysis: Analysis, schema: Schema) -> bool
         *qualifier, name = names(call.funcname)
         if qualifier == ["pilotfish"]:
             raise unsupported("the functions in the schema pilotfish are internal", DIRECT)
+        if name not in schema.routines and _CONNECTION_FUNCTIONS.fullmatch(name):
+            plan.connection_function = name
         if name in schema.keyed_routines and schema.keyed_routines[name].argument is not None:
             _route_by_argument(plan, call, analysis, schema)
         elif name in schema.routines:
@@ -216,6 +222,9 @@ def apply_calls(plan: StatementPlan, analysis: Analysis, schema: Schema) -> bool
         elif name in ("currval", "lastval"):
             plan.pin = kinds.PINNED
             plan.reads_last_value = plan.needs_primary = True
+            if sequence := _sequence_of(call):
+                plan.last_values.append(sequence)
+                plan.depends_on_literals = True
         elif _HOME_FUNCTIONS.fullmatch(name) or name == "pg_notify":
             plan.writes = plan.needs_home = True
             plan.cannot_prepare |= name == "pg_notify"
@@ -251,10 +260,19 @@ def _set_config(plan: StatementPlan, call: pg.FuncCall, analysis: Analysis) -> b
     return False
 
 
+def _sequence_of(call: pg.FuncCall) -> str:
+    """The sequence that a call names with a literal, or the table that it passes to pg_get_serial_sequence. Otherwise empty."""
+    argument = without_cast(call.args[0]) if call.args else pg.Node()
+    if names(argument.func_call.funcname)[-1:] == ["pg_get_serial_sequence"]:
+        return _sequence_of(argument.func_call)
+    return argument.a_const.sval.sval.removeprefix("public.").strip('"')
+
+
 def _draw(plan: StatementPlan, call: pg.FuncCall, analysis: Analysis, schema: Schema) -> None:
     """A write to a sharded table draws from an interleaved sequence on its own shard. Every other nextval runs on the home shard."""
     argument = without_cast(call.args[0]) if call.args else pg.Node()
     sequence = argument.a_const.sval.sval.removeprefix("public.").strip('"')
+    plan.drawn_for.append(sequence)
     writes_sharded_rows = any(use.table.key and use.written for use in analysis.uses)
     if sequence in schema.sequences and writes_sharded_rows:
         plan.depends_on_literals = True

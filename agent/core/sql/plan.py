@@ -192,7 +192,13 @@ class StatementPlan:
         self.may_unpin = False
         self.draws = False
         """It may call nextval."""
+        self.drawn_for: list[str] = []
+        """The tables that it inserts into, and the sequences that it names in nextval."""
         self.reads_last_value = False
+        self.last_values: list[str] = []
+        """The sequences that it names in currval, or their tables."""
+        self.connection_function = ""
+        """A function that it calls, whose result differs between the connections to the shards."""
         self.cannot_prepare = False
         self.writes_references = False
         self.locks_references = False

@@ -203,6 +203,7 @@ def _plan_use(plan: StatementPlan, use: TableUse, node: pg.Node, schema: Schema)
     plan.unknown |= name not in schema.tables and name not in schema.relations
     if use.written and not (node.HasField("update_stmt") or node.HasField("delete_stmt")):
         plan.draws |= use.table.has_sequence or not use.table.columns or not schema.revision
+        plan.drawn_for.append(name)
     if not use.table.key:
         plan.needs_home |= use.written or not use.table.reference
         if use.table.reference and use.written:

@@ -33,6 +33,8 @@ class Survey(NamedTuple):
     """By table. It is empty for those that would become reference tables."""
     obstacles: list[str]
     """Each ends with its remedy."""
+    consequences: list[str]
+    """What `distribute` accepts, but changes for the application."""
 
 
 def survey(server: Server, wanted_keys: Sequence[str]) -> Survey:
@@ -47,13 +49,15 @@ def survey(server: Server, wanted_keys: Sequence[str]) -> Survey:
         if not referenced:
             break
         keys |= dict.fromkeys(sorted(referenced), "")
-    in_catalogs = server.column(read_sql("obstacles").replace("$1", literal(msgspec.json.encode(keys).decode())))
+    parameter = literal(msgspec.json.encode(keys).decode())
+    in_catalogs = server.column(read_sql("obstacles").replace("$1", parameter))
+    consequences = server.column(read_sql("consequences").replace("$1", parameter))
 
     tables = {}
     for name, types in columns.items():
         key = keys.get(name, "")
         tables[name] = Table(types, key) if types.get(key) in KEY_TYPES else Table(types, reference=name in keys)
-    return Survey(keys, [*in_catalogs, *_code_obstacles(server, _read_schema(server, tables))])
+    return Survey(keys, [*in_catalogs, *_code_obstacles(server, _read_schema(server, tables))], consequences)
 
 
 def _shard_keys(columns: Mapping[str, Mapping[str, str]], wanted_keys: Sequence[str]) -> dict[str, str]:

@@ -46,6 +46,20 @@ def test_all_obstacles_are_listed(server):
     assert done.returncode == 1
 
 
+def test_consequences_are_named(server):
+    done = check(server, "changed", READY + "CREATE TABLE slugs (id bigserial, owner int, slug text UNIQUE)")
+    assert done.stdout.startswith("1 obstacle(s), 4 consequence(s)"), done.stdout + done.stderr
+    for text in (
+        "every ON CONFLICT that lists its columns must list owner too",
+        "messages_chat_fkey will also require messages.owner = Chats.userId",
+        "messages: id will advance by 64, so it runs out after 33554431 rows",
+        "messages: owner joins the primary key, so a value of id",
+        "Chats: userId joins the primary key",
+        "sees neither your rows nor your queries",
+    ):
+        assert text in done.stdout
+
+
 def test_suggested_tables_can_be_distributed(server, tmp_path):
     done = check(server, "ready", READY)
     assert done.returncode == 0, done.stdout + done.stderr

@@ -18,7 +18,7 @@ TABLES = {
         name: {"key": "owner"}
         for name in ("notes", "files", "events", "late", "secrets", "typed", "logs", "wide", "posts", "carts", "lines", "sold")
     },
-    **{name: {"key": "owner"} for name in ("vouchers", "threads", "replies")},
+    **{name: {"key": "owner"} for name in ("vouchers", "threads", "replies", "drawn", "drawn_too")},
     "names": {"key": "name"},
     "codes": {"key": "code"},
     "authors": {"key": "id"},
@@ -355,6 +355,29 @@ def test_last_value_is_never_another_clients(router):
             with suppress(psycopg.errors.ObjectNotInPrerequisiteState):
                 assert first.execute("SELECT lastval()").fetchone() == own
         assert second.execute("SELECT lastval()").fetchone() == (own[0] + 1,)
+
+
+def test_values_of_one_connection_are_right_or_refused(router):
+    with router.connect() as connection:
+        connection.execute("CREATE TABLE drawn (id bigserial, owner int NOT NULL, n bigint)")
+        connection.execute("CREATE TABLE drawn_too (id bigserial, owner int NOT NULL)")
+        connection.execute("INSERT INTO drawn (owner) SELECT generate_series(1, 20)")
+        with pytest.raises(psycopg.errors.ObjectNotInPrerequisiteState):
+            connection.execute("SELECT lastval()")
+        answers = []
+        for owner in range(1, 9):
+            own = connection.execute("INSERT INTO drawn (owner) VALUES (%s) RETURNING id", [owner]).fetchone()
+            for call in ("currval('drawn_id_seq')", "lastval()", "pg_backend_pid()", "txid_current()"):
+                with pytest.raises(psycopg.errors.FeatureNotSupported, match="differs between shards"):
+                    connection.execute(f"UPDATE drawn SET n = 1 WHERE id = {call}")
+            labelled = connection.execute("UPDATE drawn SET n = 1 WHERE owner = %s AND id = currval('drawn_id_seq') RETURNING id", [owner])
+            assert labelled.fetchall() == [own]
+            other = connection.execute("INSERT INTO drawn_too (owner) VALUES (1) RETURNING id").fetchone()
+            assert connection.execute("SELECT currval('drawn_too_id_seq')").fetchone() == other
+            for sequence in ("'drawn_id_seq'", "pg_get_serial_sequence('drawn', 'id')"):
+                with suppress(psycopg.errors.FeatureNotSupported):
+                    answers.append(connection.execute(f"SELECT currval({sequence})").fetchone() == own)
+        assert answers and all(answers)
 
 
 def test_views_and_policies_use_the_callers_role_and_settings(router):

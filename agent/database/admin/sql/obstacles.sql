@@ -22,11 +22,13 @@ UNION SELECT format('%s: the shard key %s has a nondeterministic collation; give
 UNION SELECT format('%s: it is unlogged, or has partitions, inheritance or rules; make it a plain table', name) FROM listed
     WHERE kind <> 'r' OR (persistence <> 'p' AND key <> '') OR EXISTS (SELECT FROM pg_inherits WHERE relid IN (inhrelid, inhparent))
     OR EXISTS (SELECT FROM pg_rewrite WHERE ev_class = relid)
-UNION SELECT format('%s: the primary key lacks %s; add that column, or make it one column that the database generates', name, key)
+UNION SELECT format('%s: the primary key lacks %s; make it one column that the database generates, or add %2$s to it. After adding it, the '
+        'former columns are unique only for each %2$s, and every ON CONFLICT that lists them must list %2$s too', name, key)
     FROM without_key WHERE indisprimary AND NOT is_generated
 UNION SELECT format('%s: %s joins the primary key, but may be NULL; fill it and SET NOT NULL', name, key)
     FROM without_key WHERE is_generated AND NOT key_is_required
-UNION SELECT format('%s: %s cannot be enforced across shards; add %s to it, or keep those values in an unsharded table',
+UNION SELECT format('%s: %s cannot be enforced across shards; keep those values in an unsharded table, or add %s to it. After adding it, they '
+        'are unique only for each %3$s, and every ON CONFLICT that lists its columns must list %3$s too',
         name, indexrelid::regclass, key)
     FROM without_key WHERE NOT indisprimary
 UNION SELECT format('%s: foreign key %s refers to the sharded table %s; %s, or drop the constraint', conrelid::regclass, conname, target.name,

@@ -1,0 +1,46 @@
+"""Tracks where a session has drawn from sequences. `currval` and `lastval` are right only on that server connection."""
+
+from collections.abc import Iterable
+
+from agent.core.sql.shard_map import Schema
+from agent.runtime.postgres.connection import ServerConnection
+
+
+class LastValues:
+    """One session's draws. A run of them ends when it moves to another connection, or another session draws on the same one."""
+
+    def __init__(self) -> None:
+        self.server: ServerConnection | None = None
+        """Where the current run is. None if the last statement that drew did so on several servers."""
+        self._run = 0
+        self._runs: dict[str, int] = {}
+        """For each table and sequence, the run in which the session last drew for it."""
+
+    def record(self, server: ServerConnection, names: list[str]) -> None:
+        if server is not self.server or server.last_drawer is not self:
+            self._run += 1
+            self.server = server
+            server.last_drawer = self
+        for name in names:
+            self._runs[name] = self._run
+
+    def clear(self) -> None:
+        self.server = None
+        self._runs.clear()
+
+    def is_stale(self, relation: str, schema: Schema) -> bool:
+        """Whether the last value of a sequence, or of a table's sequence, was drawn before the current run."""
+        runs = [self._runs[name] for name in self._users_of(relation, schema)]
+        return bool(runs) and max(runs) < self._run
+
+    def _users_of(self, relation: str, schema: Schema) -> Iterable[str]:
+        """The map does not list the sequences of unsharded tables, but a serial column's is named after its table."""
+        users = [name for name in self._runs if name == relation or _has_default_from(name, relation, schema)]
+        named_after = [name for name in self._runs if relation.startswith(f"{name}_")]
+        return users + sorted(named_after, key=len)[-1:]
+
+
+def _has_default_from(name: str, sequence: str, schema: Schema) -> bool:
+    table = schema.tables.get(name)
+    defaults = table.defaults.values() if table is not None else ()
+    return any(f"'{sequence}'" in default.replace('"', "").replace("public.", "") for default in defaults)
