@@ -204,7 +204,7 @@ coordinator:
   podAnnotations: {}
   # Replacing pods that are [predicted to fail](../../docs/guides/failure-prediction.md).
   recovery:
-    # Evict them, one replica at a time. Otherwise the platform only warns.
+    # Evict them, one replica at a time. Otherwise the platform only takes them out of service.
     evict: false
     # Where the coordinator may evict pods. With `evict`, empty means everywhere.
     namespaces: []
