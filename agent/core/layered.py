@@ -22,11 +22,20 @@ class Layered(Struct, frozen=True, dict=True):
             self.set_explicit(written)
         return written
 
+    def is_present(self) -> bool:
+        """Whether the user wrote the block, even as an empty one."""
+        return "present" in self.__dict__ or bool(self.explicit())
+
+    def set_present(self) -> None:
+        self.__dict__["present"] = True
+
     def set_explicit(self, names: Iterable[str]) -> None:
         self.__dict__["written"] = frozenset(names)
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, type(self)) and astuple(self) == astuple(other) and self.explicit() == other.explicit()
+        if not isinstance(other, type(self)) or astuple(self) != astuple(other):
+            return False
+        return self.explicit() == other.explicit() and self.is_present() == other.is_present()
 
     def __ne__(self, other: object) -> bool:
         return not self == other
@@ -46,6 +55,7 @@ def mark_explicit(value: object, document: object) -> None:
     elif isinstance(value, Struct | dict) and isinstance(document, dict):
         if isinstance(value, Layered):
             value.set_explicit(document)
+            value.set_present()
         for name, source in document.items():
             mark_explicit(value.get(name) if isinstance(value, dict) else getattr(value, name, None), source)
 
@@ -53,7 +63,7 @@ def mark_explicit(value: object, document: object) -> None:
 def merge(base: Block, *overrides: Block | None) -> Block:
     """Apply the explicit fields of each override in order. Nested blocks merge; lists are replaced."""
     for override in overrides:
-        if override is None or not override.explicit():
+        if override is None or not override.is_present():
             continue
         values = {name: getattr(base, name) for name in base.explicit()}
         for name in override.explicit():
@@ -61,6 +71,7 @@ def merge(base: Block, *overrides: Block | None) -> Block:
             values[name] = merge(old, new) if isinstance(old, Layered) and isinstance(new, Layered) else new
         base = type(base)(**values)
         base.set_explicit(values)
+        base.set_present()
     return base
 
 

@@ -34,6 +34,12 @@ REMOTE_LOAD: Final = 0.5
 """The weight of other clients' requests. All agents see the same stale report, and must not all react at once."""
 OWNER_DISCOUNT: Final = 0.8
 PACE_TOKENS_MIN: Final = 8
+SILENT_AFTER: Final = 2
+"""A server is taken to be frozen once this many calls in a row have ended without output, each after `SILENT_WAIT_S` or more."""
+SILENT_WAIT_S: Final = 1.0
+SILENT_PAUSE_S: Final = 5.0
+SILENT_PAUSE_MAX_S: Final = 60.0
+"""It then gets one call after each pause, which grows with their number."""
 _MASK: Final = 2**64 - 1
 
 
@@ -48,6 +54,17 @@ class Server:
         self._load: ServerLoad | None = None
         self._load_at = 0.0
         self._is_full = False
+        self.unanswered = 0
+        self._unanswered_at = 0.0
+
+    def record_unanswered(self, now: float) -> None:
+        self.unanswered += 1
+        self._unanswered_at = now
+
+    def is_frozen(self, now: float, in_flight: int) -> bool:
+        if self.unanswered < SILENT_AFTER:
+            return False
+        return in_flight > 0 or now < self._unanswered_at + min(SILENT_PAUSE_S * self.unanswered, SILENT_PAUSE_MAX_S)
 
     def rank(self, key: int, weight: int) -> float:
         """The lowest rank owns the key."""
@@ -87,6 +104,8 @@ class Placer:
         self.first_tokens, self.paces, self.durations = Signal(0.15), Signal(0.1), Signal(0.5)
         self._servers: dict[str, Server] = {}
         self._fit_at = 0.0
+        self.has_unanswered = False
+        """Some server's latest call has ended without output."""
 
     def server(self, address: str) -> Server:
         server = self._servers.get(address)
@@ -110,6 +129,7 @@ class Placer:
         for signal in signals:
             signal.means = {address: mean for address, mean in signal.means.items() if address in present}
         self._servers = {address: server for address, server in self._servers.items() if address in present}
+        self.has_unanswered = any(server.unanswered for server in self._servers.values())
         measured = slowness(signals)
         # While first tokens are punctual, fast servers have room for more than their share of capacity.
         exponent = 1.0 + 3.0 / (1.0 + 4.0 * self.first_tokens.variance.value)
@@ -172,8 +192,13 @@ class Placement:
             return best
         server, cluster = self._placer.server, self._cluster
         key = (self._key * 0x9E3779B97F4A7C15) & _MASK
-        ranked = nsmallest(CANDIDATES, locality.usable, lambda endpoint: server(endpoint.address).rank(key, endpoint.weight))
+        usable = locality.usable
+        if self._placer.has_unanswered:
+            usable = [one for one in usable if not server(one.address).is_frozen(now, one.in_flight)] or usable
+        ranked = nsmallest(CANDIDATES, usable, lambda endpoint: server(endpoint.address).rank(key, endpoint.weight))
         self._owners = ranked[:2]
+        if usable is not locality.usable and server(best.address).is_frozen(now, best.in_flight):
+            best = ranked[0]
         bound = LOAD_BOUND * cluster.in_flight / locality.weight
         roomy = [one for one in ranked if one.in_flight <= bound * one.weight / server(one.address).slowness + LOAD_SLACK]
         candidates = [one for one in (*roomy, best) if not one.errs_more_than(ranked[0])] or [best]
@@ -203,6 +228,7 @@ class Placement:
     def first_token(self, now: float) -> None:
         placer, prefill = self._placer, self._placer.prefill
         server = placer.server(self._address)
+        server.unanswered = 0
         if server.prefilling.pop(self, None) is None:
             return
         self._first_token_at, elapsed_s = now, max(now - self._started, 1e-4)
@@ -211,11 +237,20 @@ class Placement:
             placer.first_tokens.add(self._address, max(0.1, min(10.0, ratio)))
         prefill.learn(self._new, self._assumed, elapsed_s / server.slowness)
 
+    def _patience_s(self) -> float:
+        """How long a healthy server may take to produce output. A response that is not streamed has none before its end."""
+        return SILENT_WAIT_S if self._prompt.stream else max(SILENT_WAIT_S, self._placer.request_s.value)
+
     def finish(self, now: float, completed: bool, tokens: int) -> None:
         placer = self._placer
-        placer.server(self._address).prefilling.pop(self, None)
+        server = placer.server(self._address)
+        server.prefilling.pop(self, None)
         if not completed:
+            if not self._first_token_at and now - self._started >= self._patience_s():
+                server.record_unanswered(now)
+                placer.has_unanswered = True
             return
+        server.unanswered = 0
         placer.request_s.add(now - self._started)
         elapsed_s = now - (self._first_token_at or self._started)
         if tokens >= PACE_TOKENS_MIN:

@@ -33,13 +33,11 @@ class Refusal(NamedTuple):
 _REFUSALS: Final[dict[int, Refusal]] = {
     REQUESTS_MAX: Refusal("UO", "in-flight requests have reached limits.requests_max", "limits.requests_max is configured"),
     BREAKER_OPEN: Refusal("CB", "the service's circuit breaker is open", "breaker is configured"),
-    CONFIGURED_LIMIT: Refusal(
-        "LS", "pending requests exceed the adaptive concurrency limit", "concurrency is configured to apply at all times"
-    ),
+    CONFIGURED_LIMIT: Refusal("LS", "pending requests exceed the adaptive concurrency limit", "concurrency is configured"),
     QUEUE_TOO_LONG: Refusal(
         "LS",
         "pending requests exceed the adaptive concurrency limit",
-        "latency rose until every call timed out, so a shorter queue lets some calls finish",
+        "calls time out in a queue, so a shorter queue lets some calls finish",
     ),
     APPLICATION_STALLED: Refusal(
         "LS",

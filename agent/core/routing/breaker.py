@@ -25,7 +25,7 @@ class CircuitBreaker:
         configured = bool(config.explicit() - {"failures"})
         self.counts_errors: bool = config.failures == "errors" or (config.failures == "auto" and configured)
         """False: only failed connections count."""
-        self._is_default: bool = not config.explicit()
+        self._is_default: bool = not config.is_present()
         self.advisory: bool = self._is_default
         """Whether it only steers calls to other endpoints, and refuses none: by default, or while connections fail quickly."""
         self._slow_call_s: float = config.slow_call

@@ -16,6 +16,7 @@ from agent.core.routing.config import Breaker, Retries, Service
 from agent.core.routing.endpoint import CANCELLED, LOCAL, NON_FAILURE_OUTCOMES, OK, TIMEOUT, Endpoint, record_outcome
 from agent.core.routing.endpoint_set import EndpointSet
 from agent.core.routing.latency import LatencyWindow
+from agent.core.routing.stall import operation_of
 from agent.core.routing.state_owners import StateOwners
 from agent.core.statuses import EndpointStatus, UpstreamStatus
 
@@ -148,6 +149,16 @@ class Cluster(EndpointSet):
             self.latency.record(latency_s)
         if record_outcome(self.breaker, now, latency_s, outcome, isolated=isolated):
             self.note(now, "service breaker " + STATE_NAMES[self.breaker.state])
+
+    def attribute_failure(self, now: float, endpoint: Endpoint, target: bytes) -> None:
+        """Call before `Endpoint.finish` for a call that has failed."""
+        operation = operation_of(target)
+        self._failed_operations.record(now, operation, endpoint.address)
+        if not endpoint.consecutive_5xx and endpoint.ejected_until <= now:
+            endpoint.own_failures = 0
+        if self.concurrency.has_succeeded(operation) and not self._failed_operations.is_shared(now, operation):
+            endpoint.own_failures += 1
+            endpoint.own_operation = operation
 
     # -- endpoint selection
 

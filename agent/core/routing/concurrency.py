@@ -23,8 +23,10 @@ class ConcurrencyLimit:
         is_bounded = bool(config.explicit() & {"limit_min", "limit_max"})
         is_always = config.enforce == "always" or (config.enforce == "auto" and is_bounded)
         self._enabled: bool = config.enabled
-        self.gradient: GradientLimit | None = GradientLimit(config) if is_always and config.enabled else None
-        """Replaces the evidence of a queue, if the limit is configured to apply at all times."""
+        is_tuned = bool(config.explicit() & {"tolerance", "slack"})
+        is_configured = is_always or is_tuned or config.enforce == "overload"
+        self.gradient: GradientLimit | None = GradientLimit(config, is_always=is_always) if is_configured and config.enabled else None
+        """Replaces the evidence of a queue, if the limit is configured."""
         self._queue = QueueEvidence(config)
         self._stuck = StuckEvidence(config)
         self._application: StallDetector | None = None
@@ -55,7 +57,7 @@ class ConcurrencyLimit:
             return APPLICATION_STALLED
         gradient = self.gradient
         if gradient is not None:
-            return CONFIGURED_LIMIT if waiting >= gradient.limit * _share(priority) else ADMITTED
+            return CONFIGURED_LIMIT if waiting >= gradient.in_force() * _share(priority) else ADMITTED
         queue = self._queue
         if waiting >= queue.limit * _share(priority) and queue.covers(target):
             return QUEUE_TOO_LONG
@@ -64,12 +66,14 @@ class ConcurrencyLimit:
     def admit(self, now: float, waiting: int, priority: int, target: bytes) -> int:
         """The final verdict for a request, after any wait for a slot."""
         verdict = self.verdict(waiting, priority, target)
+        if verdict == CONFIGURED_LIMIT and self.gradient is not None:
+            self.gradient.overload.prolong(now)
         return ADMITTED if verdict == QUEUE_TOO_LONG and self._queue.admits_probe(now) else verdict
 
     def has_slot(self, waiting: int) -> bool:
         """Whether a request that is waiting for a slot can have one."""
         gradient = self.gradient
-        return waiting < (gradient.limit if gradient is not None else self._queue.limit)
+        return waiting < (gradient.in_force() if gradient is not None else self._queue.limit)
 
     def answered(self, now: float, latency_s: float, waiting: int, target: bytes) -> None:
         """Record a successful response head."""
@@ -102,6 +106,10 @@ class ConcurrencyLimit:
             self._stuck.failed(now, latency_s, waiting, target, application)
         self._update()
 
+    def has_succeeded(self, operation: int) -> bool:
+        """Whether the service is known to have answered this operation promptly."""
+        return operation in self._stuck.baseline.operations
+
     def baseline_s(self) -> float:
         """The latency that counts as normal."""
         return self.gradient.shortest_s if self.gradient is not None else self._stuck.baseline.usual_s
@@ -115,6 +123,6 @@ class ConcurrencyLimit:
 
     def _update(self) -> None:
         gradient = self.gradient
-        lowest = min(gradient.limit if gradient is not None else self._queue.limit, self._stuck.limit)
+        lowest = min(gradient.in_force() if gradient is not None else self._queue.limit, self._stuck.limit)
         self.enforced = lowest < inf
         self.limit = lowest if self.enforced else float(self.config.limit_max)

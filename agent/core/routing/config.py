@@ -120,7 +120,7 @@ class Breaker(Layered, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """If false, the breaker never opens."""
     failures: Literal["auto", "unreachable", "errors"] = "auto"
     """What counts as a failure: only a failed connection (``unreachable``), or also 5xx, resets, timeouts and malformed responses
-    (``errors``). ``auto`` is ``errors`` if any other field of this block is set, and ``unreachable`` otherwise. If no field is set,
+    (``errors``). ``auto`` is ``errors`` if any other field of this block is set, and ``unreachable`` otherwise. Without this block,
     the breaker only steers requests to other endpoints."""
     window: Duration = 10.0
     """Window over which rates are measured."""
@@ -162,8 +162,9 @@ class Concurrency(Layered, frozen=True, kw_only=True, forbid_unknown_fields=True
     enabled: bool = True
     """If false, requests are not limited."""
     enforce: Literal["auto", "overload", "always"] = "auto"
-    """When the limit applies: only during ``overload``, when every call times out, or ``always``. ``auto`` is ``always`` if
-    `limit_min` or `limit_max` is set, and ``overload`` otherwise."""
+    """When the limit applies: ``always``, or during ``overload``, when latency is high and the backlog grows or most calls time out.
+    ``auto`` is ``always`` if `limit_min` or `limit_max` is set, and ``overload`` if `tolerance` or `slack` is. Otherwise it waits until
+    every call times out."""
     queue_timeout: Duration = 0.25
     """How long a request over the limit waits for a slot before it is shed. Priorities 6 to 9 do not wait."""
     limit_min: Positive = 100

@@ -56,6 +56,8 @@ CHANCE_MAX: Final = 0.0001
 """A run of failures is the endpoint's own fault if the better endpoints have such a run with less than this probability."""
 USUAL_SHARE_MAX: Final = 0.25
 """If they fail more often than this, failures come in clumps, and no run is evidence."""
+OWN_FAILURES_MIN: Final = 3
+"""So many failures in one run, of an operation that succeeds on the other endpoints, are the endpoint's own fault."""
 STREAM_S: Final = 0.1
 """A response whose body lasts longer than this is a stream."""
 STREAM_SCORE_MAX: Final = 8
@@ -168,6 +170,9 @@ class Endpoint:
         """The same, including those that it rejected with a 4xx or a gRPC error."""
         self.consecutive_5xx = 0
         self.consecutive_gateway = 0
+        self.own_failures = 0
+        """Those of the latest run whose operation no other endpoint has failed. `own_operation` is the last of them."""
+        self.own_operation = 0
         self.failing_since = 0.0
         self.failed_at = 0.0
         """The first and the latest of the `consecutive_5xx`."""
@@ -308,7 +313,7 @@ class Endpoint:
 
     def _failed(self, now: float, latency_s: float, outcome: int, retry_after_s: float) -> None:
         is_refused = outcome == CONNECT_FAILURE and latency_s < SLOW_CONNECT_S
-        if outcome == CONNECT_FAILURE or self._signals.is_unusual(self.consecutive_5xx + 1):
+        if outcome == CONNECT_FAILURE or self.is_to_blame(self.consecutive_5xx + 1):
             self._penalize(now, latency_s, is_refused)
             if retry_after_s > 0.0:
                 self._throttled(now, retry_after_s)
@@ -335,6 +340,10 @@ class Endpoint:
             0 < outlier.consecutive_5xx <= self.consecutive_5xx or 0 < outlier.consecutive_gateway <= self.consecutive_gateway
         ):
             self._signals.dirty = True
+
+    def is_to_blame(self, failures: int) -> bool:
+        """Whether a run of this many failures is evidence against the endpoint."""
+        return self.own_failures >= OWN_FAILURES_MIN or self._signals.is_unusual(failures)
 
     def _penalize(self, now: float, latency_s: float, is_refused: bool) -> None:
         # Refused connections cost a call almost nothing. A compounding penalty would keep the endpoint idle long after its restart.

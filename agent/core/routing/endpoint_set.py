@@ -10,6 +10,7 @@ from agent.core.routing.balance import Chooser, Random, make_chooser
 from agent.core.routing.breaker import CLOSED, OPEN
 from agent.core.routing.config import Service
 from agent.core.routing.endpoint import Endpoint, EndpointSignals, EndpointSpec
+from agent.core.routing.failed_operations import FailedOperations
 from agent.core.routing.outlier import OutlierDetector
 from agent.core.routing.zones import rings_of
 
@@ -50,6 +51,7 @@ class EndpointSet:
         self.events: deque[dict[str, Any]] = deque(maxlen=EVENTS_MAX)
         self._random = Random(seed)
         self._signals = EndpointSignals()
+        self._failed_operations = FailedOperations()
         self._hashing = service.balance.policy in ("ring_hash", "maglev")
         self._usable: list[Endpoint] = []
         self._has_ejected = False
@@ -229,7 +231,7 @@ class EndpointSet:
         """Whether its run of failures is evidence against the endpoint, and not against the requests."""
         failures = endpoint.consecutive_5xx
         is_burst = failures <= BURST_FAILURES_MAX and endpoint.failed_at - endpoint.failing_since < BURST_S
-        return self._signals.is_unusual(failures) and (endpoint.refuses_connections or not is_burst)
+        return endpoint.is_to_blame(failures) and (endpoint.refuses_connections or not is_burst)
 
     def _eject(self, endpoint: Endpoint, rule: str, now: float) -> None:
         endpoint.forget_failures()
@@ -261,7 +263,8 @@ class EndpointSet:
             is_due = endpoint.ejected_at + EJECTION_MIN_S <= now < endpoint.ejected_until
             are_others_strained = latency_s > STRAIN_FACTOR * endpoint.others_latency_s + STRAIN_SLACK_S
             do_others_fail = self._signals.usual_failure_share > max(endpoint.failure_share - RETURN_MARGIN, RETURN_SHARE_MIN)
-            if is_due and (are_others_strained or do_others_fail):
+            is_own_fault = endpoint.own_failures > 0 and not self._failed_operations.is_shared(now, endpoint.own_operation)
+            if is_due and (are_others_strained or (do_others_fail and not is_own_fault)):
                 endpoint.ejected_until = now
                 endpoint.ejections = max(endpoint.ejections - 1, 0)
                 self._signals.dirty = True

@@ -1,7 +1,8 @@
 """Evidence that calls wait in a queue which outlasts their clients' patience, and the limit that shortens it.
 
 Latency and backlog prove nothing: they grow alike when a provider without a queue slows down, and a burst drains by itself. So nothing is
-refused until latency has risen to the clients' timeout and every call is lost. Refusing such calls costs nothing.
+refused until latency has risen to the clients' timeout and every call is lost. Refusing such calls costs nothing. A server that
+stops abruptly shows no such rise. There the evidence is that retries have multiplied the calls, which could keep it down after it resumes.
 
 The limit then follows Little's law: with throughput × t calls waiting, each waits t. Each round, which lasts one timeout, sets t a little
 above or below half of the timeout. If latency does not follow, there is no queue, and the limit is lifted.
@@ -18,11 +19,22 @@ EVIDENCE: Final = 20
 EVIDENCE_WINDOWS: Final = 2
 """The losses must go on for this many `concurrency.window`s, which those of a single burst do not."""
 SAMPLES: Final = 64
+STORM_FACTOR: Final = 1.5
+STORM_TIMEOUTS: Final = 1.5
+"""In a retry storm, calls arrive `STORM_FACTOR` times as fast as they used to succeed, and none has succeeded for this many timeouts."""
+HEALTHY_RUN: Final = 8.0
+"""A service was healthy if its runs of successes were this long on average. Those of long polls are not."""
 SHORT_WAIT: Final = 0.4
 LONG_WAIT: Final = 0.6
 """The two values of t, as shares of the timeout."""
+EARLY_SHARE: Final = 0.1
+"""After this share of a round, its throughput so far may raise the limit."""
 IMPROVEMENT: Final = 0.9
 """After a slow round, the next must bring latency below this share, as a draining queue does."""
+PATIENT_FACTOR: Final = 1.1
+"""A success that took this many timeouts had a more patient client."""
+LATE_ROUNDS: Final = 2.0
+"""Patient calls that begin within this many timeouts of the limit still meet the old queue."""
 PROMPT_MAX: Final = 5
 PROMPT_SHARE: Final = 0.25
 """The queue is gone when `PROMPT_MAX` calls in a row take less than this share of the wait that it would cause, and of the timeout."""
@@ -45,8 +57,11 @@ class QueueEvidence:
         self._latencies_s: list[float] = [0.0] * SAMPLES
         """Ring buffers of the latest successes."""
         self._lost = 0
-        """Calls lost since the last success."""
+        """Calls lost since the last success that they could have had too."""
         self._first_lost_at = 0.0
+        self._successes_at_loss = 0
+        self._usual_run = 0.0
+        """A moving average of the number of successes between two losses."""
         self._operations: set[int] = set()
         """The operations that have lost calls. Above `OPERATIONS_MAX` it stands for all."""
         self._timeout_s = 0.0
@@ -58,6 +73,9 @@ class QueueEvidence:
         """`_successes` when the round began."""
         self._slow_round_s = inf
         """The latency at the end of the previous round, if that was slow."""
+        self._imposed_at = 0.0
+        self._longest_s = 0.0
+        """The highest latency among the patient clients that called soon after the limit was imposed."""
         self._prompt = 0
         self._met_at = 0.0
         self._probed_at = 0.0
@@ -76,6 +94,9 @@ class QueueEvidence:
         return True
 
     def answered(self, now: float, latency_s: float, waiting: int) -> None:
+        if (self._lost or self.limit < inf) and latency_s > PATIENT_FACTOR * self._timeout_s:
+            self._answered_late(now, latency_s)
+            return
         slot = self._successes % SAMPLES
         self._successes += 1
         self._answered_at[slot] = now
@@ -88,7 +109,26 @@ class QueueEvidence:
             if self._prompt >= PROMPT_MAX:
                 self.limit = inf
 
+    def _answered_late(self, now: float, latency_s: float) -> None:
+        """A more patient client has had its response. That is no sign of recovery, but it shows whether the limit shortens a queue."""
+        if self.limit == inf:
+            return
+        began_s = now - latency_s - self._imposed_at
+        if began_s < LATE_ROUNDS * self._timeout_s:
+            self._longest_s = max(self._longest_s, latency_s)
+        elif began_s > latency_s and latency_s > IMPROVEMENT * self._longest_s > 0.0:
+            self._give_up(now)
+
+    def _give_up(self, now: float) -> None:
+        """Latency has not followed the limit, so there is no queue."""
+        self.limit = inf
+        self._paused_until = now + PAUSE_S
+
     def lost(self, now: float, latency_s: float, waiting: int, target: bytes) -> None:
+        run = self._successes - self._successes_at_loss
+        if run:
+            self._usual_run += (min(run, SAMPLES) - self._usual_run) / 4.0
+            self._successes_at_loss = self._successes
         if self.limit < inf:
             if 2.0 * latency_s > self._timeout_s:
                 self._remember(target)
@@ -105,7 +145,7 @@ class QueueEvidence:
         self._remember(target)
         if self._lost >= EVIDENCE and now >= self._first_lost_at + EVIDENCE_WINDOWS * self._config.window:
             self._lost = 0
-            if now >= self._paused_until and self._rose_to_timeout():
+            if now >= self._paused_until and (self._rose_to_timeout() or self._is_retry_storm(now, waiting)):
                 self._impose(now, waiting)
 
     def tick(self, now: float) -> None:
@@ -115,6 +155,17 @@ class QueueEvidence:
             self.limit = inf
         elif now >= self._round_began + max(self._timeout_s, self._config.window):
             self._end_round(now)
+        else:
+            self._raise_early(now)
+
+    def _raise_early(self, now: float) -> None:
+        """A limit that was imposed during a pause underestimates the throughput, and a round can last long."""
+        served = self._successes - self._round_successes
+        elapsed_s = now - self._round_began
+        if served >= SAMPLES and elapsed_s >= EARLY_SHARE * self._timeout_s:
+            before = self.limit
+            self._set_limit(served / elapsed_s, SHORT_WAIT)
+            self.limit = max(self.limit, before)
 
     def _remember(self, target: bytes) -> None:
         if len(self._operations) <= OPERATIONS_MAX:
@@ -127,14 +178,23 @@ class QueueEvidence:
         """A server that stops abruptly does not show this, and neither do long polls, whose events come at any time."""
         return 2.0 * min(self._latest_latencies_s(EVIDENCE)) > self._timeout_s
 
-    def _impose(self, now: float, waiting: int) -> None:
+    def _is_retry_storm(self, now: float, waiting: int) -> bool:
+        if self._successes < EVIDENCE or self._usual_run < HEALTHY_RUN:
+            return False
+        is_silent = now - max(self._answered_at) >= STORM_TIMEOUTS * self._timeout_s
+        return is_silent and waiting >= STORM_FACTOR * self._latest_throughput() * self._timeout_s
+
+    def _latest_throughput(self) -> float:
         count = min(self._successes, SAMPLES)
         times = self._answered_at[:count]
-        throughput = (count - 1) / max(max(times) - min(times), 0.001)
+        return (count - 1) / max(max(times) - min(times), 0.001)
+
+    def _impose(self, now: float, waiting: int) -> None:
         # Responses that come in batches overstate the throughput. It cannot exceed the rate at which calls are arriving.
-        self._capacity = min(throughput, waiting / max(self._timeout_s, 0.001))
+        self._capacity = min(self._latest_throughput(), waiting / max(self._timeout_s, 0.001))
         self._set_limit(self._capacity, SHORT_WAIT)
-        self._met_at = self._round_began = now
+        self._met_at = self._round_began = self._imposed_at = now
+        self._longest_s = 0.0
         self._round_successes = self._successes
         self._slow_round_s = inf
         self._prompt = 0
@@ -158,8 +218,7 @@ class QueueEvidence:
             return
         self._set_limit(throughput, SHORT_WAIT)
         if latency_s > IMPROVEMENT * self._slow_round_s:
-            self.limit = inf
-            self._paused_until = now + PAUSE_S
+            self._give_up(now)
         self._slow_round_s = latency_s
 
     def _set_limit(self, throughput: float, wait_share: float) -> None:

@@ -1,8 +1,8 @@
 """Detects that the agent's own application has stalled, as it does when all its workers wait for one dependency.
 
-One slow operation proves nothing: it may be a long poll or a long prompt. The application has stalled when several operations that it used
-to answer promptly are slow, and nothing is prompt. Even that may only mean that they all call the slow service, so more requests must
-also wait in the application than it has waiting for that service.
+One slow operation proves nothing: it may be a long poll or a long prompt. The application has stalled when several operations are slow,
+including one that it used to answer promptly, and nothing is prompt. Even that may only mean that they all call the slow service, so
+more requests must also wait in the application than it has waiting for that service.
 """
 
 import re
@@ -92,6 +92,7 @@ class StallDetector:
     def _count_slow(self, now: float, waiting: int, operation: int) -> None:
         self._waiting = waiting
         if operation not in self.baseline.operations:
+            self._several_operations = True  # the route that holds the workers may always have been slower than the others
             return
         if not self._slow:
             self._first_operation = operation

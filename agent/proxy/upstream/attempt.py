@@ -38,6 +38,9 @@ class AttemptOwner:
             self.timer.cancel()
             self.timer = None
 
+    def request_target(self) -> bytes:
+        raise NotImplementedError
+
     def on_connected(self, attempt: "Attempt", connection: UpstreamConnection) -> None:
         """An attempt obtained a connection."""
         raise NotImplementedError
@@ -103,6 +106,8 @@ class Attempt(AttemptHandler):
             if code == outcome.GATEWAY_ERROR and not self.sent:
                 code = outcome.CONNECT_FAILURE  # the endpoint's sidecar could not reach its application
             latency = self.head_latency_s if self.head_latency_s >= 0.0 else now - self.started
+            if outcome.OK < code < outcome.OVERLOADED:
+                self.forward.policy.cluster.attribute_failure(now, self.endpoint, self.forward.request_target())
             self.endpoint.finish(now, latency, code, self.retry_after_s, self.answered, self.forward.policy.breaker is not None)
             if self.answered:
                 self.endpoint.record_body(now - self.started - latency, is_rejection=self.is_rejection)

@@ -367,6 +367,9 @@ class Forward(AttemptOwner):
         attempt.multiplexer = multiplexer
         multiplexer.acquire(attempt, not self.policy.always_http2 and not self.head.grpc, resent)
 
+    def request_target(self) -> bytes:
+        return self.head.target
+
     def on_connected(self, attempt: Attempt, connection: UpstreamConnection) -> None:
         """Send the request head and any buffered body on the attempt's connection."""
         head = self.head

@@ -1,9 +1,10 @@
-"""Compares a scenario with and without sidecars. `python -m tests.sim.routing.compare FIRST LAST` prints that for a range of seeds."""
+"""Compares a scenario with its baselines. `python -m tests.sim.routing.compare FIRST LAST` prints that for a range of seeds."""
 
 import sys
 from collections import Counter
 from typing import NamedTuple
 
+from tests.sim.routing.baseline import successes_of_release
 from tests.sim.routing.scenarios import generate
 from tests.sim.routing.simulated import simulate
 
@@ -17,11 +18,13 @@ class Row(NamedTuple):
     calls: int
     direct: int
     with_sidecars: int
-    """The last two are successes."""
+    with_release: int = 0
+    """The last three are successes. This one is release 0.4.0's, if it has been recorded."""
 
     def verdict(self):
+        """Against the better baseline."""
         tolerated = TOLERANCE * self.calls + TOLERANCE_CALLS
-        difference = self.with_sidecars - self.direct
+        difference = self.with_sidecars - max(self.direct, self.with_release)
         return "gain" if difference > tolerated else "loss" if difference < -tolerated else "same"
 
 
@@ -30,7 +33,9 @@ def compare(scenario, run=simulate):
     direct = run(scenario, with_sidecars=False)
     ours = run(scenario, with_sidecars=True)
     assert max(ours.runs.values(), default=0) <= 1, "a POST ran twice"
-    return {name: Row(name, calls, direct.successes[name], ours.successes[name]) for name, calls in sorted(direct.calls.items())}
+    release = successes_of_release(scenario) if run is simulate else {}
+    rows = (Row(name, calls, direct.successes[name], ours.successes[name], release.get(name, 0)) for name, calls in direct.calls.items())
+    return {row.route: row for row in sorted(rows)}
 
 
 def losses(rows):
@@ -45,7 +50,9 @@ def main(first, last):
         verdicts = {row.verdict() for row in rows.values()}
         verdict = "loss" if "loss" in verdicts else "gain" if "gain" in verdicts else "same"
         totals[verdict] += 1
-        counts = ", ".join(f"{row.route} {row.direct} -> {row.with_sidecars} of {row.calls}" for row in rows.values())
+        counts = ", ".join(
+            f"{row.route} {row.direct} and {row.with_release} -> {row.with_sidecars} of {row.calls}" for row in rows.values()
+        )
         print(f"{seed} {verdict}: {counts}", flush=True)
         if verdict == "loss":
             print(f"  {scenario}")

@@ -3,6 +3,9 @@
 from dataclasses import dataclass, replace
 from random import Random
 
+FIRST_WITH_CLIENT_HABITS = 100
+"""From this seed on, scenarios also have retrying or patient clients, pauses, and conversations with affinity."""
+
 
 @dataclass(frozen=True)
 class Route:
@@ -24,6 +27,12 @@ class Route:
     status: int = 200
     """What every replica responds, after the route's latency."""
     retry_after_s: int = 0
+    attempts: int = 1
+    """How often its clients try."""
+    path: str = ""
+    """In place of the name, for routes that differ only in their clients."""
+    users: int = 0
+    """If set, its calls are chat completions of this many conversations."""
 
     def is_poll(self, at_s):
         return self.polls_from_s is not None and at_s >= self.polls_from_s
@@ -65,6 +74,16 @@ class Stuck:
 
 
 @dataclass(frozen=True)
+class Pause:
+    """Replicas accept calls, but work on none, as during a database failover."""
+
+    at_s: float
+    lasts_s: float
+    replicas: int = 0
+    """How many of them. 0: all."""
+
+
+@dataclass(frozen=True)
 class BadReplica:
     """The first replica responds at once with an error, as one with an old version or a wrong key does."""
 
@@ -96,6 +115,7 @@ class Scenario:
     restarts: tuple[Restart, ...] = ()
     slowdown: Slowdown | None = None
     stuck: Stuck | None = None
+    pause: Pause | None = None
     burst: Burst | None = None
     bad_replica: BadReplica | None = None
     seed: int = 0
@@ -141,7 +161,32 @@ def generate(seed):
         scenario = add_fault(scenario, random)
     if random.random() < 0.5:
         scenario = random.choice((_failing_route, _failing_route, _bad_replica))(scenario, random)
+    if seed >= FIRST_WITH_CLIENT_HABITS:
+        for add in random.sample((_retries, _pause, _patient_clients, _conversations), 2):
+            scenario = add(scenario, random)
     return scenario
+
+
+def _with_main(scenario, **changes):
+    return replace(scenario, routes=(replace(scenario.routes[0], **changes), *scenario.routes[1:]))
+
+
+def _retries(scenario, random):
+    return _with_main(scenario, attempts=random.choice((2, 3)))
+
+
+def _pause(scenario, random):
+    return replace(scenario, pause=Pause(random.uniform(10, 20), random.choice((3, 20, 40)), random.choice((0, 0, 1))))
+
+
+def _patient_clients(scenario, random):
+    main = scenario.routes[0]
+    patient = replace(main, name="patient", path=random.choice(("main", "")), rate=main.rate / 20, timeout_s=60.0, batch=1, attempts=1)
+    return replace(scenario, routes=(*scenario.routes, patient))
+
+
+def _conversations(scenario, random):
+    return _with_main(scenario, method="POST", users=random.choice((12, 100)), rate=10)
 
 
 def _restarts(scenario, random):

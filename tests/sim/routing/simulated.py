@@ -8,9 +8,9 @@ from types import SimpleNamespace
 from unittest.mock import patch
 
 from agent.core.cache.store import CacheStore
-from agent.core.routing.cluster import Cluster
-from agent.core.routing.config import Service
+from agent.core.routing.config import ModelApi, Service
 from agent.core.routing.endpoint import EndpointSpec
+from agent.core.routing.predictive.cluster import make_cluster
 from agent.core.routing.table import RouteTable
 from agent.proxy.datapath import DataPath
 from agent.proxy.downstream.connection import ClientConnection
@@ -63,8 +63,9 @@ class MemoryTransport(asyncio.Transport):
 class Simulation(SimulatedLoop):
     """An event loop, and the platform of a `World`."""
 
-    def __init__(self, seed):
+    def __init__(self, seed, *, is_model_api=False):
         super().__init__()
+        self._model_api = ModelApi() if is_model_api else None
         self.random = Random(seed)
         self.errors = []
         self._listeners = {}
@@ -97,10 +98,12 @@ class Simulation(SimulatedLoop):
         return ingress, egress
 
     def _serve(self, path, kind, name, ports):
-        service = Service(hosts=("*",), endpoints=tuple(f"{HOST}:{port}" for port in ports))
-        cluster = path.clusters[name] = Cluster(name, service, "", self.random.getrandbits(32))
+        model_api = self._model_api if kind == EGRESS else None
+        service = Service(hosts=("*",), endpoints=tuple(f"{HOST}:{port}" for port in ports), model_api=model_api)
+        cluster = path.clusters[name] = make_cluster(name, service, "", self.random.getrandbits(32))
         cluster.update([EndpointSpec(HOST, port) for port in ports], self.time())
-        cluster.concurrency.attach(path.stall_detector, inbound=kind == INGRESS)
+        bulkhead = cluster.bulkhead if hasattr(cluster, "bulkhead") else cluster.concurrency  # release 0.4.0 runs this module too
+        bulkhead.attach(path.stall_detector, inbound=kind == INGRESS)
         context = ListenerContext(path, kind, RouteTable({name: service}), ListenerCounters(name))
         port = self.free_port()
         self._listeners[port] = lambda: ClientConnection(context)
@@ -113,7 +116,7 @@ class Simulation(SimulatedLoop):
 
 
 def simulate(scenario, *, with_sidecars):
-    loop = Simulation(scenario.seed)
+    loop = Simulation(scenario.seed, is_model_api=any(route.users for route in scenario.routes))
     with (
         patch("agent.proxy.datapath._CLOCK", loop.time),
         patch("agent.proxy.upstream.pool.perf_counter", loop.time),

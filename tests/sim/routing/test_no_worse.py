@@ -1,9 +1,10 @@
-"""With default settings, no route has fewer successes than it has without sidecars, and no POST runs twice."""
+"""With default settings, no route has fewer successes than without sidecars or with release 0.4.0, and no POST runs twice."""
 
 from dataclasses import replace
 
 import pytest
 
+from agent.core.inference.placement import Server
 from agent.core.routing.budget import RetryEvidence
 from agent.core.routing.cluster import Cluster
 from agent.core.routing.endpoint import Endpoint, EndpointSignals
@@ -11,26 +12,29 @@ from agent.core.routing.endpoint_set import EndpointSet
 from agent.core.routing.overload import QueueEvidence
 from agent.core.routing.stall import StallDetector
 from agent.core.routing.stuck import StuckEvidence
+from tests.sim.routing.baseline import SEEDS, named_scenarios, successes_of_release
 from tests.sim.routing.compare import compare, losses
-from tests.sim.routing.scenarios import BadReplica, Burst, Restart, Route, Scenario, Slowdown, Stuck, generate
-
-LOCAL = Route("local", 3, 0.002, 2.0, "GET", is_local=True)
-
-RESTARTS_IN_TURN = Scenario(24, (Route("main", 24, 0.01, 2.0, batch=12),), replicas=2, restarts=(Restart(0, 1, 4), Restart(1, 13, 10)))
-RESTART_UNDER_LOAD = Scenario(30, (Route("main", 30, 0.1, 3.0, batch=12),), replicas=2, replica_workers=2, restarts=(Restart(0, 3, 2),))
-SLOWDOWN = Scenario(42, (Route("main", 25, 1.0, 60.0, jitter=0.0),), slowdown=Slowdown(5, 18, 100, 19))
-LONG_POLLS = Scenario(30, (Route("poll", 30, 0.02, 8.0, "GET", polls_from_s=3, idle_s=40),))
-STUCK_ROUTE = Scenario(150, (Route("main", 10, 0.01, 5.0), Route("side", 0.3, 0.01, 5.0)), stuck=Stuck("main", 5, 200))
-CASCADE = Scenario(30, (Route("main", 15, 0.01, 2.0), LOCAL), application_workers=8, stuck=Stuck("main", 5, 100))
-RECOVERY_WITHOUT_QUEUE = Scenario(60, (Route("main", 60, 1.0, 10.0),), slowdown=Slowdown(10, 18, 25, 19))
-OVERLOAD = Scenario(40, (Route("main", 40, 0.1, 3.0),), replica_workers=8, burst=Burst("main", 3, 100, 4))
-
-BUSY = Scenario(30, (Route("main", 12, 0.4, 2.0),), replicas=3, replica_workers=2)
-FAILING_ROUTE = replace(BUSY, routes=(*BUSY.routes, Route("failing", 15, 0.001, 2.0, status=500)))
-RETRY_AFTER = replace(BUSY, routes=(*BUSY.routes, Route("failing", 0.2, 0.001, 2.0, status=503, retry_after_s=60)))
-SLOW_ERRORS = replace(BUSY, routes=(Route("main", 6, 0.4, 2.0), Route("failing", 1.2, 1.5, 8.0, "GET", status=504)))
-BAD_BATCHES = replace(BUSY, routes=(*BUSY.routes, Route("failing", 3, 0.001, 2.0, status=500, batch=15)), seed=3)
-OLD_REPLICA = Scenario(30, (Route("main", 12, 0.2, 2.0), Route("side", 12, 0.2, 2.0)), replicas=3, bad_replica=BadReplica(404, "main"))
+from tests.sim.routing.named import (
+    BAD_BATCHES,
+    BROKEN_REPLICA,
+    CASCADE,
+    FAILING_ROUTE,
+    FROZEN_MODEL,
+    LONG_POLLS,
+    OLD_REPLICA,
+    OVERLOAD,
+    PATIENT_CLIENTS,
+    RECOVERY_WITHOUT_QUEUE,
+    RESTART_UNDER_LOAD,
+    RESTARTS_IN_TURN,
+    RETRY_AFTER,
+    RETRY_STORM,
+    SLOW_CASCADE,
+    SLOW_ERRORS,
+    SLOWDOWN,
+    STUCK_ROUTE,
+)
+from tests.sim.routing.scenarios import BadReplica, Restart, Route, Scenario, generate
 
 
 def ignore_ejected_endpoints(patch):
@@ -92,7 +96,28 @@ def prefer_quick_errors(patch):
     patch.setattr(Endpoint, "errs_more_than", lambda *_: False)
 
 
+def wait_for_latency_to_rise(patch):
+    patch.setattr(QueueEvidence, "_is_retry_storm", lambda *_: False)
+
+
+def count_only_prompt_routes(patch):
+    count_slow = StallDetector._count_slow
+
+    def count_if_prompt(detector, now, waiting, operation):
+        if operation in detector.baseline.operations:
+            count_slow(detector, now, waiting, operation)
+
+    patch.setattr(StallDetector, "_count_slow", count_if_prompt)
+
+
+def ignore_which_operation_failed(patch):
+    patch.setattr(Cluster, "attribute_failure", lambda *_: None)
+
+
 FAULTS = [
+    pytest.param(RETRY_STORM, wait_for_latency_to_rise, id="retry storm"),
+    pytest.param(SLOW_CASCADE, count_only_prompt_routes, id="slow cascade"),
+    pytest.param(BROKEN_REPLICA, ignore_which_operation_failed, id="broken replica"),
     pytest.param(FAILING_ROUTE, blame_the_endpoint, id="failing route"),
     pytest.param(BAD_BATCHES, eject_for_bursts, id="bad batches"),
     pytest.param(RETRY_AFTER, pause_at_once, id="Retry-After"),
@@ -106,7 +131,7 @@ FAULTS = [
 ]
 
 
-SLOW_FAULTS = ("slowdown", "long polls", "stuck route")
+SLOW_FAULTS = ("retry storm", "slowdown", "long polls", "stuck route")
 
 
 @pytest.mark.parametrize(
@@ -121,6 +146,17 @@ def test_no_route_loses(scenario):
 def test_a_reverted_fix_is_found(scenario, revert, monkeypatch):
     revert(monkeypatch)
     assert losses(compare(scenario))
+
+
+def test_every_scenario_has_a_recorded_baseline():
+    assert all(map(successes_of_release, [*named_scenarios().values(), *map(generate, SEEDS)]))
+
+
+def test_conversations_leave_a_frozen_model_server(monkeypatch):
+    row = compare(FROZEN_MODEL)["main"]
+    assert row.with_sidecars == row.calls
+    monkeypatch.setattr(Server, "is_frozen", lambda *_: False)
+    assert compare(FROZEN_MODEL)["main"].with_sidecars < row.calls
 
 
 @pytest.mark.parametrize("status", [200, 500])
@@ -145,23 +181,38 @@ def test_a_recovery_without_a_queue_costs_only_the_calls_of_a_few_seconds():
     assert row.direct - row.with_sidecars < 3 * RECOVERY_WITHOUT_QUEUE.routes[0].rate
 
 
+KNOWN_LOSSES = {100: ("patient", 0.9), 103: ("main", 0.65), 111: ("patient", 0.9)}
+"""By seed, the route that loses, and the share of its direct successes that it keeps. docs/benchmarks/routing.md explains each."""
+
+
 @pytest.mark.slow
-def test_an_overload_that_ends_as_shedding_begins_costs_only_the_calls_of_a_few_seconds():
-    """The other known loss: the refused calls would have been served after all."""
-    scenario = generate(5)
-    row = compare(scenario)["main"]
-    assert row.direct - row.with_sidecars < 10 * scenario.routes[0].rate
+@pytest.mark.parametrize("seed", KNOWN_LOSSES)
+def test_known_losses_do_not_grow(seed):
+    route, share = KNOWN_LOSSES[seed]
+    rows = compare(generate(seed))
+    row = rows.pop(route)
+    assert row.with_sidecars >= max(share * row.direct, row.with_release)
+    assert not losses(rows)
 
 
-@pytest.mark.parametrize("seed", [0, 2, *(pytest.param(seed, marks=pytest.mark.slow) for seed in (3, 4, *range(6, 16)))])
+@pytest.mark.parametrize(
+    "seed", [pytest.param(seed, marks=() if seed in (0, 2) else pytest.mark.slow) for seed in SEEDS if seed not in KNOWN_LOSSES]
+)
 def test_no_route_loses_in_a_generated_scenario(seed):
     assert not losses(compare(generate(seed)))
 
 
-@pytest.mark.parametrize(
-    ("scenario", "route"), [(CASCADE, "local"), pytest.param(OVERLOAD, "main", marks=pytest.mark.slow)], ids=["cascade", "overload"]
-)
-def test_refusing_calls_helps(scenario, route):
+def test_a_bulkhead_helps_the_other_route():
+    rows = compare(CASCADE)
+    assert rows["local"].with_sidecars > 2 * rows["local"].direct
+    assert not losses(rows)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("scenario", [OVERLOAD, PATIENT_CLIENTS], ids=["overload", "patient clients"])
+def test_shedding_helps_although_it_begins_later_than_in_the_release(scenario):
+    """The release shed as soon as latency grew, which cannot be told from `SLOWDOWN`, where that lost calls."""
     rows = compare(scenario)
-    assert rows[route].with_sidecars > 2 * rows[route].direct
+    main = rows.pop("main")
+    assert main.with_sidecars > max(3 * main.direct, 2 / 3 * main.with_release)
     assert not losses(rows)

@@ -4,6 +4,7 @@ The direct application is as good as one can be without help: it picks a random 
 """
 
 import asyncio
+import json
 from collections import Counter, deque
 from dataclasses import dataclass, field
 from functools import partial
@@ -36,6 +37,17 @@ class Caller(asyncio.Protocol):
             self.status.set_result(502)
 
 
+def request_of(route, number):
+    target = f"/{route.path or route.name}/{number}"
+    body = "{}"
+    if route.users:
+        target += "/chat/completions"
+        turns = [("user", f"I am traveller {number % route.users}. " * 60), ("assistant", "Aye."), ("user", f"And then? ({number})")]
+        body = json.dumps({"model": "m", "messages": [{"role": role, "content": text} for role, text in turns]})
+    rest = f"Content-Length: {len(body)}\r\n\r\n{body}" if route.method == "POST" else "\r\n"
+    return f"{route.method} {target} HTTP/1.1\r\nHost: service\r\n{rest}".encode()
+
+
 async def call(ports, route, number, timeout_s):
     """Send the call to the first port that accepts a connection, and return the status."""
     for port in ports:
@@ -43,8 +55,7 @@ async def call(ports, route, number, timeout_s):
             transport, caller = await asyncio.get_running_loop().create_connection(Caller, HOST, port)
         except ConnectionError:
             continue
-        rest = "Content-Length: 2\r\n\r\n{}" if route.method == "POST" else "\r\n"
-        transport.write(f"{route.method} /{route.name}/{number} HTTP/1.1\r\nHost: service\r\n{rest}".encode())
+        transport.write(request_of(route, number))
         try:
             async with asyncio.timeout(timeout_s):
                 return await caller.status
@@ -72,7 +83,7 @@ class Connection(asyncio.Protocol):
     def data_received(self, data):
         if b" HTTP/1.1\r\n" in data:  # otherwise it is a body
             self.is_busy = True
-            self.server.receive(self, int(data.split(b" ", 2)[1].rpartition(b"/")[2]))
+            self.server.receive(self, int(data.split(b" ", 2)[1].split(b"/")[2]))
 
     def respond(self, status, retry_after_s=0):
         self.is_busy = False
@@ -133,10 +144,11 @@ class Server:
 class Replica(Server):
     fault = None
     """A `BadReplica`."""
+    pause = None
 
     def receive(self, connection, number):
         at_s, route, cost_s = self.world.arrivals[number]
-        self.world.results.runs[number] += route.method == "POST"
+        self.world.results.runs[number] += route.method == "POST" and route.attempts == 1
         stuck = self.world.scenario.stuck
         if stuck is not None and stuck.route == route.name and stuck.at_s <= self.world.now_s() < stuck.at_s + stuck.lasts_s:
             return
@@ -150,6 +162,8 @@ class Replica(Server):
     async def serve(self, number):
         _, route, cost_s = self.world.arrivals[number]
         slowdown = self.world.scenario.slowdown
+        if self.pause is not None and 0 <= (paused_s := self.world.now_s() - self.pause.at_s) < self.pause.lasts_s:
+            await asyncio.sleep(self.pause.lasts_s - paused_s)
         await asyncio.sleep(cost_s * (slowdown.factor_at(self.world.now_s()) if slowdown else 1.0))
         return route.status
 
@@ -192,6 +206,9 @@ class World:
         scenario = self.scenario
         replicas = [Replica(self, scenario.replica_workers, skips_abandoned=scenario.skips_abandoned) for _ in range(scenario.replicas)]
         replicas[0].fault = scenario.bad_replica
+        if scenario.pause is not None:
+            for replica in replicas[: scenario.pause.replicas or None]:
+                replica.pause = scenario.pause
         application = Application(self, scenario.application_workers)
         for server in (*replicas, application):
             await server.start()
@@ -220,7 +237,12 @@ class World:
         return ingress
 
     async def _client(self, port, route, number):
-        status = await call([port], route, number, route.timeout_s + CLIENT_MARGIN_S)
+        for attempt in range(route.attempts):
+            if attempt:
+                await asyncio.sleep(0.25 * 2**attempt)
+            status = await call([port], route, number, route.timeout_s + CLIENT_MARGIN_S)
+            if status == 200:
+                break
         self.results.calls[route.name] += 1
         self.results.successes[route.name] += status == 200
 

@@ -104,7 +104,7 @@ def test_long_polls_that_were_once_busy_are_left_alone():
     assert not limit.enforced
 
 
-@pytest.mark.parametrize("slow", [(), (b"/checkout",), (b"/checkout", b"/events")], ids=["none", "one", "one that was never prompt"])
+@pytest.mark.parametrize("slow", [(), (b"/checkout",), (b"/events", b"/export")], ids=["none", "one", "only those that were never prompt"])
 def test_timeouts_that_do_not_stall_other_routes_are_left_alone(slow):
     limit = after_healthy_traffic(application=stall(healthy_application(), slow))
     time_out(limit, 10 * EVIDENCE, waiting=50)
@@ -117,6 +117,12 @@ def test_slow_errors_count_like_timeouts(latency_s, is_enforced):
     for _ in range(EVIDENCE):
         limit.failed(1.0, latency_s, 8, ORDER)
     assert limit.enforced == is_enforced
+
+
+def test_the_route_that_holds_the_workers_need_not_have_been_prompt():
+    limit = after_healthy_traffic(application=stall(healthy_application(), (b"/checkout", b"/generate")))
+    time_out(limit)
+    assert limit.enforced
 
 
 def test_an_application_without_a_queue_of_its_own_has_not_stalled():
