@@ -8,15 +8,16 @@ import re
 import zlib
 from typing import Final
 
+from agent.core.inference.content_size import AUDIO_BYTES_PER_TOKEN, TEXT_KEYS, content_of
 from agent.core.inference.json_outline import JsonOutline
-from agent.core.inference.text_size import BYTES_PER_TOKEN, TextSize
+from agent.core.inference.text_size import BYTES_PER_TOKEN
 from agent.core.inference.usage import NESTED_KEYS, Document, ReportedUsage, blames_request, error_of, member
 
 LINE_BYTES_MAX: Final = 16_384
 """Of a longer line of a stream, only this much is kept."""
 INFLATED_BYTES_MAX: Final = 16 * 1024 * 1024
 INFLATION_MAX: Final = 64
-_TEXT_KEY: Final = rb'"(?:content|text|delta|refusal|reasoning|reasoning_content|thinking|partial_json|arguments)": ?"'
+_TEXT_KEY: Final = rb'"(?:' + TEXT_KEYS + rb')": ?"'
 _TOKEN: Final = re.compile(_TEXT_KEY + rb'[^"]|"tool_calls": ?\[ ?\{|"tool_use"|"(?:functionCall|inlineData|executableCode)": ?\{')
 _LONG_TEXT: Final = re.compile(_TEXT_KEY + rb'((?:[^"\\]|\\.){32,}+)')
 """Longer than one token."""
@@ -81,7 +82,12 @@ class ResponseMeter:
         self._inflater = zlib.decompressobj(wbits=47) if encoding in (b"gzip", b"deflate") else None
         self._readable = self._inflater is not None or encoding in (b"", b"identity")
         self._bytes = self._events = 0
-        self._text = TextSize()
+        self._start = b""
+        """The first `LINE_BYTES_MAX` of a body that is no stream."""
+        self._audio_tokens = 0.0
+        """Of a socket's messages."""
+        self._unknown_tokens = 0.0
+        """Of the events before the first known token."""
         self._usage = ReportedUsage()
         self._in_error_event = False
         """An `event:` line has announced an error, whose data says who is to blame."""
@@ -113,9 +119,16 @@ class ResponseMeter:
             self._feed_stream(b"\n")
 
     def read_message(self, start: bytes, event: Document, size: int) -> None:
-        """Read an event that arrived over a WebSocket, given its first bytes, its outline and the size of its text."""
+        """Read an event that arrived over a WebSocket, given its first bytes, its outline and its size."""
         self._bytes += size
-        self._read_line(b"data: " + start.replace(b"\n", b""), event)
+        content = content_of(start, size)
+        self._audio_tokens += content.audio
+        self._unknown_tokens += content.text if content.audio else max(content.text, 1.0)
+        if event:
+            events = self._events
+            self._read_line(b"data: " + start.replace(b"\n", b""), event)
+            if content.audio:
+                self._events = events
 
     def _inflate(self, piece: bytes, inflater: "zlib._Decompress") -> bytes:
         try:
@@ -127,7 +140,8 @@ class ResponseMeter:
         return piece
 
     def _feed_body(self, piece: bytes) -> None:
-        self._text.feed(piece)
+        if len(self._start) < LINE_BYTES_MAX:
+            self._start += piece[: LINE_BYTES_MAX - len(self._start)]
         outline = self._outline
         if outline is not None:
             outline.feed(piece)
@@ -168,6 +182,8 @@ class ResponseMeter:
                 outline = JsonOutline(EVENT_KEYS)
                 outline.feed(line)
                 self._read_line(line, outline.document or {})
+                if not self.has_token:
+                    self._unknown_tokens += max(sum(content_of(line, len(line))), 1.0)
             else:
                 self._read_line(line, {})
 
@@ -198,6 +214,9 @@ class ResponseMeter:
             self.response_id = response["id"]
             self.response_status = str(response.get("status") or "")
             self.is_background = self.is_background or response.get("background") is True
+        interaction = member(document, "interaction") or document
+        if interaction.get("object") == "interaction":
+            self.response_status = str(interaction.get("status") or "")
 
     @property
     def is_understood(self) -> bool:
@@ -207,17 +226,24 @@ class ResponseMeter:
         return self.has_output or self.finished or self.failed if self.streaming else self._has_document
 
     @property
-    def is_decoded(self) -> bool:
-        return self._readable
+    def audio_tokens(self) -> int:
+        """All of the response as if it were audio."""
+        return self._bytes // AUDIO_BYTES_PER_TOKEN
 
     @property
     def size_in_tokens(self) -> int:
-        """All of the response as if it were text. Base64 media counts only in a stream."""
-        return (self._text.size if self._readable and not self.streaming else self._bytes) // BYTES_PER_TOKEN
+        """All of the response as if it were text."""
+        return self._bytes // BYTES_PER_TOKEN
+
+    def estimated_tokens_of_any_api(self) -> int:
+        """Like `estimated_output_tokens`, but a stream without a known token counts by the text of all its events."""
+        if self.has_token or not self.streaming:
+            return self.estimated_output_tokens()
+        return round(self._unknown_tokens + self._audio_tokens)
 
     @property
     def is_generating(self) -> bool:
-        """Whether the Responses API last reported the response as unfinished."""
+        """Whether the Responses or Interactions API last reported the response as unfinished."""
         return self.response_status in ("queued", "in_progress") and not self.failed
 
     @property
@@ -246,4 +272,6 @@ class ResponseMeter:
         """A stream has about one event per token, unless its events hold long texts."""
         if not self._readable:
             return self._bytes // BYTES_PER_TOKEN
-        return self._events if self.streaming else self._text.size // BYTES_PER_TOKEN
+        if self.streaming:
+            return self._events + round(self._audio_tokens)
+        return round(sum(content_of(self._start, self._bytes)))

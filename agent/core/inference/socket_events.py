@@ -8,7 +8,6 @@ from agent.core.inference import gemini
 from agent.core.inference.json_outline import JsonOutline
 from agent.core.inference.response_meter import EVENT_KEYS, LINE_BYTES_MAX
 from agent.core.inference.stats import OTHER, Labels, model_label
-from agent.core.inference.text_size import TextSize
 from agent.core.inference.usage import Document, member
 
 _MODEL_PARAMETER: Final = b"model="
@@ -55,12 +54,12 @@ class Message:
 
     def __init__(self) -> None:
         self.start = b""
-        self.text = TextSize()
+        self.size = 0
         self._outline = JsonOutline(EVENT_KEYS)
 
     def feed(self, data: bytes) -> None:
         self.start += data[: LINE_BYTES_MAX - len(self.start)]
-        self.text.feed(data)
+        self.size += len(data)
         self._outline.feed(data)
 
     @property

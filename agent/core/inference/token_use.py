@@ -8,6 +8,7 @@ from agent.core.http.head import RequestHead
 _COUNTING: Final = (b"/count_tokens", b"/input_tokens", b"/tokenize", b"/detokenize", b":countTokens", b":computeTokens")
 _MANAGEMENT: Final = re.compile(
     rb"/(?:cancel|files|uploads|uploads/[\w-]+/(?:parts|complete)|api/show)/?\Z|:cancel\Z|\A/grpc\.(?:health|reflection)\."
+    rb"|/(?:conversations/[\w-]+/items|threads/[\w-]+/messages|threads|assistants|vector_stores|realtime/client_secrets)/?\Z"
 )
 _SCORING: Final = re.compile(rb"/(?:rerank|score|classify|moderations|embed)/?\Z")
 

@@ -8,8 +8,8 @@ from typing import Any, Final
 
 Document = dict[str, Any]
 
-ENVELOPES: Final = ("response", "message", "x_groq")
-"""Members of a stream event that hold the response so far: in the Responses API, Anthropic's API and Groq's."""
+ENVELOPES: Final = ("response", "message", "x_groq", "interaction")
+"""Members of a stream event that hold the response so far: in the Responses API, Anthropic's, Groq's and Gemini's Interactions."""
 _DETAILS: Final = ("prompt_tokens_details", "input_tokens_details", "input_token_details")
 NESTED_KEYS: Final = frozenset(key.encode() for key in (*ENVELOPES, *_DETAILS, "usage", "usageMetadata", "iterations", "timings", "error"))
 """The objects and arrays that this module looks into."""
@@ -62,6 +62,15 @@ def _from_gemini(counts: dict[str, int]) -> dict[str, int]:
     return result
 
 
+def _from_interaction(counts: dict[str, int]) -> dict[str, int]:
+    """As in Gemini's other methods, thinking is output, and tool results are input."""
+    return {
+        "prompt_tokens": counts.get("total_input_tokens", 0) + counts.get("total_tool_use_tokens", 0),
+        "completion_tokens": counts.get("total_output_tokens", 0) + counts.get("total_thought_tokens", 0),
+        "cached_tokens": counts.get("total_cached_tokens", 0),
+    }
+
+
 def _from_duration(seconds: object) -> dict[str, int]:
     if not isinstance(seconds, int | float) or not 0 <= seconds < TOKENS_MAX / AUDIO_TOKENS_PER_S:
         return {}
@@ -86,6 +95,8 @@ class ReportedUsage:
             usage = member(holder, "usage")
             for source in (*(member(usage, key) for key in _DETAILS), usage):
                 self._counts.update(_counts(source))
+            if "total_input_tokens" in usage:
+                self._counts.update(_from_interaction(_counts(usage)))
             if usage.get("type") == "duration":
                 self._counts.update(_from_duration(usage.get("seconds")))
             iterations = usage.get("iterations")

@@ -22,13 +22,14 @@ from agent.proxy.sink import Failure
 
 OUTPUT_STEP_TOKENS: Final = 256
 UNREAD_TOKENS_MIN: Final = 1024
-"""The least that a response costs if the agent cannot tell what it used."""
+"""The charge for output that the agent cannot measure: an image, or a response that it never sees."""
 DEADLINE_SLACK_S: Final = 0.01
 """A timer can fire this much before the clock shows its time."""
 LOG_INTERVAL_S: Final = 60.0
 BACKGROUND_OUTPUT_TOKENS: Final = 128_000
 """Stands for the model's own maximum in a background response that states none."""
 _BINARY_TYPES: Final = (b"audio/", b"image/", b"video/", b"application/octet-stream", b"application/pdf")
+_AUDIO_TYPES: Final = (b"audio/", b"application/octet-stream")
 _ERROR_STATUSES: Final = frozenset({400, 401, 403, 404, 408, 413, 422, 429, 500, 502, 503, 504, 529})
 """Statuses with their own `error_type`."""
 
@@ -85,6 +86,7 @@ class Accounting:
         """The latest correction of the charge."""
         self._free = not may_use_tokens(exchange.head)
         self._media_response = False
+        self._audio_response = False
 
     def set_model(self, model: str) -> None:
         self.labels = self.labels._replace(model=model_label(model))
@@ -159,6 +161,7 @@ class Accounting:
         content_type = (head.get(b"content-type") or b"").lower()
         streaming = content_type.startswith(b"text/event-stream")
         self._media_response = content_type.startswith(_BINARY_TYPES) or b"/images/" in self._exchange.head.path
+        self._audio_response = content_type.startswith(_AUDIO_TYPES) and b"/images/" not in self._exchange.head.path
         is_series = self.labels.operation == gemini.GENERATE or content_type.startswith(b"application/x-ndjson")
         meter = self.meter = ResponseMeter(streaming, (head.get(b"content-encoding") or b"").lower(), is_series=is_series)
         return meter
@@ -201,25 +204,30 @@ class Accounting:
     def _generates_nothing(self) -> bool:
         return self.labels.operation == "embeddings" or only_scores(self._exchange.head.path)
 
-    def _is_unread(self, meter: ResponseMeter, complete: bool) -> bool:
-        """Whether the response reported no output, and its text is no measure of that either."""
-        operation = self.labels.operation
-        if meter.output_tokens is not None or self._generates_nothing():
-            return False
-        if operation == OTHER:
-            return meter.input_tokens is None
-        if operation == gemini.GENERATE or self._exchange.tunnel:  # thinking and audio do not show in the text
-            return not meter.failed or meter.has_output
-        return not meter.is_understood if complete else not meter.is_decoded
-
     def _output_to_charge(self, usage: Usage, complete: bool) -> int:
+        """The reported output, or else an estimate from what has passed."""
         meter = self.meter
-        if meter is None or not self.is_limited or not self._is_unread(meter, complete):
+        if meter is None or not self.is_limited or meter.output_tokens is not None:
             return usage.output
-        report_unread(self._exchange)
-        is_opaque = self.labels.operation == OTHER or not meter.is_understood
-        by_size = meter.size_in_tokens if is_opaque and not self._media_response else 0
-        return max(usage.output, by_size, self._reserved_output if complete else 0, UNREAD_TOKENS_MIN)
+        if self._generates_nothing() or (self.labels.operation == OTHER and meter.input_tokens is not None):
+            return 0
+        is_known = self.labels.operation != OTHER and (meter.is_understood or not complete)
+        if not is_known or self.labels.operation == gemini.GENERATE:
+            report_unread(self._exchange)
+        if self._media_response:
+            return meter.audio_tokens if self._audio_response else UNREAD_TOKENS_MIN
+        if self._exchange.head.grpc:
+            return meter.size_in_tokens
+        return usage.output if is_known else meter.estimated_tokens_of_any_api()
+
+    def _failed_before_output(self, error: str) -> bool:
+        """Whether the server reported an error, or broke off a known kind of stream, before it generated anything."""
+        meter = self.meter
+        if meter is None or meter.has_output:
+            return False
+        is_broken_off = error != "" and self.labels.operation != OTHER and not self._has_client_left(error)
+        has_reported_work = (meter.output_tokens or 0) > 1  # Anthropic's first event reports one token
+        return (meter.failed or is_broken_off) and not has_reported_work
 
     def _background_output(self) -> int:
         """The most that a background response can generate. It is charged in full, because its usage may never pass this agent."""
@@ -251,6 +259,8 @@ class Accounting:
         now, usage = exchange.path.clock(), self.usage(not error)
         if self._continues_unseen():
             self._charge(self._estimated_input() + self._background_output())
+        elif self._failed_before_output(error):
+            self._charge(1)
         elif usage is not None:
             self._charge(usage.input + self._output_to_charge(usage, not error))
         elif self._has_client_left(error):
@@ -264,4 +274,6 @@ class Accounting:
             self.stats.of(self.labels, usage is not None).record(now - self.started, error, usage, per_token_s)
         if exchange.record is not None and usage is not None and not exchange.tunnel:
             exchange.record.note("tokens", *usage, per_token_s * 1000 if per_token_s is not None else None)
+        if exchange.record is not None and self.is_limited and not exchange.tunnel:
+            exchange.record.note("token limit", self._total)
         return usage

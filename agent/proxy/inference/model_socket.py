@@ -40,7 +40,7 @@ class ModelSocket(ResponseSink):
     """Reads the server's events as they are relayed. A response that starts while a limit is exhausted closes the socket.
 
     Responses may overlap. Each holds tokens from its first event, and each final event settles the oldest hold. Messages of an unknown API
-    form one call for every `UNREAD_TOKENS_MIN` of their size.
+    form one call for every `UNREAD_TOKENS_MIN` that they are estimated to hold.
     """
 
     def __init__(self, exchange: Exchange, policy: RoutePolicy) -> None:
@@ -126,11 +126,11 @@ class ModelSocket(ResponseSink):
         meter = call.meter
         assert meter is not None
         had_token = meter.has_token
-        meter.read_message(message.start, message.event, message.text.size)
+        meter.read_message(message.start, message.event, message.size)
         if meter.has_token and not had_token:
             call.first_token(self._exchange.path.clock(), streaming=True)
         if role is Role.UNREAD:
-            is_over = meter.output_tokens is not None or meter.size_in_tokens >= UNREAD_TOKENS_MIN
+            is_over = meter.output_tokens is not None or meter.estimated_tokens_of_any_api() >= UNREAD_TOKENS_MIN
         else:
             is_over = role is Role.ENDS or role is Role.WHOLE_CALL
             call.on_output(meter.estimated_output_tokens())

@@ -42,6 +42,7 @@ STEPS: Final[dict[str, tuple[str, ...]]] = {
     "chat": ("conversation", "stored", "added"),
     "first token": (),
     "tokens": ("input_tokens", "output_tokens", "cached_tokens", "estimated", "per_output_token_ms"),
+    "token limit": ("charged_tokens",),
     "no endpoint": ("flag", "detail", "compared"),
     "response": ("endpoint", "status", "try"),
     "response discarded": ("endpoint", "status"),

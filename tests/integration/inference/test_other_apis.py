@@ -127,16 +127,16 @@ def test_gemini_falls_back_with_another_model_and_without_the_key(agent, model):
 @pytest.mark.parametrize(
     ("target", "fields", "headers", "calls"),
     [
-        ("/v1beta/models/m:generateContent?fields=candidates", {"generation_config": {"max_output_tokens": 3_000}}, {}, 2),
-        ("/v1/chat/completions?size=20&encoding=br", {"max_tokens": 3_000}, {}, 2),
-        ("/generate?size=20", {}, {}, 5),
+        ("/v1beta/models/m:generateContent?fields=candidates", {"generation_config": {"max_output_tokens": 3_000}}, {}, None),
+        ("/v1/chat/completions?size=12000&encoding=br", {"max_tokens": 3_000}, {}, 2),
+        ("/generate?size=20", {}, {}, None),
         ("/generate?size=12000", {}, {}, 2),
         ("/generate?size=12000", {}, {"Connection": "upgrade", "Upgrade": "other"}, 2),
         ("/v1/rerank?size=20", {}, {}, None),
     ],
     ids=["usage filtered out", "unknown encoding", "unknown API", "long", "ignored upgrade", "generates nothing"],
 )
-def test_a_response_that_cannot_be_read_is_not_nearly_free(agent, target, fields, headers, calls):
+def test_a_response_that_cannot_be_read_is_charged_by_its_size(agent, target, fields, headers, calls):
     assert served(agent, "llm", target, PROMPT | fields, headers) == calls
 
 
@@ -198,8 +198,9 @@ def test_realtime_responses_are_charged_their_usage(agent, host):
         ("/v1/realtime", [CREATED], 5),
         ("/ws/GenerativeService.BidiGenerateContent", [{"usageMetadata": USAGE}], 3),
         ("/unknown", [{"words": "a " * 4_000}], 3),
+        ("/voice", [{"audio": "QUJD" * 1_600}] * 10, None),
     ],
-    ids=["no response", "transcription", "overlapping responses", "Gemini Live", "unknown API"],
+    ids=["no response", "transcription", "overlapping responses", "Gemini Live", "unknown API", "ten seconds of speech"],
 )
 def test_other_events_on_a_socket(agent, target, events, expected):
     assert asyncio.run(turns(agent, "llm", target, events))[0] == expected

@@ -1,0 +1,50 @@
+"""Estimates the tokens in a response of any API, from its text and audio. Keys, IDs and numbers are not tokens."""
+
+import re
+from typing import Final, NamedTuple
+
+from agent.core.inference.text_size import BYTES_PER_TOKEN
+
+AUDIO_BYTES_PER_TOKEN: Final = 1200
+"""At 25 tokens a second, this is within a factor of two for both MP3 at 128 kbit/s and 16-bit PCM at 24 kHz."""
+TEXT_KEYS: Final = rb"content|text|delta|refusal|reasoning|reasoning_content|thinking|partial_json|arguments"
+_TEXT_KEY: Final = re.compile(TEXT_KEYS + rb"|response|token|transcript|generated_text")
+_STRING: Final = re.compile(rb'"((?:[^"\\]++|\\.)*+)"?(\s*:)?')
+_ENCODED: Final = re.compile(rb"[A-Za-z0-9+/=\\]{128,}+")
+_PROSE: Final = re.compile(rb"[ \x80-\xff]|\\[nu]")
+_JSON_START: Final = re.compile(rb"\s*(?:data:\s*)?[\[{]")
+_CONTROL: Final = re.compile(rb"[\x00-\x08\x0e-\x1f]")
+
+
+class Content(NamedTuple):
+    """In tokens."""
+
+    text: float
+    audio: float
+
+
+def content_of(start: bytes, size: int) -> Content:
+    """Estimate from the first bytes of a body or a socket's message, which has `size` bytes in all."""
+    if not start:
+        return Content(0.0, 0.0)
+    if _CONTROL.search(start) is not None:
+        return Content(0.0, size / AUDIO_BYTES_PER_TOKEN)
+    if _JSON_START.match(start) is None:
+        return Content(size / BYTES_PER_TOKEN, 0.0)
+    text = 0.0
+    encoded_bytes = 0
+    key = b""
+    for value, colon in _STRING.findall(start):
+        if colon:
+            key = value
+        elif _ENCODED.fullmatch(value) is not None:
+            encoded_bytes += len(value)
+        elif value and (_TEXT_KEY.fullmatch(key) is not None or _PROSE.search(value) is not None):
+            text += max(_text_bytes(value) / BYTES_PER_TOKEN, 1.0 if len(value) > 1 else 0.0)
+    scale = size / len(start)
+    return Content(scale * text, scale * 0.75 * encoded_bytes / AUDIO_BYTES_PER_TOKEN)
+
+
+def _text_bytes(value: bytes) -> int:
+    """An escaped character counts as its three bytes of UTF-8."""
+    return len(value) - 3 * value.count(b"\\u")

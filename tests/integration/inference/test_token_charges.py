@@ -1,0 +1,99 @@
+"""One table of calls, each of which a token limit must charge within a factor of two of what it used."""
+
+import json
+from typing import NamedTuple
+
+import pytest
+
+from agent.core.inference.content_size import content_of
+from tests.harness.agent import AgentProcess
+from tests.harness.proxy.model_server import END, STREAM_HEAD, chunk, model_client
+from tests.harness.proxy.upstream import Close, Upstream
+
+pytestmark = pytest.mark.xdist_group("token_charges")
+PROMPT_TOKENS = 10
+WORD = " ale"
+"""One token."""
+SHORT_PROMPT = {"prompt": WORD * PROMPT_TOKENS, "max_tokens": 8_000}
+LONG_PROMPT = {"model": "m", "stream": True, "messages": [{"role": "user", "content": WORD * 2_000}]}
+OVERLOADED = {"type": "error", "error": {"type": "overloaded_error"}}
+MESSAGE_START = {"type": "message_start", "message": {"usage": {"input_tokens": 2_000, "output_tokens": 1}}}
+
+
+class Call(NamedTuple):
+    path: str
+    reply: object
+    used: int
+    body: dict = SHORT_PROMPT
+
+
+def whole(content_type, data):
+    return b"HTTP/1.1 200 OK\r\nContent-Type: %s\r\nContent-Length: %d\r\n\r\n%s" % (content_type, len(data), data)
+
+
+def document(value):
+    return whole(b"application/json", json.dumps(value).encode())
+
+
+def events(*values):
+    return STREAM_HEAD + chunk(b"".join(b"data: %s\n\n" % json.dumps(value).encode() for value in values))
+
+
+def calls_of(tokens):
+    used, text = PROMPT_TOKENS + tokens, WORD * tokens
+    native = {"index": 0, "content": WORD, "tokens": [2229], "stop": False, "id_slot": -1, "tokens_predicted": 10, "tokens_evaluated": 4}
+    ollama = json.dumps({"model": "llama3", "created_at": "2026-01-01T00:00:00.000000Z", "response": WORD, "done": False}).encode() + b"\n"
+    envelope = {"id": "chatcmpl-" + "a1" * 16, "object": "chat.completion", "created": 1767225600, "model": "a-model-2026-01-01"}
+    usage = {"total_input_tokens": PROMPT_TOKENS, "total_thought_tokens": tokens - 5, "total_output_tokens": 5, "total_tokens": used}
+    interaction = {"object": "interaction", "status": "completed", "usage": usage}
+    return {
+        "llama.cpp, cut short": Call("/completion", [events(*[native] * tokens), Close], used),
+        "Ollama without counts": Call("/api/generate", whole(b"application/x-ndjson", ollama * tokens), used),
+        "unknown events": Call("/api/extra/generate/stream", events(*[{"piece": WORD, "finish_reason": None}] * tokens) + END, used),
+        "unknown JSON": Call("/generate", document({**envelope, "results": [{"output": text}]}), used),
+        "completion without usage": Call("/v1/completions", document({**envelope, "choices": [{"text": text}]}), used),
+        "Gemini without usage": Call("/v1/models/m:generateContent", document({"candidates": [{"parts": [{"text": text}]}]}), used),
+        "interaction": Call("/v1beta/interactions", document(interaction), used),
+        "streamed interaction": Call("/v1beta/interactions", events({"delta": {"text": WORD}}, {"interaction": interaction}) + END, used),
+        "MP3": Call("/v1/audio/speech", whole(b"audio/mpeg", bytes(640 * tokens)), used),
+        "PCM": Call("/v1/audio/speech", whole(b"audio/pcm", bytes(1_920 * tokens)), used),
+    }
+
+
+CALLS = {f"{name}, {tokens}": call for tokens in (20, 3_000) for name, call in calls_of(tokens).items()} | {
+    "error event": Call("/v1/messages", events(OVERLOADED) + END, 1, LONG_PROMPT),
+    "error after the first event": Call("/v1/messages", events(MESSAGE_START, OVERLOADED) + END, 1, LONG_PROMPT),
+    "cut before any output": Call("/v1/messages", [events(MESSAGE_START), Close], 1, LONG_PROMPT),
+    "error after output": Call("/v1/messages", events(MESSAGE_START, {"delta": {"text": WORD}}, OVERLOADED) + END, 2_001, LONG_PROMPT),
+}
+
+
+@pytest.fixture(scope="module")
+def rig():
+    with Upstream() as server:
+        limit = {"tokens": 100_000_000, "per": "1h"}
+        llm = {"hosts": ["llm"], "endpoints": [server.address], "model_api": {"metrics_path": ""}, "rate_limits": [limit]}
+        with AgentProcess({"services": {"llm": llm}, "why": {"header": True}}) as agent, model_client(agent) as client:
+            yield server, client
+
+
+def charged(rig, call):
+    server, client = rig
+    server.handler = lambda _: call.reply
+    steps = client.post(call.path, json=call.body, headers={"X-Pilotfish-Why": "1"}).json()["steps"]
+    return sum(step["charged_tokens"] for step in steps if step["step"] == "token limit")
+
+
+@pytest.mark.parametrize("name", CALLS)
+def test_a_call_is_charged_about_what_it_used(rig, name):
+    call = CALLS[name]
+    assert call.used / 2 <= charged(rig, call) <= call.used * 2
+
+
+def test_storing_a_message_is_free(rig):
+    assert charged(rig, Call("/v1/conversations/conv_1/items", document({"object": "list"}), 0, LONG_PROMPT)) == 0
+
+
+@pytest.mark.parametrize("message", [bytes(range(240)) * 4, json.dumps({"audio": "QUJD" * 320}).encode()], ids=["binary", "base64"])
+def test_a_second_of_speech_on_a_socket_costs_about_25_tokens(message):
+    assert 12 <= 50 * sum(content_of(message, len(message))) <= 50
