@@ -25,6 +25,8 @@ _CONNECTION_FUNCTIONS: Final = re.compile(
 )
 _CHANGED_SETTINGS: Final = {"set_limit": "pg_trgm.similarity_threshold", "isn_weak": "isn.weak"}
 """The functions of PostgreSQL's own extensions that change a setting."""
+_VOID_ARGUMENTS_MAX: Final = 8
+"""A longer call may have only one void parameter before its key, since the combinations multiply."""
 _STRING: Final = r"\b[eE]'(?:[^'\\]|\\.|'')*'|'(?:[^']|'')*'"
 _CODE_NOISE: Final = re.compile(rf"({_STRING})|--[^\n]*|/\*.*?\*/", re.DOTALL)
 _DEFINITION: Final = re.compile(r"\b(?:create(?!\s+temp)|alter|drop|grant|revoke|comment\s+on)\s[^;]*", re.IGNORECASE)
@@ -131,6 +133,8 @@ def _route_by_argument(plan: StatementPlan, call: pg.FuncCall, analysis: Analysi
     key = analysis.key_value(argument, keyed.family)
     if key is not None:
         key.is_inserted = True
+        if not any(one.HasField("named_arg_expr") for one in call.args):
+            _follow_void_parameters(key, list(call.args), keyed, analysis)
         plan.keys.append(key)
     elif not analysis.is_key_column(argument, call, keyed.family):
         hint = f"Pass argument {keyed.argument + 1} as a literal, a parameter or a table's shard key column."
@@ -142,6 +146,21 @@ def _route_by_argument(plan: StatementPlan, call: pg.FuncCall, analysis: Analysi
     if is_volatile:
         plan.writes = plan.draws = True
     follow_settings(plan, usage)
+
+
+def _follow_void_parameters(key: KeySource, arguments: list[pg.Node], keyed: KeyedRoutine, analysis: Analysis, start: int = 0) -> None:
+    """Record where the key is if a parameter from `start` up to the key's position turns out to be void."""
+    position = keyed.argument or 0
+    for index in range(start, position + 1):
+        if not arguments[index].param_ref.number or len(arguments) <= position + 1:
+            continue
+        remaining = arguments[:index] + arguments[index + 1 :]
+        following = analysis.key_value(remaining[position], keyed.family)
+        if following is not None:
+            following.is_inserted = True
+            if len(arguments) <= _VOID_ARGUMENTS_MAX:
+                _follow_void_parameters(following, remaining, keyed, analysis, index)
+        key.shifted.append((arguments[index].param_ref.number - 1, following))
 
 
 def _key_argument(call: pg.FuncCall, keyed: KeyedRoutine) -> pg.Node:

@@ -54,6 +54,7 @@ _INT4: Final = 23
 _TEXT: Final = 25
 _UNKNOWN: Final = 705
 _VARCHAR: Final = 1043
+_VOID: Final = 2278
 _UUID_OID: Final = 2950
 _ELEMENT_TYPES: Final = {
     _UNSPECIFIED: _UNSPECIFIED,
@@ -139,6 +140,11 @@ class KeySource:
         """An INSERT cuts the value to this many characters, if the rest is spaces."""
         self.is_inserted = False
         """A row with a NULL key is stored in bucket 0, whereas a comparison with NULL matches no row."""
+        self.shifted: list[tuple[int, KeySource | None]] = []
+        """For a function's key argument: the key to use instead if the parameter at each index is void, or None if that is unknown.
+
+        PostgreSQL drops void parameters from a call, so the later arguments move up. pgjdbc sends one for the result of `{? = call f(?)}`.
+        """
 
 
 class StatementPlan:
@@ -257,6 +263,9 @@ class StatementPlan:
 
 
 def _bucket(source: KeySource, arguments: Arguments, count: int) -> int:
+    for parameter, following in source.shifted:
+        if parameter < len(arguments.types) and arguments.types[parameter] == _VOID:
+            return _UNCERTAIN if following is None else _bucket(following, arguments, count)
     index = source.index
     if index >= len(arguments.values):
         return _UNCERTAIN
