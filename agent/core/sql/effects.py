@@ -284,13 +284,13 @@ def _sequence_of(call: pg.FuncCall) -> str:
     argument = without_cast(call.args[0]) if call.args else pg.Node()
     if names(argument.func_call.funcname)[-1:] == ["pg_get_serial_sequence"]:
         return _sequence_of(argument.func_call)
-    return argument.a_const.sval.sval.removeprefix("public.").strip('"')
+    name: str = argument.a_const.sval.sval
+    return name.removeprefix("public.").strip('"')
 
 
 def _draw(plan: StatementPlan, call: pg.FuncCall, analysis: Analysis, schema: Schema) -> None:
     """A write to a sharded table draws from an interleaved sequence on its own shard. Every other nextval runs on the home shard."""
-    argument = without_cast(call.args[0]) if call.args else pg.Node()
-    sequence = argument.a_const.sval.sval.removeprefix("public.").strip('"')
+    sequence = _sequence_of(call)
     plan.drawn_for.append(sequence)
     writes_sharded_rows = any(use.table.key and use.written for use in analysis.uses)
     if sequence in schema.sequences and writes_sharded_rows:
