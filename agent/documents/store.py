@@ -25,7 +25,7 @@ from agent.documents.keys import DocumentKey
 from agent.documents.resolvers import load_resolver
 from agent.documents.stats import DocumentStats
 from agent.documents.storage import formats
-from agent.documents.storage.database import FLAGS_SCHEMA, PARTITIONED, ConfigurationError, Database, FormatChangedError, Row
+from agent.documents.storage.database import FLAGS_SCHEMA, ConfigurationError, Database, FormatChangedError, Row
 from agent.documents.storage.format_number import RELEASE, FormatNumber
 from agent.runtime.compiled import mypyc_attr
 
@@ -278,7 +278,7 @@ class Store(ABC):
     def _needs_id_after_restart(self) -> bool:
         """False for an unpartitioned store without other replicas, whose listing cursors would not survive a new ID."""
         ((roster,),) = self.database.query("SELECT roster FROM @replicator")
-        return self.format == PARTITIONED or len(roster) > len(encode({}))
+        return formats.has_partitions(self.format) or len(roster) > len(encode({}))
 
     def refuse_older_releases(self) -> None:
         """Keep earlier releases from opening the store.
