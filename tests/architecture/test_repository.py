@@ -9,6 +9,7 @@ import tomllib
 from pathlib import Path
 
 import pytest
+import yaml
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGES = sorted([ROOT / "README.md", *(ROOT / "docs").rglob("*.md")])
@@ -35,12 +36,22 @@ def test_links_resolve(page: Path) -> None:
         (("config", "plugins"), "docs/reference/plugins-configuration.md"),
         (("config", "metrics"), "docs/reference/metrics.md"),
         (("config", "endpoints"), "docs/reference/coordinator-api.md"),
+        (("monitoring", "runbook"), "docs/operations/alerts.md"),
         (("config", "schema"), "config/pilotfish.schema.json"),
     ],
 )
 def test_generated_pages_are_up_to_date(words: tuple[str, ...], page: str) -> None:
     made = subprocess.run([sys.executable, "-m", "agent", *words], cwd=ROOT, capture_output=True, text=True, check=True)
     assert made.stdout == (ROOT / page).read_text(encoding="utf-8"), "run `make docs`"
+
+
+def test_runbook_lists_every_alert_and_shows_its_expression() -> None:
+    groups = yaml.safe_load((ROOT / "charts/pilotfish/files/rules/pilotfish.yaml").read_text(encoding="utf-8"))["groups"]
+    alerts = [rule for group in groups for rule in group["rules"] if "alert" in rule]
+    index, _, sections = (ROOT / "docs/operations/alerts.md").read_text(encoding="utf-8").partition("\n## ")
+    assert re.findall(r"^\| \[(\w+)\]", index, re.MULTILINE) == [alert["alert"] for alert in alerts]
+    assert re.findall(r"```promql\n(.*?)\n```", sections, re.DOTALL) == [alert["expr"] for alert in alerts]
+    assert "{{" not in index
 
 
 def test_imports_point_down() -> None:
