@@ -1,4 +1,4 @@
-"""MkDocs hooks: navigation from the folder layout, and links to files outside docs/.
+"""MkDocs hooks: navigation by topic, and links to files outside docs/.
 
 Run as a script, it updates the table of contents in docs/README.md.
 """
@@ -13,21 +13,80 @@ from mkdocs.structure.pages import Page
 
 DOCS = Path(__file__).resolve().parents[1]
 ROOT = DOCS.parent
-SECTIONS = {
+# Each section has glob patterns below docs/, without ".md". A page belongs to the first pattern that matches it.
+USER_SECTIONS = {
     "Getting started": (
-        "getting-started/tutorial.md",
-        "getting-started/installation.md",
-        "getting-started/laptop.md",
-        "getting-started/compose.md",
-        "getting-started/*.md",
+        "getting-started/tutorial",
+        "getting-started/installation",
+        "getting-started/laptop",
+        "getting-started/compose",
+        "getting-started/*",
     ),
-    "Guides": ("guides/*.md",),
-    "Concepts": ("concepts/*.md",),
-    "Operations": ("operations/agent.md", "operations/*.md"),
-    "Reference": ("reference/*.md",),
-    "Benchmarks": ("benchmarks/README.md", "benchmarks/performance.md", "benchmarks/*.md"),
-    "Internals": ("architecture.md", "internals/*.md"),
-    "Design": ("design/*.md",),
+    "Chat": (
+        "guides/completions",
+        "guides/personas",
+        "guides/chat",
+        "guides/search-by-meaning",
+        "guides/frameworks",
+        "guides/browser-access",
+    ),
+    "State": (
+        "concepts/choosing-state",
+        "guides/sdk",
+        "guides/typescript",
+        "guides/documents",
+        "guides/rooms",
+        "guides/scenes",
+        "guides/live-connection",
+        "guides/webhooks",
+        "guides/event-destinations",
+        "guides/state",
+        "guides/objects",
+        "guides/tiers",
+        "guides/sharding",
+        "guides/postgresql",
+    ),
+    "Traffic": (
+        "guides/model-traffic",
+        "guides/routing",
+        "guides/predictive-balancing",
+        "guides/caching",
+        "guides/fleet-cache",
+        "guides/prefetch",
+        "guides/http2",
+        "guides/tcp-and-tls",
+        "guides/mtls",
+        "guides/service-discovery",
+        "guides/mesh",
+        "guides/network",
+        "guides/plugins",
+    ),
+    "Operations": (
+        "operations/agent",
+        "operations/sizing",
+        "operations/backup",
+        "operations/upgrading",
+        "operations/monitoring",
+        "operations/alerts",
+        "operations/troubleshooting",
+        "guides/access-control",
+        "guides/pod-security",
+        "operations/*",
+        "guides/rollouts",
+        "guides/scaling",
+        "guides/failure-prediction",
+        "guides/incidents",
+        "guides/models",
+        "guides/distributed-manager",
+    ),
+    "Other guides": ("guides/*",),
+    "Concepts": ("concepts/comparison", "concepts/*"),
+    "Reference": ("reference/*",),
+    "Benchmarks": ("benchmarks/README", "benchmarks/completions", "benchmarks/documents", "benchmarks/performance", "benchmarks/*"),
+}
+CONTRIBUTOR_SECTIONS = {
+    "Internals": ("architecture", "internals/*"),
+    "Design": ("design/*",),
 }
 PARENT_LINK = re.compile(r"\]\((\.\./[^)#\s]+)(?:#[^)]*)?\)")
 
@@ -38,15 +97,26 @@ def title(page: Path) -> str:
     return heading[1] if heading else page.stem
 
 
-def pages(section: str) -> list[str]:
-    """The section's pages, in pattern order and then by title."""
-    found = (page for pattern in SECTIONS[section] for page in sorted(DOCS.glob(pattern), key=title))
-    return list(dict.fromkeys(page.relative_to(DOCS).as_posix() for page in found))
+def pages(sections: dict[str, tuple[str, ...]]) -> dict[str, list[str]]:
+    """The pages of each section that has any, in pattern order and then by title."""
+    listed: set[Path] = set()
+    found: dict[str, list[str]] = {}
+    for section, patterns in sections.items():
+        for pattern in patterns:
+            for page in sorted(set(DOCS.glob(f"{pattern}.md")) - listed, key=title):
+                listed.add(page)
+                found.setdefault(section, []).append(page.relative_to(DOCS).as_posix())
+    return found
+
+
+def navigation(sections: dict[str, tuple[str, ...]]) -> list[dict[str, list[str]]]:
+    """The sections in the format of MkDocs' `nav`."""
+    return [{section: listed} for section, listed in pages(sections).items()]
 
 
 def on_config(config: MkDocsConfig) -> None:
-    """Build the navigation, so that a new page needs no entry."""
-    config.nav = ["README.md", *({section: pages(section)} for section in SECTIONS)]
+    """Build the navigation, with the contributors' pages apart from the users'."""
+    config.nav = ["README.md", *navigation(USER_SECTIONS), {"For contributors": navigation(CONTRIBUTOR_SECTIONS)}]
 
 
 def on_page_markdown(markdown: str, page: Page, config: MkDocsConfig, files: Files) -> str:
@@ -69,8 +139,10 @@ def on_page_markdown(markdown: str, page: Page, config: MkDocsConfig, files: Fil
 def write_contents() -> None:
     """List every page in docs/README.md, for readers of the repository."""
     lines = []
-    for section in SECTIONS:
-        lines += ["", f"### {section}", "", *(f"- [{title(DOCS / page)}]({page})" for page in pages(section))]
+    for heading, sections in (("Using Pilotfish", USER_SECTIONS), ("For contributors", CONTRIBUTOR_SECTIONS)):
+        lines += ["", f"## {heading}"]
+        for section, listed in pages(sections).items():
+            lines += ["", f"### {section}", "", *(f"- [{title(DOCS / page)}]({page})" for page in listed)]
     marker = "<!-- Generated by `make docs` from here on. -->"
     index = DOCS / "README.md"
     introduction = index.read_text(encoding="utf-8").partition(marker)[0]
