@@ -5,7 +5,6 @@ under its public ID behind a prefix that selects that partition. Clients never s
 """
 
 import re
-from itertools import count
 from typing import Final, NamedTuple
 
 from agent.core.crdt.operations import NAME_LENGTH_MAX
@@ -43,8 +42,10 @@ def check_name(what: str, name: str) -> str:
 
 
 def _prefix_for(partition: int) -> str:
-    candidates = (f"{DocumentPrefix.SPREAD}{number}/" for number in count())
-    return next(prefix for prefix in candidates if partition_of(prefix) == partition)
+    number = 0
+    while partition_of(prefix := f"{DocumentPrefix.SPREAD}{number}/") != partition:  # mypyc would exhaust a generator
+        number += 1
+    return prefix
 
 
 PREFIXES: Final = tuple(map(_prefix_for, range(PARTITIONS)))
