@@ -7,11 +7,10 @@ from pathlib import Path
 
 from loadtest.cache import hitratio
 from loadtest.consensus import command as consensus
-from loadtest.consensus import raft_micro
 from loadtest.fleet import command as fleet
 from loadtest.fleet_stream import measure as fleet_stream
 from loadtest.harness import page
-from loadtest.proxy import http2, micro, mtls, overload, plot, profile, proxies, scenarios, soak, streams, tables, traced
+from loadtest.proxy import http2, mtls, overload, plot, profile, proxies, scenarios, soak, streams, tables, traced
 from loadtest.proxy.compare import Results, compare
 from loadtest.rooms import command as rooms
 
@@ -42,14 +41,10 @@ def parser() -> argparse.ArgumentParser:
     inside.add_argument("--out", type=Path, help="also write it into this folder")
     _build(inside)
     inside.set_defaults(run=lambda given: profile.main(given.scenario, given.seconds, not given.interpreted, given.agent_python, given.out))
-    for one in (consensus, fleet_stream, fleet, micro, mtls, overload, rooms, streams, traced):
+    for one in (consensus, fleet_stream, fleet, mtls, overload, rooms, streams, traced):
         one.add(commands)
     hitratio.add(commands)
     http2.add(commands)
-    raft = commands.add_parser("raft", help="µs a command in the Raft core, in a leader and in a follower, for batches of 1 to 256")
-    raft.set_defaults(run=lambda given: raft_micro.main())
-    api = commands.add_parser("api", help="µs of Python for a put and a get of a key, without sockets and consensus, in both builds")
-    api.set_defaults(run=_api)
     redis = commands.add_parser("tier", help="µs of CPU a get and a put through a tier on Redis, beside redis-py on the same Redis")
     redis.add_argument("--rounds", type=int, default=5, help="of each way, in turns (5)")
     redis.add_argument("--calls", type=int, default=20_000, help="in a round (20,000)")
@@ -101,12 +96,6 @@ def _coherence(options: argparse.Namespace) -> int:
     from loadtest.objects import coherence
 
     return tracking_modes.main() if options.modes else coherence.main(options.rounds, options.ways.split(","), options.json)
-
-
-def _api(options: argparse.Namespace) -> int:
-    from loadtest.consensus import api_micro  # and with it the tests' stand-ins
-
-    return api_micro.main()
 
 
 def _tier(options: argparse.Namespace) -> int:

@@ -14,12 +14,15 @@ from tests.harness.faults.isolated import run_isolated
 from tests.harness.faults.table import TABLE, UNDER_STRICT_MTLS
 
 PAGE = ROOT / "docs" / "benchmarks" / "faults.md"
+ALL_RESULTS = ROOT / "loadtest" / "faults.md"
+FAILED = "**failed**"
+SUMMARY_HEADER = ("Dependency", "Faults with an alternative", "Of those, without disruption", "Longest disruption", "Its cause")
 HEADER = ("Dependency", "Fault", "What happens", "Disruption", "Slowest success", "Without an alternative")
 
 
 def row(cell: Cell, measurement: Measurement) -> tuple[str, ...]:
     if measurement.problems:
-        return cell.dependency, cell.fault, cell.description, "**failed**", "", ""
+        return cell.dependency, cell.fault, cell.description, FAILED, "", ""
     cut_off = []
     if measurement.error_after_s is not None:
         cut_off.append(f"error after {measurement.error_after_s:.1f} s")
@@ -29,8 +32,30 @@ def row(cell: Cell, measurement: Measurement) -> tuple[str, ...]:
     return cell.dependency, cell.fault, cell.description, *times, ", ".join(cut_off)
 
 
-def markdown(rows: list[tuple[str, ...]]) -> str:
-    return "\n".join(f"| {' | '.join(columns)} |" for columns in (HEADER, ("---",) * len(HEADER), *rows))
+def markdown(rows: list[tuple[str, ...]], header: tuple[str, ...] = HEADER) -> str:
+    return "\n".join(f"| {' | '.join(columns)} |" for columns in (header, ("---",) * len(header), *rows))
+
+
+def summary(rows: list[tuple[str, ...]]) -> str:
+    """A table with the longest disruption of each dependency. It leaves out the faults that last until their repair."""
+    disruptions: dict[str, list[tuple[float, str]]] = {}
+    for dependency, _, description, disruption, *_ in rows:
+        if disruption == FAILED:
+            raise SystemExit(f"not published, because this row failed: {dependency}: {description}")
+        if disruption.endswith(" s"):
+            disruptions.setdefault(dependency, []).append((float(disruption.removesuffix(" s")), description))
+    summarized: list[tuple[str, ...]] = []
+    for dependency, faults in disruptions.items():
+        longest_s, cause = max(faults)
+        harmless = sum(seconds == 0 for seconds, _ in faults)
+        summarized.append((dependency, str(len(faults)), str(harmless), f"{longest_s:.1f} s", cause if longest_s else ""))
+    return markdown(summarized, SUMMARY_HEADER)
+
+
+def publish(rows: list[tuple[str, ...]]) -> None:
+    """Write every row beside this module, and their summary into the manual."""
+    for page, table in ((ALL_RESULTS, markdown(rows)), (PAGE, summary(rows))):
+        page.write_text(replaced(page.read_text(encoding="utf-8"), "measured", table), encoding="utf-8")
 
 
 def measure(cell: Cell, folder: Path, *, verbose: bool) -> Measurement:
@@ -49,7 +74,7 @@ def main() -> int:
     parser.add_argument("--logs", type=Path, help="keep the agents' logs in this new folder, and print each client's errors")
     variants = parser.add_mutually_exclusive_group()
     variants.add_argument("--strict-mtls", action="store_true", help="run the rows of documents and chat under strict mTLS")
-    variants.add_argument("--docs", action="store_true", help=f"also write the table into {PAGE.relative_to(ROOT)}")
+    variants.add_argument("--docs", action="store_true", help=f"also update {ALL_RESULTS.relative_to(ROOT)} and {PAGE.relative_to(ROOT)}")
     options = parser.parse_args()
     table_cells = UNDER_STRICT_MTLS if options.strict_mtls else TABLE
     cells = [cell for cell in table_cells if re.search(options.cells, cell.name)]
@@ -59,10 +84,10 @@ def main() -> int:
         longest_first = sorted(cells, key=lambda cell: (cell.report is not None, cell.hold_s), reverse=True)
         runs = {cell.name: pool.submit(measure, cell, folder, verbose=bool(options.logs)) for cell in longest_first}
         measurements = [runs[cell.name].result() for cell in cells]
-    table = markdown([row(cell, measurement) for cell, measurement in zip(cells, measurements, strict=True)])
-    print(table)
+    rows = [row(cell, measurement) for cell, measurement in zip(cells, measurements, strict=True)]
+    print(markdown(rows))
     if options.docs:
-        PAGE.write_text(replaced(PAGE.read_text(encoding="utf-8"), "measured", table), encoding="utf-8")
+        publish(rows)
     return 1 if any(measurement.problems for measurement in measurements) else 0
 
 

@@ -17,7 +17,7 @@ Name = Annotated[str, Meta(pattern=r"^$|^[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?$")
 METRICS_TARGET: Final = "[0-9]{1,5}/[!-~]{0,200}"
 
 MEMORY_OVERHEAD: Final = 160 * 1024 * 1024
-"""Memory allowance in addition to the cache, including connections. Measurements are in docs/benchmarks/memory.md."""
+"""Memory allowance in addition to the cache, including connections. Measurements are in docs/benchmarks/performance.md#memory."""
 
 
 class SidecarConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

@@ -1,4 +1,4 @@
-"""Compares every policy's hit ratio with Belady's on public and seeded synthetic traces, for docs/benchmarks/eviction.md.
+"""Compares every policy's hit ratio with Belady's on public and seeded synthetic traces, for docs/benchmarks/caching.md.
 
 A full replay takes minutes with compiled policies and an hour without.
 
@@ -42,7 +42,7 @@ TRACES = {
 }
 REQUESTS = 200_000
 BEGIN, END = "<!-- hitratio: begin -->", "<!-- hitratio: end -->"
-PAGE = ROOT / "docs" / "benchmarks" / "eviction.md"
+PAGE = ROOT / "docs" / "benchmarks" / "caching.md"
 ALL_RESULTS = Path(__file__).with_suffix(".md")
 """The results for each cache size. The page has only their means."""
 
@@ -149,13 +149,13 @@ def _replayed(name: str, keys: "array[int]", size: int) -> object:
     return policy, held
 
 
-def tables(found: list[dict[str, object]], *, each_size: bool) -> str:
-    """Render the results as Markdown, with a row for each cache size or with each trace's mean."""
+def tables(found: list[dict[str, object]]) -> str:
+    """Render the results as Markdown, with a row for each cache size."""
     lines: list[str] = []
     for kind, title in (("public", "Public traces"), ("synthetic", "Synthetic traffic")):
         rows = [row for row in found if row["kind"] == kind]
         if rows:
-            lines += [f"## {title}", "", *_ratio_table(rows, each_size=each_size), ""]
+            lines += [f"## {title}", "", *_ratio_table(rows, each_size=True), ""]
     rows = [row for row in found if row["kind"] == "sized"]
     if rows:
         lines += ["## Varying sizes and fetch times", "", *_sized_table(rows), ""]
@@ -210,7 +210,7 @@ def _costs_table(rows: list[dict[str, object]]) -> list[str]:
 def add(commands: Any) -> None:
     """Register the command."""
     ratio = commands.add_parser("hitratio", help="hit ratios of the eviction policies on public and synthetic traces, beside Belady")
-    ratio.add_argument("--docs", action="store_true", help="also write the tables into docs/benchmarks/eviction.md")
+    ratio.add_argument("--docs", action="store_true", help="also write the tables into docs/benchmarks/caching.md")
     ratio.add_argument("--only", default="", help="replay these policies, and copy the others' results from loadtest/cache/hitratio.md")
     ratio.set_defaults(run=lambda given: main(given.docs, tuple(given.only.split(",")) if given.only else ()))
 
@@ -232,11 +232,12 @@ def main(docs: bool, only: tuple[str, ...] = ()) -> int:
             print(line, end="", file=sys.stderr)
     if only:
         complete(found, ALL_RESULTS)
-    text = tables(found, each_size=True)
+    text = tables(found)
     print(text)
     if docs and process.returncode == 0:
         write(text, ALL_RESULTS)
-        write(tables(found, each_size=False), PAGE)
+        if public := [row for row in found if row["kind"] == "public"]:
+            write("\n".join(["", *_ratio_table(public, each_size=False), "", ""]), PAGE)
     return process.returncode
 
 

@@ -3,15 +3,10 @@
 import asyncio
 import json
 import os
-import tempfile
 import time
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
-from pathlib import Path
 from typing import Any
 
 from loadtest.harness.builds import installed_release
-from loadtest.harness.distance import distant
 from loadtest.harness.processes import cpu_s
 from tests.compat.builds import CURRENT, Agent, Build
 from tests.harness.documents.regions import DocumentRegions
@@ -30,7 +25,7 @@ def versions(release: str = "0.2.0") -> dict[str, Build]:
 def database_server() -> PostgresServer:
     """A server that has run for a while reuses its WAL files. A new one would stall commits to fill each with zeros."""
     settings = {"fsync": "on", "autovacuum": "on", "wal_level": "replica", "shared_buffers": "256MB", "min_wal_size": "512MB"}
-    return PostgresServer(shared_preload_libraries="pg_stat_statements", wal_init_zero="off", **settings)
+    return PostgresServer(wal_init_zero="off", **settings)
 
 
 class Fleet(DocumentRegions):
@@ -45,27 +40,8 @@ class Fleet(DocumentRegions):
         """Of the agents and the database."""
         return sum(map(cpu_s, (self.server.process.pid, *(agent.pid for agent in self.agents.values()))))
 
-    def statements(self) -> int:
-        return int(self.server.query("SELECT sum(calls) FROM pg_stat_statements")[0][0])
-
     def clients(self, region: str = "eu") -> "list[Client]":
         return [Client(self.api(name)) for name in self.hosts if name.startswith(region)]
-
-
-@contextmanager
-def running(build: Build, agents: int, *, distance_s: float = 0.0, **documents: str) -> Iterator[Fleet]:
-    """`agents` in the region `eu`."""
-    with ExitStack() as stack:
-        server = stack.enter_context(database_server())
-        server.query("CREATE EXTENSION pg_stat_statements")
-        port = stack.enter_context(distant(server.port, distance_s)) if distance_s else server.port
-        names = ["eu", *(f"eu-{number}" for number in range(1, agents))]
-        databases = {"eu": server.create_database("eu").replace(f":{server.port}/", f":{port}/")}
-        fleet = Fleet(
-            Path(stack.enter_context(tempfile.TemporaryDirectory())), *names, postgres=databases, relayed=False, documents=documents
-        )
-        fleet.build, fleet.server = build, server
-        yield stack.enter_context(fleet)
 
 
 class Client:
@@ -101,9 +77,6 @@ class Client:
         if not response.startswith(b"HTTP/1.1 200 "):
             raise RuntimeError(content.decode()[:200])
         return content
-
-    async def say(self, persona: object) -> None:
-        await self.call("POST", f"personas/persona-{persona}/messages", {"conversation": "inn", "author": "player", "content": SENTENCE})
 
     async def catch_up(self) -> None:
         await self.call("GET", "documents/personas?limit=1&max_staleness=0s&timeout=60s")

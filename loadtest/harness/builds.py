@@ -6,15 +6,12 @@ files.
 
 import fcntl
 import hashlib
-import json
 import os
 import shutil
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 ROOT = Path(__file__).resolve().parents[2]
 COPIED = ("agent", "plugins", "sdk/pilotfish", "setup.py", "pyproject.toml")
@@ -91,18 +88,3 @@ def _compile(folder: Path) -> None:
 def version(command: list[str], cwd: Path) -> str:
     """Return the output of ``pilotfish version``, which names the build in parentheses."""
     return subprocess.run([*command, "version"], cwd=cwd, capture_output=True, text=True, check=True).stdout.strip()
-
-
-def run_in_both(module: str) -> Iterator[tuple[str, dict[str, Any]]]:
-    """Call the module's `inside` on each build. Yield the build's name and the JSON that it printed."""
-    for compiled in (False, True):
-        try:
-            folder = build(compiled)
-        except RuntimeError as error:
-            print(f"no compiled build: {error}", file=sys.stderr)
-            continue
-        script = f"import sys; sys.path.append({str(ROOT)!r}); from {module} import inside; inside()"
-        run = subprocess.run([sys.executable, "-c", script], cwd=folder, capture_output=True, text=True, check=True)
-        result = json.loads(run.stdout)
-        assert result["file"].startswith(str(folder)), result["file"]
-        yield "compiled" if compiled else "interpreted", result

@@ -3,20 +3,18 @@
 import argparse
 from pathlib import Path
 
-from loadtest.insights import anomalies, failures, processes, public_data
+from loadtest.insights import anomalies, failures, public_data
 from loadtest.insights.memory import recorder, recording, scores
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m loadtest.insights", description=__doc__)
-    parser.add_argument("benchmark", choices=("nab", "cloud", "petshop", "failures", "processes", "record-memory", "memory"))
+    parser.add_argument("benchmark", choices=("nab", "cloud", "petshop", "failures", "record-memory", "memory"))
     parser.add_argument("--data", type=Path, default=Path("../shared/data"), help="the folder with the public data sets")
     parser.add_argument("--tuning-only", action="store_true", help="failures, memory: skip held-out data, as while changing a rule")
     parser.add_argument("--cgroup", type=Path, default=Path("/sys/fs/cgroup/memory"), help="record-memory: the parent of the new cgroups")
     args = parser.parse_args()
-    if args.benchmark == "processes":
-        processes.main()
-    elif args.benchmark == "record-memory":
+    if args.benchmark == "record-memory":
         recorder.main(args.cgroup, recording.PATH)
     elif args.benchmark == "memory":
         half = "tuning" if args.tuning_only else "held_out"

@@ -1,1 +1,1 @@
-"""Many users who stay connected and watch their own data. See docs/benchmarks/users.md."""
+"""Many users who stay connected and watch their own data. See docs/benchmarks/documents.md#100000-connected-users."""

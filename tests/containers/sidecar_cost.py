@@ -1,4 +1,4 @@
-"""Measures what a sidecar costs a pod on a real kubelet: `make sidecar-cost`. docs/benchmarks/sidecar-cost.md describes the method."""
+"""Measures what a sidecar costs a pod on a real kubelet: `make sidecar-cost`. docs/benchmarks/performance.md describes the method."""
 
 import argparse
 import os

@@ -25,7 +25,7 @@ TRACES = [
 @pytest.mark.slow
 @pytest.mark.parametrize(("name", "limit", "size", "published"), TRACES)
 def test_s3fifo_on_public_traces(name: str, limit: int, size: int, published: float | None) -> None:
-    """docs/benchmarks/eviction.md has the full table. On trace prefixes, the baseline is LRU."""
+    """loadtest/cache/hitratio.md has the full table. On trace prefixes, the baseline is LRU."""
     path = DATA / name
     if not path.exists():
         pytest.skip(f"{path.name} is not in {DATA.name}/ (CACHE_TRACES names the folder)")
