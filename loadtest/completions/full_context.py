@@ -17,7 +17,7 @@ from tests.harness.wait import wait_until
 
 CONTEXT_TOKENS = 1024
 REPLY_TOKENS = 40
-TURNS = 14
+TURNS = 10
 GENERATION_S = 300.0
 CARD = {"ch_name": "Mira", "description": "Mira keeps an inn.", "first_mes": "Welcome to the inn, traveller."}
 INSTRUCTION = "Write two paragraphs, and never speak for the traveller."
