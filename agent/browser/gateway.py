@@ -14,6 +14,7 @@ from agent.browser.revoked_watches import RevokedWatches
 from agent.browser.routes import OpenRoute, open_routes
 from agent.browser.server_errors import conceal
 from agent.browser.tokens import expired, verify
+from agent.chat.memory_page import files as memory_page
 from agent.core.http.head import RequestHead
 from agent.documents.subjects.erased_users import ErasedUsers
 from agent.runtime.api import live, wire
@@ -21,7 +22,7 @@ from agent.runtime.api.call import Call
 from agent.runtime.api.connection import ApiConnection
 from agent.runtime.api.errors import NO, ApiError
 from agent.runtime.api.plan import TIMEOUT_S_MAX, CallPlan, Route
-from agent.runtime.api.router import ALL, Router
+from agent.runtime.api.router import ALL, ONE, Router
 from agent.runtime.api.server import ApiServer
 from agent.runtime.api.user_grant import VerifiedToken
 from agent.runtime.api.user_request import UserRequest, forbidden, quoted
@@ -82,6 +83,8 @@ class UserGateway:
         listener.conceal = partial(conceal, self._log)
         listener.fallback = Route("", UserGateway._serve_unlisted, owner=self)
         listener.router.add("GET", "live", ALL, UserGateway._connect_live, self, endless=True)
+        for shape in (ALL, ONE):
+            listener.router.add("GET", memory_page.RESOURCE, shape, memory_page.serve, None)
         for opened in open_routes():
             listener.router.add_endpoint(opened.endpoint, self._serve, opened)
 
@@ -109,8 +112,10 @@ class UserGateway:
         return _CORS % origin if origin is not None and origin.lower() in self._origins else b""
 
     def _check_origin(self, head: RequestHead) -> None:
+        """The listener's own page needs no entry. It has no cookies, so a page that takes over its name gains nothing."""
         origin = head.get(b"origin")
-        if origin is not None and origin.lower() not in self._origins:
+        is_own_page = head.get(b"sec-fetch-site") == b"same-origin" or (origin or b"").lower().partition(b"://")[2] == head.authority
+        if origin is not None and origin.lower() not in self._origins and not is_own_page:
             raise forbidden("the page's origin is not in rooms.browser.origins")
 
     def _connect_live(self, call: Call) -> None:

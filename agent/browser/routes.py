@@ -5,6 +5,7 @@ from typing import Any, Final, NamedTuple
 
 from agent.chat import endpoints as chat
 from agent.chat.completions import endpoints as completions
+from agent.chat.memory_page import endpoints as memory_page
 from agent.core.schema import browser_fields
 from agent.documents.api import endpoints as documents
 from agent.rooms import api as rooms
@@ -12,7 +13,7 @@ from agent.rooms import management
 from agent.runtime.api.declaration import Api, BrowserRule, Endpoint, Media, Named
 from agent.scenes import api as scenes
 
-APIS: Final[tuple[Api[Any], ...]] = (documents.API, chat.API, completions.API, rooms.API, management.API, scenes.API)
+APIS: Final[tuple[Api[Any], ...]] = (documents.API, chat.API, completions.API, memory_page.API, rooms.API, management.API, scenes.API)
 """The services that user tokens can reach. It includes those that this agent does not run, whose routes respond with 404."""
 
 

@@ -10,6 +10,8 @@
 | `transcripts` | Works out what a user has said from the transcript that a chat client resends |
 | `turns` | Begins a turn in one operation: recalls, stores the user's message, and opens the reply |
 | `completions` | Serves personas as models, in OpenAI's format |
+| `characters` | Stores the characters that a backend defines, and finds the one behind a model's name |
+| `memory_page` | Lets users see, pin and forget what a persona remembers |
 | `spreading` | Moves data that versions before 0.4 stored into its user's partition |
 
 The modules beside them connect these to the document store: `endpoints` declares the routes, and `extension` the store's hooks.

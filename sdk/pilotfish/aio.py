@@ -116,6 +116,7 @@ class AsyncSidecar:
         lore: bool = False,
         imports: bool = False,
         api_key: bool = False,
+        manage_memory: bool = False,
     ) -> str:
         """Return a token with which a browser reaches this user's own data, and only what the arguments name. Needs `rooms.browser`.
 
@@ -129,11 +130,12 @@ class AsyncSidecar:
         lore: also the lore of the personas whose memories it covers.
         imports: importing any author's messages into the user's writable conversations.
         api_key: makes it a key for chat clients, which works only for chat completions and may last a year.
+        manage_memory: the memory page, where the user sees, pins and forgets what the personas remember. It also works for an API key.
         """
         named = {"collections": collections, "conversations": conversations, "memories": memories, "scenes": scenes, "rooms": rooms}
         named |= {"conversations_by_prefix": conversations_by_prefix, "memories_by_prefix": memories_by_prefix, "group_chats": group_chats}
         grants = {kind: dict(resources) for kind, resources in named.items() if resources}
-        given = {"name": name, "lore": lore, "imports": imports, "api_key": api_key}
+        given = {"name": name, "lore": lore, "imports": imports, "api_key": api_key, "manage_memory": manage_memory}
         options = {option: value for option, value in given.items() if value}
         body = {"user": user, **grants, **options, "export": export, "erase": erase, "ttl": duration(ttl_s)}
         return str((await self._api.plain("POST", "/v1/user-tokens", body)).json()["token"])

@@ -1,10 +1,11 @@
 """An AI persona's replicated state: `sidecar.persona(name)`."""
 
+import base64
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 from pilotfish.context import Context
 from pilotfish.conversations import Conversation, ConversationChange
@@ -131,6 +132,37 @@ class Persona:
         """What a prompt for the user's message `query` should quote, with about `size` bytes of each kind, from the chats of `story`."""
         response = await self._request("POST", "context", _given(user=user, query=query, bytes=size, story=story or None))
         return Context.of(response)
+
+    async def set_character(
+        self,
+        *,
+        card: bytes = b"",
+        prompt: str = "",
+        user: str | None = None,
+        model: str = "",
+        remember: Literal["story", "all", "chat"] = "story",
+        make_room: bool = False,
+    ) -> None:
+        """Serve this persona as a model, from the contents of a character card's file, a prompt, or both.
+
+        With `user`, it is that user's own character, which nobody else sees. The other options are those of `completions.personas`.
+        """
+        body = _given(card=base64.b64encode(card).decode(), prompt=prompt, model=model, remember=remember, make_room=make_room)
+        await self._character("PUT", user, body)
+
+    async def character(self, *, user: str | None = None) -> dict[str, Any] | None:
+        """What `set_character` has stored, with the texts of its card."""
+        return await self._character("GET", user)
+
+    async def delete_character(self, *, user: str | None = None) -> None:
+        """Its chats and memories stay."""
+        await self._character("DELETE", user)
+
+    async def _character(self, method: str, user: str | None, body: object = None) -> dict[str, Any] | None:
+        """The route takes no consistency level or session."""
+        response = await self._documents.request(method, self._path("character"), _given(user=user), body)
+        character: dict[str, Any] | None = response["character"]
+        return character
 
     async def feel(self, changes: Mapping[str, float]) -> None:
         """Add to emotions, which start at 0 and stay between -1 and 1. Concurrent changes add up."""

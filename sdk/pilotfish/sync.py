@@ -111,6 +111,7 @@ class Sidecar(SidecarBase):
         lore: bool = False,
         imports: bool = False,
         api_key: bool = False,
+        manage_memory: bool = False,
     ) -> str:
         """Return a token with which a browser reaches this user's own data, and only what the arguments name. Needs `rooms.browser`.
 
@@ -124,6 +125,7 @@ class Sidecar(SidecarBase):
         lore: also the lore of the personas whose memories it covers.
         imports: importing any author's messages into the user's writable conversations.
         api_key: makes it a key for chat clients, which works only for chat completions and may last a year.
+        manage_memory: the memory page, where the user sees, pins and forgets what the personas remember. It also works for an API key.
         """
         return self._portal.run(
             self.asynchronous.user_token(
@@ -143,6 +145,7 @@ class Sidecar(SidecarBase):
                 lore=lore,
                 imports=imports,
                 api_key=api_key,
+                manage_memory=manage_memory,
             )
         )
 

@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Any, Self
+from typing import Any, Literal, Self
 
 from pilotfish import documents as async_documents
 from pilotfish import personas as async_personas
@@ -228,6 +228,32 @@ class Persona:
     def context(self, user: str, query: str, *, size: int = 8000, story: str = "") -> Context:
         """What a prompt for the user's message `query` should quote, with about `size` bytes of each kind, from the chats of `story`."""
         return self._portal.run(self.asynchronous.context(user, query, size=size, story=story))
+
+    def set_character(
+        self,
+        *,
+        card: bytes = b"",
+        prompt: str = "",
+        user: str | None = None,
+        model: str = "",
+        remember: Literal["story", "all", "chat"] = "story",
+        make_room: bool = False,
+    ) -> None:
+        """Serve this persona as a model, from the contents of a character card's file, a prompt, or both.
+
+        With `user`, it is that user's own character, which nobody else sees. The other options are those of `completions.personas`.
+        """
+        self._portal.run(
+            self.asynchronous.set_character(card=card, prompt=prompt, user=user, model=model, remember=remember, make_room=make_room)
+        )
+
+    def character(self, *, user: str | None = None) -> dict[str, Any] | None:
+        """What `set_character` has stored, with the texts of its card."""
+        return self._portal.run(self.asynchronous.character(user=user))
+
+    def delete_character(self, *, user: str | None = None) -> None:
+        """Its chats and memories stay."""
+        self._portal.run(self.asynchronous.delete_character(user=user))
 
     def feel(self, changes: Mapping[str, float]) -> None:
         """Add to emotions, which start at 0 and stay between -1 and 1. Concurrent changes add up."""

@@ -9,15 +9,16 @@ from typing import Any, Final
 
 from aiohttp import ClientError
 
+from agent.chat.characters.catalog import Catalog
 from agent.chat.completions import prompt
-from agent.chat.completions.caller import Verifier, identify, may_chat, token_of
-from agent.chat.completions.characters import Character
+from agent.chat.completions.caller import Verifier, identify, may_chat, named_user, token_of
 from agent.chat.completions.config import CompletionsConfig
 from agent.chat.completions.endpoints import API, openai_error
 from agent.chat.completions.model_call import ModelCaller, ModelProxy
 from agent.chat.completions.request import parse_request
 from agent.chat.completions.turn import Turn
 from agent.chat.turns import api_keys
+from agent.chat.turns.begin import PATIENCE_SHARE
 from agent.chat.turns.calls import PersonaCalls, RouteCaller
 from agent.chat.turns.model import BACKGROUND
 from agent.documents.interface.routes import path_name
@@ -25,6 +26,7 @@ from agent.runtime.api.call import Call
 from agent.runtime.api.declaration import Endpoint
 from agent.runtime.api.errors import NO, ApiError, bad
 from agent.runtime.api.server import ApiServer
+from agent.runtime.api.user_grant import VerifiedToken
 from agent.runtime.api.user_request import forbidden
 from agent.runtime.log import Logger
 
@@ -61,7 +63,7 @@ class CompletionsApi:
         self,
         server: ApiServer,
         routes: RouteCaller,
-        characters: dict[str, Character],
+        catalog: Catalog,
         config: CompletionsConfig,
         proxy: ModelProxy,
         verify: Verifier,
@@ -70,7 +72,7 @@ class CompletionsApi:
         self.tasks: set[asyncio.Task[None]] = set()
         self._server = server
         self._routes = routes
-        self._characters = characters
+        self._catalog = catalog
         self._budget_bytes = config.context_tokens * prompt.BYTES_PER_TOKEN
         self._default_user = config.default_user
         self._proxy = proxy
@@ -106,20 +108,36 @@ class CompletionsApi:
             self._log.error("completion_failed", text=traceback.format_exc())
             _fail(call, ApiError(500, "internal", "the request failed; see the agent's log"))
 
-    def _models(self, call: Call) -> dict[str, dict[str, object]]:
-        token = token_of(call, self._verify)
-        names = [name for name in self._characters if may_chat(token, name)]
-        return {name: {"id": name, "object": "model", "created": self._started_at, "owned_by": "pilotfish"} for name in names}
+    def _described(self, name: str) -> dict[str, object]:
+        return {"id": name, "object": "model", "created": self._started_at, "owned_by": "pilotfish"}
 
     async def list_models(self, call: Call) -> None:
-        call.answer({"object": "list", "data": list(self._models(call).values())})
+        token = token_of(call, self._verify)
+        granted = [] if token is None else list(token.grant.conversations)
+        names = await self._catalog.names(await self._listed_user(call, token), granted)
+        call.answer({"object": "list", "data": [self._described(name) for name in names if may_chat(token, name)]})
 
     async def get_model(self, call: Call) -> None:
         name = path_name(call)
-        model = self._models(call).get(name.partition("/")[0])
-        if model is None:
+        persona = name.partition("/")[0]
+        token = token_of(call, self._verify)
+        if not may_chat(token, persona) or await self._catalog.find(persona, await self._listed_user(call, token)) is None:
             raise _unknown_model(name)
-        call.answer({**model, "id": name})
+        call.answer(self._described(name))
+
+    async def _listed_user(self, call: Call, token: VerifiedToken | None) -> str:
+        """The user whose own characters the caller may see. Empty if storage cannot confirm that the key is still valid."""
+        if token is None:
+            user = named_user(call) or self._default_user
+            return "" if "/" in user else user
+        calls = PersonaCalls(self._routes, "", b"", self._server.config.timeout * PATIENCE_SHARE)
+        try:
+            await api_keys.refuse_revoked(calls, token.grant.user, token.issued_at if token.grant.api_key else None)
+        except ApiError as error:
+            if error.status == 401:
+                raise
+            return ""
+        return token.grant.user
 
     async def revoke_api_keys(self, call: Call) -> None:
         user = path_name(call)
@@ -154,10 +172,10 @@ class CompletionsApi:
         token = token_of(call, self._verify)
         is_large = len(call.body) > INLINE_BYTES_MAX
         request = await asyncio.to_thread(parse_request, call.body) if is_large else parse_request(call.body)
-        character = self._characters.get(request.persona)
+        caller = identify(call, token, request, self._default_user)
+        character = await self._catalog.find(request.persona, caller.user)
         if character is None:
             raise _unknown_model(request.model)
-        caller = identify(call, token, request, self._default_user)
         calls = PersonaCalls(self._routes, character.persona, b"" if token is None else token.parameter, self._server.config.timeout)
         return Turn(calls, character, caller, request, self._budget_bytes)
 

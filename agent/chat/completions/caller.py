@@ -57,12 +57,16 @@ def _header(call: Call, *names: bytes) -> str:
         raise bad(names[0].decode(), value, "UTF-8") from None
 
 
+def named_user(call: Call) -> str:
+    return _header(call, b"pilotfish-user", b"x-openwebui-user-id")
+
+
 def identify(call: Call, token: VerifiedToken | None, request: CompletionRequest, default_user: str) -> Caller:
     """With a token, the body's `user` is only the client's own name for its user. Raises ApiError."""
     persona = request.persona
     if not may_chat(token, persona):
-        raise forbidden(f"the token has no write access to the conversations of {persona[:100]!r}")
-    user = _header(call, b"pilotfish-user", b"x-openwebui-user-id") or request.user or default_user
+        raise forbidden(f"model: the token has no write access to the conversations of {persona[:100]!r}; see GET /v1/models")
+    user = named_user(call) or request.user or default_user
     if token is not None:
         user = token.grant.user
         if _header(call, b"pilotfish-user") not in ("", user):

@@ -30,6 +30,6 @@ class CompletionsConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields
     default_user: str = ""
     """The user of requests on the application API that name none, for one person's own chat client. Empty: they are refused."""
     personas: dict[str, CompletionsPersona] = {}
-    """By name."""
+    """By name. A backend can add further characters while the agent runs."""
     context_tokens: Annotated[int, Meta(ge=0, le=32_000)] = 2000
     """The most that lore, memories and passages add to a prompt, at four bytes per token."""

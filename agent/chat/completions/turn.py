@@ -4,9 +4,9 @@ import asyncio
 from contextlib import suppress
 from typing import Final, Literal
 
+from agent.chat.characters.catalog import Character
 from agent.chat.completions import prompt
 from agent.chat.completions.caller import Caller
-from agent.chat.completions.characters import Character
 from agent.chat.completions.recorder import Recorder
 from agent.chat.completions.request import CompletionRequest
 from agent.chat.search.context_model import Context, ContextQuery

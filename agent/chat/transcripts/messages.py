@@ -7,6 +7,7 @@ from msgspec import UNSET, Struct, ValidationError, convert
 
 from agent.chat.conversations.payloads import text_of
 from agent.chat.conversations.stored_message import Alternative, StoredMessage
+from agent.chat.personas.model import MessageEdit
 from agent.chat.search.fingerprints import without_reasoning
 from agent.chat.transcripts.wording import Wording, lines_of
 
@@ -110,6 +111,13 @@ class KeptMessage:
     def _identity_of(self, version: Alternative) -> Identity:
         text = version.content if isinstance(version.content, str) else ""
         return identity_of(self.role, text, version.payload or None)
+
+    def rewritten(self, content: str, *, is_deletion: bool = False) -> MessageEdit:
+        """The edit that replaces its content, and keeps the former text in the payload."""
+        payload = {name: value for name, value in self.payload.items() if name != DELETED} or {"role": self.role, "content": self.text}
+        if is_deletion:
+            payload[DELETED] = self.text
+        return MessageEdit(content, payload=payload)
 
     def with_content(self, content: str) -> "KeptMessage":
         return KeptMessage(self.message, self._user, content)

@@ -12,7 +12,7 @@ from agent.chat.conversations.conversation_model import ALTERNATIVES_MAX
 from agent.chat.conversations.stored_message import StoredMessage
 from agent.chat.personas.model import IMPORT_MESSAGES_MAX, ImportedMessage, MessageEdit, MessageImport, NewMessage
 from agent.chat.transcripts.alignment import Rewrite, Switch
-from agent.chat.transcripts.messages import ASSISTANT, DELETED, GENERATED_BY, NOTES, USER, KeptMessage, SentMessage
+from agent.chat.transcripts.messages import ASSISTANT, GENERATED_BY, NOTES, USER, KeptMessage, SentMessage
 from agent.chat.turns.calls import PersonaCalls
 from agent.chat.turns.model import OpenReply, TurnRequest
 from agent.chat.turns.recognition import Chat, Recognition
@@ -109,13 +109,11 @@ class ChatWriter:
         await self._calls.add_batch(conversation, MessageImport([alternative], self._request.user))
 
     async def _rewrite(self, conversation: str, rewrite: Rewrite) -> None:
-        """The payload keeps the former text. A message without room for that stays as it is."""
-        kept = rewrite.kept
-        payload = {name: value for name, value in kept.payload.items() if name != DELETED} or {"role": kept.role, "content": kept.text}
-        if rewrite.is_deletion:
-            payload[DELETED] = kept.text
+        """A message without room for its former text stays as it is."""
         try:
-            await self._edit(conversation, kept.message.id, MessageEdit(rewrite.content, payload=payload))
+            await self._edit(
+                conversation, rewrite.kept.message.id, rewrite.kept.rewritten(rewrite.content, is_deletion=rewrite.is_deletion)
+            )
         except ApiError as error:
             if error.code not in ("too_large", "message_not_found"):
                 raise

@@ -3,6 +3,7 @@
 from typing import TYPE_CHECKING
 
 from agent.chat import endpoints
+from agent.chat.characters import api as characters
 from agent.chat.replies import token_batches
 from agent.chat.replies.token_feeds import TokenFeeds
 from agent.features.api.spec import API
@@ -32,6 +33,7 @@ class ChatFeature(Feature):
         routes.serve(endpoints.API, self._owner.handlers if self._owner else {})
         routes.watches.feeds["replies.follow"] = TokenFeeds(forwarder).park
         TypedRoutes(agent.require(API), token_batches.API, forwarder, agent.log)
+        TypedRoutes(agent.require(API), characters.API, routes.call, agent.log)
 
     def _embedder(self) -> "Embedder | None":
         config = self.agent.settings.chat.embeddings

@@ -7,15 +7,19 @@ from typing import Final
 import aiohttp
 
 from agent.browser.tokens import verify
+from agent.chat.characters.catalog import Catalog, Character, load_character
 from agent.chat.completions.api import CompletionsApi
-from agent.chat.completions.characters import Character, load_character
 from agent.chat.completions.config import CompletionsConfig
 from agent.chat.completions.model_call import ModelProxy
+from agent.chat.completions.prompt import BYTES_PER_TOKEN
 from agent.chat.completions.turn import Turn
+from agent.chat.memory_page import endpoints as memory_endpoints
+from agent.chat.memory_page.api import MemoryApi
 from agent.features.api.spec import API
 from agent.features.documents.spec import DOCUMENT_ROUTES
 from agent.framework.feature import Feature
 from agent.proxy.telemetry import explain
+from agent.runtime.api.typed import TypedRoutes
 from agent.runtime.http_client import through_own_proxy
 from pilotfish.cards import CardError
 
@@ -45,7 +49,10 @@ class CompletionsFeature(Feature):
         self._proxy = self._connect(config.upstream)
         verifier = partial(verify, secrets=secrets)
         routes = agent.require(DOCUMENT_ROUTES)
-        self._api = CompletionsApi(agent.require(API), routes.call, characters, config, self._proxy, verifier, agent.log)
+        server = agent.require(API)
+        catalog = Catalog(config, characters, routes.call, server.config.timeout)
+        self._api = CompletionsApi(server, routes.call, catalog, config, self._proxy, verifier, agent.log)
+        TypedRoutes(server, memory_endpoints.API, MemoryApi(routes.call, catalog, config.context_tokens * BYTES_PER_TOKEN), agent.log)
 
     def _connect(self, upstream: str) -> ModelProxy:
         timeout = aiohttp.ClientTimeout(sock_connect=CONNECT_S, sock_read=SILENCE_S)

@@ -22,8 +22,6 @@ def _problems(settings: Settings, config: CompletionsConfig) -> Iterator[tuple[s
         yield "completions", "is set, but `listen.egress`, through which it calls the model, is not"
     if not is_routed(settings, config.upstream):
         yield "completions.upstream", f"found {config.upstream!r}, expected an http:// URL with a service's host, such as http://llm/v1"
-    if not config.personas:
-        yield "completions.personas", "found none, expected at least one"
     for name in config.personas:
         if not 0 < len(name) <= NAME_LENGTH_MAX or "/" in name or not name.isprintable():
             yield "completions.personas", f"found {name!r}, expected 1 to {NAME_LENGTH_MAX} printable characters without a slash"

@@ -43,6 +43,7 @@ class UserGrant(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, o
     lore: Annotated[bool, Meta(description="Recalling the lore of the personas whose memories the token covers.")] = False
     imports: Annotated[bool, Meta(description="Importing any author's messages into the user's writable conversations.")] = False
     api_key: Annotated[bool, Meta(description="The token works only for chat completions, and may last a year.")] = False
+    manage_memory: Annotated[bool, Meta(description="Seeing, pinning and forgetting memories, also with `api_key`.")] = False
 
     def conversations_of(self, persona: str) -> Resources:
         return _access_to(persona, self.conversations, self.conversations_by_prefix)

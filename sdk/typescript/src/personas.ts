@@ -365,6 +365,32 @@ export class Persona {
     return this.#send<Schemas["Context"]>("POST", "context", { ...call, json: { user, query, bytes: size, story } });
   }
 
+  /**
+   * Serve this persona as a model, from the contents of a character card's file, a prompt, or both.
+   * With `user`, it is that user's own character, which nobody else sees. The other options are those of `completions.personas`.
+   */
+  async setCharacter(options: Options<Omit<Schemas["NewCharacter"], "card"> & { card?: Uint8Array; user?: string }>): Promise<void> {
+    const [call, { card, user, ...fields }] = splitOptions(options);
+    const encoded = card && btoa(Array.from(card, (byte) => String.fromCharCode(byte)).join(""));
+    await this.#character("PUT", user, { ...call, json: { ...fields, card: encoded } });
+  }
+
+  /** What `setCharacter` has stored, with the texts of its card. */
+  character({ user, ...call }: Options<{ user?: string }> = {}): Promise<Schemas["StoredCharacter"] | null> {
+    return this.#character("GET", user, call);
+  }
+
+  /** Its chats and memories stay. */
+  async deleteCharacter({ user, ...call }: Options<{ user?: string }> = {}): Promise<void> {
+    await this.#character("DELETE", user, call);
+  }
+
+  /** The route takes no consistency level or session. */
+  async #character(method: Call["method"], user: string | undefined, call: Omit<Call, "method" | "path">) {
+    const request = { ...call, method, path: `${this.#path}/character`, query: { user } };
+    return (await this.#session.transport.json<Schemas["FoundCharacter"]>(request)).character;
+  }
+
   /** Add to emotions, which start at 0 and stay between -1 and 1. Concurrent changes add up. */
   async feel(changes: Record<string, number>, options: CallOptions = {}): Promise<void> {
     await this.#send("POST", "emotions", { ...options, json: { changes } });

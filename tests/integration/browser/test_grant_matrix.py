@@ -99,6 +99,8 @@ def test_the_requests_cover_every_route():
     # test_completions.py has their grants.
     completions = {("POST", "chat/completions", ""), ("GET", "models", ""), ("GET", "models", "{name}")}
     completions |= {("POST", "responses", ""), ("POST", "completions", "")}
+    # And test_memory_page.py has those of these.
+    completions |= {route for route in OPEN_ROUTES if route[1] == "memory"}
     assert {route_of(request.line) for request in requests()} == OPEN_ROUTES - completions
 
 

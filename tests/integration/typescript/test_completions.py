@@ -24,6 +24,11 @@ SCRIPT = """
     await turn.reply.finish();
     const history = await sidecar.persona("mira").history(turn.conversation);
     assert.deepEqual(history.map(({ content }) => content), ["Who is my sister?", "My sister is called Liv."]);
+    const tove = sidecar.persona("tove");
+    await tove.setCharacter({ card: new TextEncoder().encode('{"name": "Tové"}'), user: "zoë 1" });
+    assert.equal((await tove.character({ user: "zoë 1" })).card.name, "Tové");
+    await tove.deleteCharacter({ user: "zoë 1" });
+    assert.equal(await tove.character({ user: "zoë 1" }), null);
     await sidecar.close();
 """
 

@@ -1,0 +1,167 @@
+"""Serves `/v1/memory/NAME/…` from the store's ordinary routes."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from hashlib import blake2b
+from typing import TYPE_CHECKING, Any, Final
+
+from msgspec import Struct
+
+from agent.chat.conversations.stored_message import StoredMessage
+from agent.chat.memory_page import model
+from agent.chat.personas import stories
+from agent.chat.personas.model import MemorySelection, NewMemory, RecallQuery
+from agent.chat.personas.request_names import persona_name
+from agent.chat.search.context_model import Context, ContextQuery
+from agent.chat.transcripts.messages import KeptMessage
+from agent.chat.turns import api_keys
+from agent.chat.turns.calls import PersonaCalls, RouteCaller
+from agent.documents.keys import check_name
+from agent.runtime.api.call import Call
+from agent.runtime.api.errors import NO, ApiError, bad
+from agent.runtime.api.user_request import TOKEN_PARAMETER, forbidden
+
+if TYPE_CHECKING:
+    from agent.chat.characters.catalog import Catalog
+
+KEY_ISSUED_AT: Final = "api_key_issued_at"
+LISTED_MAX: Final = 1000
+"""Of chats, and of facts."""
+FACTS_MAX: Final = 10_000
+PAGE_CHATS: Final = 200
+
+
+class _Chat(Struct):
+    id: str
+    metadata: Any
+    message_count: int
+    last_message: dict[str, Any] | None = None
+
+
+class _ChatPage(Struct):
+    conversations: list[_Chat]
+    cursor: str
+    more: bool
+
+
+class _Memory(Struct):
+    id: str
+    content: str
+    metadata: dict[str, Any] | None = None
+
+
+class _Memories(Struct):
+    memories: list[_Memory]
+
+
+class _Found(Struct):
+    message: StoredMessage | None
+
+
+def _listed(chat: _Chat) -> model.ListedChat:
+    title = chat.metadata.get("title") if isinstance(chat.metadata, dict) else None
+    time = (chat.last_message or {}).get("time")
+    title = title if isinstance(title, str) and title else chat.id.rpartition("/")[2]
+    return model.ListedChat(chat.id, stories.story_of(chat.id), title, chat.message_count, time if isinstance(time, float | int) else 0.0)
+
+
+async def _chats(calls: PersonaCalls, prefix: str) -> AsyncIterator[_Chat]:
+    after: dict[str, str] = {}
+    while True:
+        page = await calls.query(_ChatPage, "conversations.list_of_persona", prefix=prefix, limit=str(PAGE_CHATS), **after)
+        for chat in page.conversations:
+            yield chat
+        if not page.more:
+            return
+        after = {"after": page.cursor}
+
+
+async def _facts(calls: PersonaCalls, user: str, limit: int) -> list[model.ListedFact]:
+    found = await calls.query(_Memories, "personas.recall", RecallQuery(limit=limit, user=user))
+    return [model.ListedFact(one.id, one.content, str((one.metadata or {}).get(stories.MEMORY_KEY, ""))) for one in found.memories]
+
+
+class MemoryApi:
+    def __init__(self, routes: RouteCaller, catalog: "Catalog", budget_bytes: int) -> None:
+        self._routes = routes
+        self._catalog = catalog
+        self._budget_bytes = budget_bytes
+
+    async def _authorize(self, call: Call) -> tuple[PersonaCalls, str]:
+        """Returns the calls and the user. Raises ApiError (401) for a token that a revocation or an erasure has ended."""
+        plan = call.plan
+        user = check_name("user", plan.text("user"))
+        calls = PersonaCalls(self._routes, persona_name(call), plan.parameters.get(TOKEN_PARAMETER, b""), plan.timeout_s)
+        try:
+            issued_at = float(plan.text(KEY_ISSUED_AT)) if KEY_ISSUED_AT in plan.parameters else None
+        except ValueError:
+            raise bad(KEY_ISSUED_AT, plan.text(KEY_ISSUED_AT), "a Unix time") from None
+        await asyncio.gather(api_keys.refuse_revoked(calls, user, issued_at), calls.call("context.gather", ContextQuery(user)))
+        return calls, user
+
+    async def overview(self, call: Call) -> model.MemoryOverview:
+        calls, user = await self._authorize(call)
+        chats = []
+        async for chat in _chats(calls, f"{user}/"):
+            chats.append(_listed(chat))
+            if len(chats) > LISTED_MAX:
+                break
+        facts = await _facts(calls, user, LISTED_MAX + 1)
+        chats.sort(key=lambda chat: chat.time, reverse=True)
+        return model.MemoryOverview(user, chats[:LISTED_MAX], facts[:LISTED_MAX], max(len(chats), len(facts)) > LISTED_MAX)
+
+    async def recall(self, call: Call, asked: model.MemoryQuestion) -> model.Recollection:
+        """For a persona that remembers only within a chat, it shows what any chat of the story could recall."""
+        calls, user = await self._authorize(call)
+        character = await self._catalog.find(calls.persona, user)
+        reach: stories.Reach = "all" if character is not None and character.remembers == "all" else "story"
+        query = ContextQuery(user, asked.question, self._budget_bytes, story=asked.story, remember=reach)
+        context = await calls.query(Context, "context.gather", query)
+        return model.Recollection(context.memories, context.passages)
+
+    async def pin(self, call: Call, pin: model.NewPin) -> model.ListedFact:
+        calls, user = await self._authorize(call)
+        digest = blake2b(f"{pin.story}/{pin.content}".encode(), digest_size=8).hexdigest()
+        metadata = {stories.MEMORY_KEY: pin.story} if pin.story else None
+        memory = NewMemory(pin.content, f"{user}/pin-{digest}", importance=1.0, user=user, metadata=metadata)
+        await calls.call("personas.remember", memory)
+        return model.ListedFact(f"{user}/pin-{digest}", pin.content, pin.story)
+
+    async def forget(self, call: Call, what: model.Forgetting) -> model.Forgotten:
+        calls, user = await self._authorize(call)
+        if what.fact:
+            return await _forget_fact(calls, user, what.fact)
+        if what.story:
+            return await _forget_story(calls, user, what.story)
+        assert what.conversation is not None
+        if not what.conversation.startswith(f"{user}/"):
+            raise forbidden(f"conversation: expected a name that starts with '{user}/'")
+        if what.message:
+            return await _forget_passage(calls, user, what.conversation, what.message)
+        await calls.call("conversations.delete", conversation=what.conversation)
+        return model.Forgotten(1)
+
+
+async def _forget_fact(calls: PersonaCalls, user: str, fact: str) -> model.Forgotten:
+    """A backend may have given a memory of this user any ID."""
+    if all(one.id != fact for one in await _facts(calls, user, FACTS_MAX)):
+        raise ApiError(404, "not_found", "the persona has no such fact about this user", NO)
+    await calls.without_token().call("personas.forget", id=fact)
+    return model.Forgotten(1)
+
+
+async def _forget_story(calls: PersonaCalls, user: str, story: str) -> model.Forgotten:
+    await calls.call("personas.forget_matching", MemorySelection(user, where={stories.MEMORY_KEY: story}))
+    chats = [chat.id async for chat in _chats(calls, stories.prefix(user, story))]
+    for conversation in chats:
+        await calls.call("conversations.delete", conversation=conversation)
+    return model.Forgotten(len(chats))
+
+
+async def _forget_passage(calls: PersonaCalls, user: str, conversation: str, message_id: str) -> model.Forgotten:
+    """The message is set aside and not deleted, since the user's client would send it again, and it would then be new."""
+    found = await calls.query(_Found, "conversations.message", conversation=conversation, id=message_id)
+    if found.message is None:
+        raise ApiError(404, "message_not_found", "the chat has no such message", NO)
+    await calls.call("conversations.edit_message", KeptMessage(found.message, user).rewritten(""), conversation=conversation, id=message_id)
+    return model.Forgotten(1)

@@ -1,0 +1,110 @@
+// The key stays in this page's memory, and travels only in the Authorization header.
+import { h } from "./dom.js";
+
+const TIMEOUT_MS = 30_000;
+const element = (id) => document.getElementById(id);
+let key = "";
+let overview = { user: "", chats: [], facts: [] };
+
+async function request(path, body) {
+  const options = { headers: { Authorization: `Bearer ${key}` }, signal: AbortSignal.timeout(TIMEOUT_MS) };
+  const response = await fetch(`/v1/${path}`, body ? { ...options, method: "POST", body: JSON.stringify(body) } : options);
+  const document = await response.json();
+  if (!response.ok) throw new Error(document.error?.message ?? document.detail);
+  return document;
+}
+
+const memory = (action, body) => request(`memory/${encodeURIComponent(element("persona").value)}/${action}`, body);
+const story = () => element("story").value;
+const day = (time) => new Date(time * 1000).toLocaleDateString();
+
+/** Wraps an event handler, so that its failure is shown. */
+function reporting(handle) {
+  return async (event) => {
+    event.preventDefault();
+    element("status").textContent = "";
+    try {
+      await handle();
+    } catch (error) {
+      element("status").textContent = `That did not work: ${error.message}`;
+    }
+  };
+}
+
+async function forget(what, warning) {
+  if (warning && !confirm(warning)) return;
+  await memory("forget", what);
+  await refresh();
+  element("status").textContent = "Forgotten.";
+}
+
+function item(text, note, what, warning) {
+  const button = h("button", { class: "danger" }, "Forget");
+  button.addEventListener("click", reporting(() => forget(what, warning)));
+  return h("li", {}, h("div", {}, text, h("small", {}, note)), button);
+}
+
+function fill(id, items, emptyText) {
+  element(id).replaceChildren(...(items.length ? items : [h("li", {}, h("small", {}, emptyText))]));
+}
+
+function passageItem({ conversation, id, author, author_name, content, time }) {
+  const speaker = author_name || (author === overview.user ? "You" : author);
+  return item(content, `${speaker}, ${day(time)}`, { conversation, message: id });
+}
+
+function chatItem({ conversation, title, messages, time }) {
+  const warning = `Delete "${title}" from the character's memory? Delete it in your chat client too, or its next message stores it again.`;
+  return item(title, `${messages} messages, ${day(time)}`, { conversation }, warning);
+}
+
+async function showRecalled() {
+  const question = element("question").value.trim();
+  if (!question) return element("recalled").replaceChildren();
+  const { facts, passages } = await memory("recall", { question, story: story() });
+  const items = [...facts.map(({ id, content }) => item(content, "Fact", { fact: id })), ...passages.map(passageItem)];
+  fill("recalled", items, "Nothing would be recalled.");
+}
+
+async function showStory() {
+  const facts = overview.facts.filter((fact) => !fact.story || fact.story === story());
+  const factItem = (fact) => item(fact.content, fact.story ? "In this story" : "In every story", { fact: fact.id });
+  fill("facts", facts.map(factItem), "No facts yet.");
+  fill("chats", overview.chats.filter((chat) => chat.story === story()).map(chatItem), "No chats yet.");
+  element("forget-story").hidden = !story();
+  await showRecalled();
+}
+
+async function refresh() {
+  overview = await memory("overview");
+  const chosen = story();
+  const names = new Set(["", ...[...overview.chats, ...overview.facts].map((one) => one.story)]);
+  element("story").replaceChildren(...[...names].map((name) => h("option", { value: name }, name || "No story")));
+  element("story").value = names.has(chosen) ? chosen : "";
+  await showStory();
+  if (overview.more) element("status").textContent = "Only some of your chats and facts are listed. Ask a question to find the others.";
+}
+
+async function signIn() {
+  key = element("key").value.trim();
+  const { data } = await request("models");
+  if (!data.length) throw new Error("this key has no character");
+  element("persona").replaceChildren(...data.map(({ id }) => h("option", { value: id }, id)));
+  await refresh();
+  element("sign-in").hidden = true;
+  document.querySelector("main").hidden = false;
+}
+
+async function pin() {
+  await memory("pin", { content: element("fact").value, story: story() });
+  element("fact").value = "";
+  await refresh();
+}
+
+const forgetStory = () => forget({ story: story() }, `Delete all chats and facts of the story "${story()}"?`);
+element("sign-in").addEventListener("submit", reporting(signIn));
+element("persona").addEventListener("change", reporting(refresh));
+element("story").addEventListener("change", reporting(showStory));
+element("ask").addEventListener("submit", reporting(showRecalled));
+element("pin").addEventListener("submit", reporting(pin));
+element("forget-story").addEventListener("click", reporting(forgetStory));

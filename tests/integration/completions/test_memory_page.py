@@ -1,0 +1,127 @@
+"""A user sees, pins and forgets on the memory page."""
+
+import httpx
+import pytest
+
+from agent.core.replication.partitions import partition_of
+from pilotfish import Sidecar
+from tests.harness.agent import AgentProcess
+from tests.harness.completions import ScriptedModel
+from tests.harness.process.browser import Browser
+from tests.harness.wait import wait_until
+from tests.integration.completions.test_completions import User
+
+ACTIONS = {"overview": None, "recall": {"question": "Who?"}, "pin": {"content": "Is tall"}, "forget": {"story": "winter"}}
+PHONE_WIDTH = 360
+
+
+@pytest.fixture(scope="module")
+def model():
+    with ScriptedModel() as server:
+        yield server
+
+
+@pytest.fixture(scope="module")
+def agent(model, tmp_path_factory):
+    with AgentProcess({**model.sections(oren={}), "documents": {"data": str(tmp_path_factory.mktemp("page"))}}) as process:
+        yield process
+
+
+@pytest.fixture(scope="module")
+def sidecar(agent):
+    with Sidecar(agent.addresses["api"][0], timeout_s=60) as client:
+        yield client
+
+
+def managing_key(sidecar, user):
+    return sidecar.user_token(user.name, conversations={"mira": "write", "oren": "read"}, api_key=True, manage_memory=True)
+
+
+def request(agent, key, action, body, persona="mira", **query):
+    url = f"http://{agent.addresses['rooms'][0]}/v1/memory/{persona}/{action}"
+    options = {"json": body, "params": query, "headers": {"Authorization": f"Bearer {key}"}, "timeout": 60, "trust_env": False}
+    return httpx.request("GET" if body is None else "POST", url, **options)
+
+
+@pytest.mark.parametrize("ending", ["revocation", "erasure"])
+def test_each_route_needs_the_grant_the_persona_and_a_valid_key(agent, sidecar, ending):
+    ann = User(agent, sidecar)
+    key = managing_key(sidecar, ann)
+
+    def statuses(key, **options):
+        return {request(agent, key, action, body, **options).status_code for action, body in ACTIONS.items()}
+
+    assert statuses(key) == {200}
+    assert statuses(ann.key) == statuses(key, persona="oren") == statuses(key, user="bob") == {403}
+    end = sidecar.revoke_api_keys if ending == "revocation" else sidecar.documents.erase
+    end(ann.name)
+    assert statuses(key) == {401}
+
+
+def test_a_user_cannot_see_or_forget_a_neighbours_memory(agent, sidecar):
+    ann = User(agent, sidecar)
+    names = (f"{ann.name}{number}" for number in range(10_000))
+    neighbour = User(agent, sidecar, next(name for name in names if partition_of(name) == partition_of(ann.name)))
+    neighbour.say([], "My sister is called Liv.", model="mira/winter")
+    fact = neighbour.persona.remember("Has a sister", user=neighbour.name, metadata={"only_in_story": "winter"})
+    lore = neighbour.persona.remember("The inn has a sister inn.")
+    key = managing_key(sidecar, ann)
+    assert request(agent, key, "overview", None).json() == {"user": ann.name, "chats": [], "facts": [], "more": False}
+    assert request(agent, key, "recall", {"question": "sister", "story": "winter"}).json() == {"facts": [], "passages": []}
+    attempts = [{"fact": fact}, {"fact": lore}, {"conversation": neighbour.chat}, {"story": "winter"}]
+    assert [request(agent, key, "forget", what).status_code for what in attempts] == [404, 404, 403, 200]
+    assert neighbour.message_counts() == [2] and len(neighbour.persona.recall(user=neighbour.name)) == 1
+    neighbour.persona.forget(lore)
+
+
+@pytest.mark.parametrize("forgotten", [0, 1, 2, 3])
+def test_a_forgotten_passage_stays_forgotten_while_its_chat_goes_on(agent, sidecar, model, forgotten):
+    ann = User(agent, sidecar)
+    texts = ["My sister is Liv.", "Your sister has a fine name.", "My brother is Bo.", "Your brother sounds kind."]
+    model.replies += texts[1::2]
+    transcript = ann.say([], *texts[::2])
+    what = {"conversation": ann.chat, "message": ann.history()[forgotten].id}
+    assert request(agent, managing_key(sidecar, ann), "forget", what).status_code == 200
+    ann.say(transcript, "It rains.", "It snows.")
+    ann.say([], "Tell me about my sister and brother")
+    assert [text for text in texts if text not in model.recalled] == [texts[forgotten]] and ann.message_counts() == [2, 8]
+
+
+@pytest.mark.slow
+def test_the_page_works_at_a_phones_width(agent, sidecar, model, tmp_path):
+    ann = User(agent, sidecar)
+    ann.say([], "My address is 12 Harbour Lane. <img src=x onerror=alert(1)>")
+    ann.say([], "My horse is called Frost.", model="mira/winter")
+    with Browser() as browser:
+
+        def submit(field, text):
+            browser.evaluate(f"{{ const input = document.querySelector('#{field}'); input.value = {text!r}; input.form.requestSubmit() }}")
+
+        def click(selector):
+            browser.evaluate(f"window.confirm = () => true; document.querySelector({selector!r}).click()")
+
+        browser.resize(PHONE_WIDTH, 740)
+        browser.open(f"http://{agent.addresses['rooms'][0]}/v1/memory-page")
+        wait_until(lambda: browser.evaluate("document.readyState") == "complete" and browser.text("h1"), "the page to load")
+        submit("key", managing_key(sidecar, ann))
+        browser.shows("#chats", "My address", "2 messages")
+        submit("fact", "I am afraid of the sea")
+        browser.shows("#facts", "afraid of the sea")
+        submit("question", "What is my address?")
+        browser.shows("#recalled", "12 Harbour Lane. <img", "afraid of the sea")
+        (tmp_path / "page.png").write_bytes(browser.screenshot(PHONE_WIDTH))
+        assert browser.evaluate("document.documentElement.scrollWidth") <= PHONE_WIDTH
+        click("#recalled li:nth-child(2) button")
+        browser.shows("#status", "Forgotten")
+        ann.say([], "Where do I live, at which address?", extra_headers={"Pilotfish-Store": "false"})
+        assert "afraid of the sea" in model.recalled and "Harbour" not in model.recalled
+
+        browser.evaluate("{ const it = document.querySelector('#story'); it.value = 'winter'; it.dispatchEvent(new Event('change')) }")
+        browser.shows("#chats", "Frost")
+        click("#forget-story")
+        browser.shows("#chats", "My address")
+        click("#chats button")
+        browser.shows("#chats", "No chats yet")
+        click("#facts button")
+        browser.shows("#facts", "No facts yet")
+        assert ann.message_counts() == [] and not browser.problems
