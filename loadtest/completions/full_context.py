@@ -40,8 +40,15 @@ def apply_preset(page: Page) -> None:
 
 def say(page: Page, text: str) -> None:
     length = page.run("return app.chat.length")
-    page.fill("#send_textarea", text)
-    page.click("#send_but")
+
+    def has_sent() -> bool:
+        """SillyTavern ignores the button while it saves the previous turn."""
+        if page.run("return app.chat.length") == length and not page.run("return document.body.dataset.generating"):
+            page.fill("#send_textarea", text)
+            page.click("#send_but")
+        return bool(page.run("return app.chat.length") > length)
+
+    wait_until(has_sent, f"{text!r} to be sent", GENERATION_S, 3.0)
     has_reply = f"return app.chat.length === {length + 2} && !document.body.dataset.generating"
     wait_until(lambda: page.run(has_reply), f"the reply to {text!r}", GENERATION_S, 0.3)
 

@@ -65,6 +65,8 @@ class _Handler(BaseHTTPRequestHandler):
                 return
             if isinstance(step, threading.Event):
                 step.wait(120)
+            elif isinstance(step, bytes):
+                self._send_chunk(step)
             else:
                 self._send_chunk(event(choices=[{"index": 0, "delta": {"content": step} if isinstance(step, str) else step}]))
         self._send_chunk(event(choices=[{"index": 0, "delta": {}, "finish_reason": "stop"}], usage=USAGE) + b"data: [DONE]\n\n")
@@ -72,7 +74,7 @@ class _Handler(BaseHTTPRequestHandler):
 
 
 class ScriptedModel(ThreadingHTTPServer):
-    """Each of `replies` is a text, an error status, or the steps of a stream: texts, deltas, events to wait for, and `BREAK`."""
+    """Each of `replies` is a text, an error status, or the steps of a stream: texts, deltas, bytes, events to wait for, and `BREAK`."""
 
     def __init__(self):
         super().__init__(("127.0.0.1", 0), _Handler)

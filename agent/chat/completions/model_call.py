@@ -23,6 +23,7 @@ USER_FIELDS: Final = ("user", "safety_identifier")
 CUT_SHORT_SHARE: Final = 0.9
 """A reply that ends for its length before this share of `max_tokens` has run out of context."""
 _INVALID: Final = (400, 413, 422)
+_ERROR_FIRST: Final = re.compile(rb'\s*(?:event: ?error\s|error:|(?:data:)?\s*\{\s*"error"\s*:\s*["{])')
 _USER_FIELD: Final = re.compile(rb"""["'`](?:user|safety_identifier)\\?["'`]|: (?:user|safety_identifier)\b""")
 _UNKNOWN_FIELD: Final = re.compile(rb"extra|unknown|unrecognized|unsupported|not (?:permitted|allowed|supported)", re.IGNORECASE)
 
@@ -83,16 +84,18 @@ class ModelCaller:
         attempt = _Attempt(turn, self._dialects.get(turn.character.model, Dialect()))
         while True:
             async with await self._post(attempt, request_id) as response:
+                is_stream = response.status == 200 and response.content_type == "text/event-stream"
+                body = await (relay.read_start(response, turn) if is_stream else relay.read_body(response))
+                is_from_model = "X-Pilotfish-Reason" not in response.headers
+                if is_from_model and attempt.adjust(response.status, body):
+                    continue
                 if response.status == 200:
                     self._remember(attempt)
-                    if response.content_type == "text/event-stream":
-                        await relay.relay_events(call, response, turn, self._stall_s)
-                        break
-                body = await relay.read_body(response)
-                is_from_model = "X-Pilotfish-Reason" not in response.headers
-                if response.status < 400 or not (is_from_model and attempt.adjust(response.status, body)):
+                if is_stream:
+                    await relay.relay_events(call, response, body, turn, self._stall_s)
+                else:
                     await relay.relay_body(call, response, body, turn)
-                    break
+                break
         self._note_short_reply(turn)
 
     async def _post(self, attempt: "_Attempt", request_id: str) -> ClientResponse:
@@ -144,7 +147,9 @@ class _Attempt:
         return encode({**fields, "model": turn.character.model, "messages": messages})
 
     def adjust(self, status: int, error: bytes) -> bool:
-        """Returns whether another attempt may succeed."""
+        """Returns whether another attempt may succeed. Some servers report an overflow with the status 200, as their first event."""
+        if status == 200 and _ERROR_FIRST.match(error) and context_limits.mentions_overflow(error):
+            status = 400
         if status == 403 and not error.strip() and not self.dialect.needs_local_host:
             self.dialect = self.dialect._replace(needs_local_host=True)
             return True

@@ -146,4 +146,9 @@ def _defused(content: Any) -> Any:
         return without_block_tags(content)
     if not isinstance(content, list):
         return content
-    return [{**part, "text": _defused(part["text"])} if isinstance(part, dict) and "text" in part else part for part in content]
+    texts = {index: part["text"] for index, part in enumerate(content) if isinstance(part, dict) and isinstance(part.get("text"), str)}
+    texts = {index: without_block_tags(text) for index, text in texts.items()}
+    joined = "".join(texts.values())
+    if (defused := without_block_tags(joined)) != joined:  # a tag that is spread over several parts
+        texts = dict.fromkeys(texts, " ") | {min(texts): defused}
+    return [{**part, "text": texts[index]} if index in texts else part for index, part in enumerate(content)]

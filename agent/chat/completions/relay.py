@@ -133,13 +133,18 @@ async def relay_body(call: Call, response: ClientResponse, body: bytes, turn: Tu
     call.reply(response.status, kind, body, _fields(response, turn))
 
 
-async def relay_events(call: Call, response: ClientResponse, turn: Turn, stall_s: float) -> None:
+async def read_start(response: ClientResponse, turn: Turn) -> bytes:
+    """A stream's first bytes, if they could be a refusal of the block. Raises ClientError."""
+    return await response.content.readany() if turn.quotes else b""
+
+
+async def relay_events(call: Call, response: ClientResponse, start: bytes, turn: Turn, stall_s: float) -> None:
     """The last event waits until the reply is stored, so that the client's next request finds it."""
     announced = turn.outcome()
     stream = EventStream(call, _fields(response, turn), stall_s)
     call.become(stream)
     try:
-        ending = await _relay_until_end(response, stream, turn)
+        ending = await _relay_until_end(response, start, stream, turn)
         await turn.wait_reply_stored()
         if turn.outcome() != announced:
             ending = b": Pilotfish-Stored: %b\n\n%b" % (turn.outcome().encode(), ending)
@@ -148,20 +153,21 @@ async def relay_events(call: Call, response: ClientResponse, turn: Turn, stall_s
         stream.abort_if_unfinished()
 
 
-async def _relay_until_end(response: ClientResponse, stream: EventStream, turn: Turn) -> bytes:
-    """Returns the stream's last bytes, which have not been sent."""
+async def _relay_until_end(response: ClientResponse, data: bytes, stream: EventStream, turn: Turn) -> bytes:
+    """Returns the stream's last bytes, which have not been sent. `data` has been read already."""
     recorder = turn.recorder
     output = recorder.output
     recorder.stopped.add_done_callback(lambda _: response.close())
     ending = bytearray()
     try:
-        async for data in response.content.iter_any():
+        while data or (data := await response.content.readany()):
             events, last_events = output.read_events(data)
             ending += last_events
             if len(output.unfinished_event) + len(ending) > RESPONSE_BYTES_MAX:
                 raise ClientError("an event is too large")
             await stream.send(events)
             recorder.on_output()
+            data = b""
     except ClientError:
         if recorder.stopped.done():
             return output.stop_events()

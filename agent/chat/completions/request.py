@@ -8,6 +8,7 @@ from msgspec.json import decode
 from agent.chat.search.context_model import TRANSCRIPT_MESSAGES_MAX
 from agent.chat.transcripts.prompts import INSTRUCTION_ROLES, check_messages
 from agent.runtime.api.errors import NO, ApiError
+from agent.runtime.api.typed import well_formed
 
 
 class _Known(Struct):
@@ -45,7 +46,9 @@ class CompletionRequest(NamedTuple):
 
 
 def parse_request(body: bytes) -> CompletionRequest:
-    """Raises ApiError (400)."""
+    """Half of a surrogate pair, as from a client that has cut an emoji, becomes U+FFFD. Raises ApiError (400)."""
+    if b"\\ud" in body or b"\\uD" in body:
+        body = well_formed(body)
     try:
         known = decode(body, type=_Known)
         fields = decode(body, type=dict[str, Raw])

@@ -10,6 +10,7 @@ _END: Final = re.compile(
     rf"</{_TAGS}>|\[/think\]|◁/think▷|<\|channel\|>final<\|message\|>|<channel\|>|<\|end_of_thought\|>",
     re.IGNORECASE,
 )
+_DETAILS: Final = re.compile(r"\A\s*<details[^<>]{0,40}\breasoning\b.*?</details>", re.DOTALL)
 _BLOCK: Final = re.compile(rf"<{_TAGS}>", re.IGNORECASE)
 
 
@@ -17,6 +18,7 @@ def without_reasoning(text: str) -> str:
     """A reply without what the model thought. The prompt may have had the opening tag, and a stopped reply lacks the closing one."""
     if "<" not in text and "[" not in text and "◁" not in text:
         return text
+    text = _DETAILS.sub("", text, count=1) if text.lstrip().startswith("<details") else text
     spoken = []
     place = 0
     for end in _END.finditer(text):

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec import Raw, Struct
 
-from agent.chat.conversations import branches
+from agent.chat.conversations import branches, recalled_branches
 from agent.chat.conversations import conversation_model as conversation
 from agent.chat.conversations.conversation_model import MESSAGES
 from agent.chat.embeddings.meaning import Meaning
@@ -62,13 +62,13 @@ def _version_and_count(replica: Replica, key: DocumentKey) -> tuple[dict[str, in
 
 
 def _shown(document: Document, entry_ids: list[EntryId]) -> dict[EntryId, list[Entry]]:
-    """The messages of those entries that the selected branch still has."""
+    """The messages of those entries that the selected branch still has, or one that is also in use."""
     path = branches.selected_path(document)
     shown = {}
     for entry_id in entry_ids:
         if (entry := document.entries.get(entry_id)) is not None:
             versions = document.find_event(MESSAGES, entry.key)
-            if versions and branches.is_on(path, versions):
+            if versions and (branches.is_on(path, versions) or recalled_branches.includes(document, versions)):
                 shown[entry_id] = versions
     return shown
 

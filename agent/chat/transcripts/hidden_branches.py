@@ -46,3 +46,15 @@ def _version_leading_to(placed: Placed, branch: str) -> Alternative | None:
         if [fork.branch for fork in branches.continuation_of(entry, version)[:1]] == [branch]:
             return version
     return None
+
+
+def still_in_use(left: list[Placed], shown: list[StoredMessage]) -> dict[str, int]:
+    """The branches of the history that the client is leaving, each with the stamp of its last message, and 0 for the one it returns to.
+
+    A client that cannot name its chats can only return to a transcript by keeping it as a chat of its own. So it has both, and both count.
+    """
+    stamps = {}
+    for placed in left:
+        if (place := at_position(placed.position)) is not None:
+            stamps[placed.message.branch or branches.TRUNK] = place.stamp
+    return stamps | {shown[-1].branch or branches.TRUNK: 0}

@@ -9,11 +9,13 @@ from agent.chat.transcripts.messages import KeptMessage
 
 DELETED_MESSAGES_MAX: Final = 12
 """A longer stretch that goes at once is taken to have been summarized or hidden."""
+DELETED_START_MAX: Final = 4
+"""The same for one at the start of a chat, which is where users hide messages to save tokens."""
 TRIMMED: Final = 0
 
 
 class Stretch(NamedTuple):
-    """The messages that are missing between two of the user's messages which the transcript has."""
+    """Neighbouring messages that the transcript lacks. If they have one role, those of the other may stand between them."""
 
     messages: list[KeptMessage]
     follows_speech: bool
@@ -41,7 +43,7 @@ def judge(stretches: list[Stretch], previous: dict[str, int]) -> Verdict:
         if earlier_length is not None and earlier_length < length:
             verdict.restored.extend(kept for kept in stretch.messages[:earlier_length] if kept.is_deleted)
             verdict.notes[name] = TRIMMED
-        elif len(visible) > DELETED_MESSAGES_MAX:
+        elif len(visible) > (DELETED_MESSAGES_MAX if stretch.follows_speech else DELETED_START_MAX):
             verdict.notes[name] = TRIMMED
         elif visible and not stretch.has_substitute:
             if stretch.follows_speech or earlier_length == length:

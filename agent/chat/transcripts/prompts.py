@@ -12,6 +12,8 @@ from agent.chat.transcripts.wording import key_of
 from agent.runtime.api.errors import bad
 
 INSTRUCTION_ROLES: Final = ("system", "developer")
+SYSTEM_LABEL: Final = "system: "
+"""Marks a system message for a model that has no such role."""
 QUERY_LENGTH_MAX: Final = 16_000
 SHORT_QUESTION_BYTES: Final = 16
 
@@ -19,14 +21,18 @@ SHORT_QUESTION_BYTES: Final = 16
 class Prompt(NamedTuple):
     messages: list[SentMessage]
     """Without system messages, examples, attached documents and the prefill."""
-    instruction: str
-    """The first system message."""
+    instructions: list[str]
+    """The texts of its system messages."""
     prefill: str | None
     """A last message of the assistant, which the model continues."""
     single: SinglePrompt | None
     """Set if its only message may hold a whole chat."""
     placeholder: list[int]
     """The keys of the lines of a first turn that has been left out."""
+
+    @property
+    def instruction(self) -> str:
+        return next(iter(self.instructions), "")
 
     def likely_texts(self) -> list[str]:
         """Of its messages, or of the turns that its only message may hold."""
@@ -77,9 +83,10 @@ def read_prompt(payloads: list[dict[str, Any]]) -> Prompt:
     messages = []
     instructions = []
     instruction_before = 0
-    for payload in payloads:
+    last_reply = max((place for place, payload in enumerate(payloads) if payload["role"] == ASSISTANT), default=-1)
+    for place, payload in enumerate(payloads):
         text = text_of(payload)
-        if payload["role"] in INSTRUCTION_ROLES:
+        if payload["role"] in INSTRUCTION_ROLES or (place < last_reply and text.startswith(SYSTEM_LABEL)):
             instructions.append(text)
             instruction_before = key_of(text) or 1
             continue
@@ -89,6 +96,4 @@ def read_prompt(payloads: list[dict[str, Any]]) -> Prompt:
         instruction_before = 0
     single = SinglePrompt(messages[0].text) if len(messages) == 1 and not instructions else None
     single = single if single is not None and single.has_speakers else None
-    return Prompt(
-        scaffolding.without_opening(messages), next(iter(instructions), ""), prefill, single, scaffolding.placeholder_keys(messages)
-    )
+    return Prompt(scaffolding.without_opening(messages), instructions, prefill, single, scaffolding.placeholder_keys(messages))

@@ -7,14 +7,16 @@ from agent.chat.transcripts.messages import ASSISTANT, KeptMessage, SentMessage
 from agent.chat.transcripts.wording import Wording
 
 SUMMARY_SHARE: Final = 0.6
-"""An older reply that is rewritten to less than this share of its length is taken for the client's summary."""
+"""An older reply that is rewritten to less than this share of its length may be the client's summary."""
 OWN_WORDS_SHARE: Final = 0.7
 """A paragraph with fewer of its words from the stored message has been added to it."""
 
 
 class Revision(Enum):
     NONE = auto()
-    """The client has labelled, trimmed or summarized the message, which stays as it is."""
+    """The client has labelled or trimmed the message, which stays as it is."""
+    SHORTENING = auto()
+    """A reply has become a summary, or has lost text in its middle. That is the client's work, unless the other replies are whole."""
     ADDITION = auto()
     """A paragraph has been added: the client's note if the next request lacks it, and otherwise the user's edit."""
     REMOVAL = auto()
@@ -36,8 +38,10 @@ def classify(sent: SentMessage, kept: KeptMessage, *, is_recent: bool) -> Revisi
     if sent.role != ASSISTANT:
         return Revision.REMOVAL if is_excerpt and not has_addition else Revision.EDIT
     is_summary = not is_recent and len(sent.wording.letters) < SUMMARY_SHARE * len(kept.wording.letters)
-    if is_summary or (is_excerpt and not has_addition):
+    if core.letters in kept.wording.letters and (is_summary or not has_addition):
         return Revision.NONE
+    if is_summary or (is_excerpt and not has_addition):
+        return Revision.SHORTENING
     return Revision.ADDITION if is_excerpt else Revision.EDIT
 
 

@@ -13,11 +13,13 @@ from msgspec.structs import replace
 
 from agent.chat.transcripts.matching import Match
 from agent.chat.transcripts.messages import ASSISTANT, USER, KeptMessage, SentMessage, newest_start
-from agent.chat.transcripts.wording import DISTINCTIVE_LETTERS, key_of, letters_of
+from agent.chat.transcripts.wording import DISTINCTIVE_LETTERS, letters_of, line_key, without_label
 
 EXAMPLES_MAX: Final = 100
 """A longer opening is taken for a chat that began before the agent saw it."""
 TURN_MESSAGES_MAX: Final = 6
+_PLACEHOLDERS: Final = ("", ".", "...", "Let's get started.")
+_FENCED_DOCUMENTS: Final = re.compile(r"^Attached (?:document|file)[^\n:]{0,20}:\s*```", re.IGNORECASE | re.MULTILINE)
 _DOCUMENT_TAGS: Final = "context|sources?|documents?|files?|files_info|attached_files|attachments?|knowledge\\w*"
 _DOCUMENT_START: Final = re.compile(rf"^[ \t]*<({_DOCUMENT_TAGS})(?: [^<>\n]*)?>", re.MULTILINE)
 _DOCUMENT_MENTION: Final = re.compile(rf"<(?:{_DOCUMENT_TAGS})\b|^#+ ", re.MULTILINE)
@@ -30,6 +32,8 @@ _COMMENT_LINE: Final = re.compile(r"^<!--[^\n]*-->$", re.MULTILINE)
 
 def without_documents(text: str) -> str:
     """A user's message without the documents that the client has attached, and the template around them."""
+    if (fenced := _FENCED_DOCUMENTS.search(text)) and (end := text.rfind("```")) >= fenced.end():
+        return (text[: fenced.start()] + text[end + len("```") :]).strip() or text
     start = _DOCUMENT_START.search(text)
     if start is None:
         return text
@@ -54,7 +58,7 @@ def without_opening(transcript: list[SentMessage]) -> list[SentMessage]:
 
 def placeholder_keys(transcript: list[SentMessage]) -> list[int]:
     """A deep note looks like a placeholder while the chat is short, and is known by these keys when it moves."""
-    return [key_of(line) for message in _placeholders(transcript) for line in message.lines if letters_of(line)]
+    return [line_key(line) for message in _placeholders(transcript) for line in message.lines if letters_of(line)]
 
 
 def _placeholders(transcript: list[SentMessage]) -> list[SentMessage]:
@@ -65,7 +69,7 @@ def _is_placeholder(message: SentMessage) -> bool:
     """Some models need a user's turn before the greeting, so clients add "." or "[Start a new chat]"."""
     text = message.text.strip()
     is_bracketed = text.startswith("[") and text.endswith("]")
-    return message.role == USER and message.payload is None and (text in (".", "...", "") or is_bracketed)
+    return message.role == USER and message.payload is None and (text in _PLACEHOLDERS or is_bracketed)
 
 
 def _examples_end(transcript: list[SentMessage]) -> int:
@@ -112,7 +116,7 @@ def _is_opening(messages: Sequence[SentMessage | KeptMessage]) -> bool:
 
 
 def without_lines(text: str, keys: Collection[int]) -> str:
-    kept = [line for line in text.split("\n") if not line.strip() or key_of(line.strip()) not in keys]
+    kept = [line for line in text.split("\n") if not line.strip() or line_key(line.strip()) not in keys]
     return re.sub(r"\n{3,}", "\n\n", "\n".join(kept)).strip()
 
 
@@ -120,7 +124,7 @@ def strip(transcript: list[SentMessage], known: Collection[int], *, keep_origina
     """Removes the known lines. A client adds each of them once, so one that occurs twice is speech."""
     if not known:
         return transcript
-    counts = Counter(key_of(line) for message in transcript for line in set(message.lines))
+    counts = Counter(line_key(line) for message in transcript for line in set(message.lines))
     keys = {key for key in known if counts[key] == 1}
     newest = newest_start(transcript)
     stripped: list[SentMessage] = []
@@ -135,7 +139,7 @@ def strip(transcript: list[SentMessage], known: Collection[int], *, keep_origina
 
 
 def _stripped(message: SentMessage, keys: set[int], *, keep_original: bool) -> list[SentMessage]:
-    if message.role not in (USER, ASSISTANT) or keys.isdisjoint(map(key_of, message.lines)):
+    if message.role not in (USER, ASSISTANT) or keys.isdisjoint(map(line_key, message.lines)):
         return [message]
     text = without_lines(message.text, keys)
     if not text and message.payload is None:
@@ -161,7 +165,7 @@ def moved_lines(
     moved: dict[int, set[int]] = {}
     for place, lines in candidates.items():
         own_index = max((match.sent for match in matches if match.kept <= place), default=-1)
-        if found := {key_of(line) for line in lines if elsewhere.get(line, -1) > own_index or key_of(line) in known}:
+        if found := {line_key(line) for line in lines if elsewhere.get(line_key(line), -1) > own_index or line_key(line) in known}:
             moved[place] = found
     return {place: keys for place, keys in moved.items() if _leaves_speech(history, moved, place)}
 
@@ -210,16 +214,15 @@ def _absent(kept: KeptMessage, sent: list[SentMessage]) -> list[str]:
     return [line for line in kept.lines if line not in lines and not (letters_of(line) and letters_of(line) in present)]
 
 
-def _unexplained_lines(transcript: list[SentMessage], history: list[KeptMessage], matches: list[Match]) -> dict[str, int]:
-    """The lines that are no copy of a stored message, with the index of the last message that has them."""
+def _unexplained_lines(transcript: list[SentMessage], history: list[KeptMessage], matches: list[Match]) -> dict[int, int]:
+    """The keys of the lines that are no copy of a stored message, with the index of the last message that has them."""
     counterparts = {match.sent: history[match.kept] for match in matches}
-    lines: dict[str, int] = {}
+    lines: dict[int, int] = {}
     for index, message in enumerate(transcript):
         kept = counterparts.get(index)
-        if kept is None:
-            lines.update(dict.fromkeys(message.lines, index))
-        elif kept.identity != message.identity:
-            lines.update(dict.fromkeys(set(message.lines) - set(kept.lines), index))
+        if kept is None or kept.identity != message.identity:
+            extra = set(message.lines).difference(() if kept is None else kept.lines)
+            lines.update({line_key(spelling): index for line in extra for spelling in (line, without_label(line))})
     return lines
 
 
@@ -231,7 +234,7 @@ def _leaves_speech(history: list[KeptMessage], moved: dict[int, set[int]], place
         start -= 1
     while end < len(history) and history[end].role == role:
         end += 1
-    lines = [(line, key_of(line) in moved.get(index, ())) for index in range(start, end) for line in history[index].lines]
+    lines = [(line, line_key(line) in moved.get(index, ())) for index in range(start, end) for line in history[index].lines]
     moved_length = sum(len(line) for line, has_moved in lines if has_moved)
     is_opening = start == 0 and end < len(history) and not history[end].is_generated
     has_rest = is_opening or not all(has_moved for _, has_moved in lines)

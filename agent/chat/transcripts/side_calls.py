@@ -25,6 +25,8 @@ _REWORKING: Final = re.compile(
     r"\b(?:summari[sz]e|summary of|rewrite|rephrase|enhance)\b[^.\n]{0,80}"
     r"\b(?:conversation|chat|role-?play|story so far|(?:following|this|user's|my) (?:message|text))\b"
     r"|^\W*(?:write your next reply from the point of view|continue (?:your|the) (?:last|following) (?:message|response))"
+    r"|^\W*(?:ignore (?:all )?previous instructions\W+(?:classify|summari[sz]e|describe)|pause (?:your|the) role-?play)"
+    r"|^\W*(?:in the next response i want you to provide|classify the |translate (?:the following|this) (?:text|message))"
     r"|^\W*(?:just )?(?:say|reply with|respond with) \W?(?:test|ok)\W*$",
     re.IGNORECASE,
 )
@@ -54,7 +56,7 @@ def is_labelling(messages: list[SentMessage], instruction: str) -> bool:
 
 
 def is_reworking(messages: list[SentMessage], instruction: str, *, is_named: bool) -> bool:
-    """Whether the request asks in English to summarize, rewrite or continue, or tests the connection.
+    """Whether the request asks in English to summarize, rewrite, classify or continue, or tests the connection.
 
     A client that names its chat may never resend the message, so a lone message of its counts as speech.
     """

@@ -40,6 +40,14 @@ class SinglePrompt:
         wanted = {name.casefold() for name in names}
         return next((label for label in self._counts if label.casefold() in wanted), "")
 
+    def keep_together(self, stored: Iterable[KeptMessage]) -> None:
+        """A label inside a stored message starts no turn, as when the model has written a line for the user."""
+        inner = {paragraph.strip() for kept in stored if kept.is_generated for paragraph in kept.text.strip().split("\n\n")[1:]}
+        self._labels = [
+            "" if paragraph.strip() in inner else label for label, paragraph in zip(self._labels, self._paragraphs, strict=True)
+        ]
+        self._counts = Counter(filter(None, self._labels))
+
     def unfold(self, persona_label: str) -> list[SentMessage]:
         """The user's label is the one that most often is the last before a turn of the persona, or before the end."""
         votes: Counter[str] = Counter()
@@ -51,15 +59,23 @@ class SinglePrompt:
                 votes[since_persona[-1]] += 1
                 since_persona = []
         others = [label for label in self._counts if label != persona_label]
-        user_label = max(since_persona or others, key=votes.__getitem__)
+        user_label = max(since_persona or others, key=votes.__getitem__, default="User")
         return self._turns({persona_label: ASSISTANT, user_label: USER})
 
     def _turns(self, roles: dict[str, str]) -> list[SentMessage]:
-        """What precedes the first turn is the system prompt."""
+        """What precedes the first turn is the system prompt. A bracketed line ends that, and another one the examples."""
         turns: list[tuple[str, list[str]]] = []
+        has_examples = False
+        previous = ""
         for label, paragraph in zip(self._labels, self._paragraphs, strict=True):
+            follows_marker = previous.startswith("[") and previous.endswith("]")
             if label in roles:
+                has_examples = has_examples if turns else follows_marker and roles[label] == USER
+                if has_examples and follows_marker and turns and turns[-1][0] == roles[label] == ASSISTANT:
+                    turns.clear()
+                    has_examples = False
                 turns.append((roles[label], [paragraph[len(label) + 2 :]]))
             elif turns:
                 turns[-1][1].append(paragraph)
+            previous = paragraph.strip().rpartition("\n")[2]
         return [SentMessage(role, "\n\n".join(paragraphs)) for role, paragraphs in turns]

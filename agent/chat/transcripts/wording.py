@@ -13,7 +13,8 @@ SEARCHES_MAX: Final = 32
 """Per comparison, which keeps its cost linear in the length of the texts."""
 LABEL: Final = re.compile(r"([^\n:.!?*\"<>\[\]]{1,40}): ")
 """A speaker's name before their words."""
-_TAG_LINE: Final = re.compile(r"^</?[^<>\n]{1,80}>$", re.MULTILINE)
+_TAG: Final = re.compile(r"</?[^\W\d][^<>\n]{0,80}>")
+_DIGITS: Final = re.compile(r"\d+")
 _SENTENCE_END: Final = re.compile(r"[\n.!?:…。！？：]+")
 _NOT_LETTERS: Final = re.compile(r"[\W_]+")
 _WORD: Final = re.compile(r"[\u2e80-\u9fff]|[^\W\u2e80-\u9fff]+")
@@ -34,14 +35,19 @@ def key_of(*texts: str) -> int:
     return crc32("\0".join(texts).encode())
 
 
+def line_key(line: str) -> int:
+    """An instruction stays the same although the time or a counter in it changes."""
+    return key_of(_DIGITS.sub("0", line))
+
+
 def without_label(text: str) -> str:
-    text = _TAG_LINE.sub("", text).strip()
+    text = _TAG.sub("", text).strip()
     label = LABEL.match(text)
     return text if label is None else text[label.end() :]
 
 
 class Wording:
-    """A text without its speaker's label, punctuation, spacing and case."""
+    """A text without its speaker's label, markup, punctuation, spacing and case."""
 
     def __init__(self, text: str) -> None:
         self.text = text

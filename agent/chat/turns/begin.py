@@ -109,7 +109,7 @@ class _Beginning:
             return
         recognition = Recognition(self._calls, request, prompt)
         chat, context = await self._patiently(self._recall(prompt, recognition))
-        messages = chat.alignment.messages
+        messages = chat.alignment.place.messages
         may_guess = request.store != "always"
         if not messages or (may_guess and (side_calls.is_labelling(messages, prompt.instruction) or recognition.quotes_a_chat(chat))):
             return
@@ -117,11 +117,19 @@ class _Beginning:
         is_aside = prompt.prefill is None and messages[-1].role == ASSISTANT
         is_reworking = side_calls.is_reworking(messages, prompt.instruction, is_named=bool(request.conversation))
         if request.store == "never" or (may_guess and (is_aside or is_reworking)):
+            await self._store_earlier_replies(recognition, chat)
             return
         if request.dry_run:
             self.start = replace(self.start, conversation=chat.conversation, unstored_reason="")
             return
         await self._store(chat.conversation, writer.ChatWriter(self._calls, request, recognition, chat).store())
+
+    async def _store_earlier_replies(self, recognition: Recognition, chat: Chat) -> None:
+        """In a group, each further speaker's call has only an instruction after the last reply, and may be followed by many more."""
+        place = chat.alignment.place
+        is_confirmed = place.anchors and place.added and not place.abandoned and all(sent.role == ASSISTANT for sent in place.added)
+        if is_confirmed and not (chat.selections or self._request.dry_run or self._request.store == "never"):
+            await self._patiently(writer.ChatWriter(self._calls, self._request, recognition, chat).store_without_reply())
 
     def _shown(self, prompt: Prompt) -> Prompt:
         """The part that the model will see."""

@@ -9,7 +9,9 @@ from agent.chat.conversations.stored_message import StoredMessage
 from agent.chat.personas.stories import story_of
 from agent.chat.search.context_model import ALIGNED_MESSAGES, SimilarChat
 from agent.chat.transcripts import hidden_branches, matching, scaffolding, side_calls
-from agent.chat.transcripts.alignment import STRONG_SHARE, Alignment, Rewrite, Transcript
+from agent.chat.transcripts.alignment import Alignment, Transcript
+from agent.chat.transcripts.continuation import STRONG_SHARE
+from agent.chat.transcripts.differences import Rewrite
 from agent.chat.transcripts.hidden_branches import Selection
 from agent.chat.transcripts.messages import KeptMessage, latest_notes, newest_start
 from agent.chat.transcripts.prompts import Prompt
@@ -30,13 +32,15 @@ class Chat(NamedTuple):
     """How many of its latest messages are compared."""
     selections: tuple[Selection, ...] = ()
     """They lead to the branch that the alignment is about."""
+    also_recalled: dict[str, int] | None = None
+    """Changes to the conversation's `RECALLED_BRANCHES`, where 0 removes a branch."""
 
 
 class Recognition:
     """One request's view of a user's chats. Methods raise ApiError."""
 
     def __init__(self, calls: PersonaCalls, request: TurnRequest, prompt: Prompt) -> None:
-        self.transcript = Transcript(prompt.messages, prompt.prefill or "", ALIGNED_MESSAGES)
+        self.transcript = Transcript(prompt.messages, prompt.prefill or "", instructions="\n".join(prompt.instructions))
         self.opening_length = 0
         """How many of the first messages of a new chat are scaffolding."""
         self.other_rewrites: dict[str, list[Rewrite]] = {}
@@ -60,15 +64,15 @@ class Recognition:
         chats = []
         for candidate in candidates:
             chat = await self._compare(candidate)
-            if (named and chat.alignment.history) or chat.alignment.is_certain():
+            if (named and chat.alignment.place.history) or chat.alignment.place.is_certain():
                 return await self._with_older_part(chat)
             if named:
                 await self._read_all(candidates)
                 break
             chats.append(chat)
-        same = [chat for chat in chats if chat.alignment.is_same_chat()]
+        same = [chat for chat in chats if chat.alignment.place.is_same_chat()]
         if same:
-            return await self._with_older_part(max(same, key=lambda chat: chat.alignment.fit()))
+            return await self._with_older_part(max(same, key=lambda chat: chat.alignment.place.fit()))
         return await self._new_chat(named or self._calls.new_conversation(self._request.user, self._request.story))
 
     async def read_again(self, chat: Chat) -> Chat:
@@ -78,9 +82,9 @@ class Recognition:
 
     def quotes_a_chat(self, chat: Chat) -> bool:
         """Whether the prompt continues no chat, but hands a part of one to the model."""
-        if chat.alignment.has_anchor or (self._request.conversation and len(self.transcript.messages) == 1):
+        if chat.alignment.place.anchors or (self._request.conversation and len(self.transcript.messages) == 1):
             return False
-        return any(side_calls.quotes_chat(chat.alignment.messages, history) for history in self._histories.values())
+        return any(side_calls.quotes_chat(chat.alignment.place.messages, history) for history in self._histories.values())
 
     def _depth(self, candidate: SimilarChat) -> int:
         return min(max(candidate.depth, min(len(self.transcript.messages), ALIGNED_MESSAGES)) + DEPTH_MARGIN, DEPTH_MAX)
@@ -101,6 +105,7 @@ class Recognition:
         assert self._single is not None
         replies = [kept for history in self._histories.values() for kept in history[-DEPTH_MARGIN:] if kept.is_generated]
         names = [self._calls.persona, self._request.character, *(kept.notes.speaker for kept in replies)]
+        self._single.keep_together(kept for history in self._histories.values() for kept in history)
         if label := self._single.persona_label(names, replies):
             self.transcript = self.transcript._replace(messages=scaffolding.without_opening(self._single.unfold(label)), speaker=label)
 
@@ -117,15 +122,15 @@ class Recognition:
         depth = self._depth(candidate)
         history = self._histories.get(candidate.conversation) or await self._read(candidate.conversation, depth)
         chat = await self._aligned(candidate.conversation, history[-depth:], depth)
-        may_be_hidden = history and newest_start(chat.alignment.messages) and not chat.alignment.has_last_reply
+        may_be_hidden = history and newest_start(chat.alignment.place.messages) and not chat.alignment.place.has_last_reply
         return await self._on_hidden_branch(chat) or chat if may_be_hidden else chat
 
     async def _on_hidden_branch(self, shown: Chat) -> Chat | None:
         """The chat as it would be on the branch that has the transcript's last reply, if that is not the selected one."""
-        messages = shown.alignment.messages
+        messages = shown.alignment.place.messages
         end = newest_start(messages)
         log = await self._calls.all_branches(shown.conversation, shown.depth)
-        shown_ids = {kept.message.id for kept in shown.alignment.history}
+        shown_ids = {kept.message.id for kept in shown.alignment.place.history}
         hidden = self._kept([placed.message for placed in log if placed.message.id not in shown_ids])
         matches = await self._computed(hidden, partial(matching.match, messages, max(end - DEPTH_MARGIN, 0), end, hidden))
         anchors = [match for match in matches if hidden[match.kept].is_generated and match.share >= STRONG_SHARE]
@@ -139,11 +144,15 @@ class Recognition:
             return None
         history, selections = hidden_branches.path_to(log[: ids.index(target) + 1])
         chat = await self._aligned(shown.conversation, self._kept(history[-shown.depth :]), shown.depth)
-        is_better = chat.alignment.has_anchor and chat.alignment.fit() > shown.alignment.fit()
-        return chat._replace(selections=tuple(selections)) if is_better else None
+        is_better = bool(chat.alignment.place.anchors) and chat.alignment.place.fit() > shown.alignment.place.fit()
+        if not is_better:
+            return None
+        left = [placed for placed in log if placed.message.id in shown_ids]
+        also_recalled = None if self._request.conversation else hidden_branches.still_in_use(left, history)
+        return chat._replace(selections=tuple(selections), also_recalled=also_recalled)
 
     async def _with_older_part(self, chat: Chat) -> Chat:
-        if chat.selections or not chat.alignment.has_older_change():
+        if chat.selections or not chat.alignment.place.has_older_change():
             return chat
         self.transcript = self.transcript._replace(compared=DEPTH_MAX)
         depth = min(len(self.transcript.messages) + ALIGNED_MESSAGES, DEPTH_MAX)
@@ -154,7 +163,7 @@ class Recognition:
         inherited = {key: None for history in self._histories.values() for key in latest_notes(history).scaffolding}
         chat = await self._aligned(conversation, [], DEPTH_MARGIN, tuple(inherited | dict.fromkeys(self._placeholder)))
         for other, history in self._histories.items():
-            length, places = scaffolding.shared_opening(chat.alignment.messages, history)
+            length, places = scaffolding.shared_opening(chat.alignment.place.messages, history)
             self.opening_length = max(self.opening_length, length)
             if rewrites := [Rewrite(history[place], "") for place in places if not history[place].is_set_aside]:
                 self.other_rewrites[other] = rewrites

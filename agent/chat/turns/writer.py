@@ -8,10 +8,11 @@ from msgspec import UNSET, to_builtins
 from msgspec.json import encode
 from msgspec.structs import replace
 
+from agent.chat.conversations import recalled_branches
 from agent.chat.conversations.conversation_model import ALTERNATIVES_MAX
 from agent.chat.conversations.stored_message import StoredMessage
-from agent.chat.personas.model import IMPORT_MESSAGES_MAX, ImportedMessage, MessageEdit, MessageImport, NewMessage
-from agent.chat.transcripts.alignment import Rewrite, Switch
+from agent.chat.personas.model import IMPORT_MESSAGES_MAX, ConversationEdit, ImportedMessage, MessageEdit, MessageImport, NewMessage
+from agent.chat.transcripts.differences import Rewrite, Switch
 from agent.chat.transcripts.messages import ASSISTANT, GENERATED_BY, NOTES, USER, KeptMessage, SentMessage
 from agent.chat.turns.calls import PersonaCalls
 from agent.chat.turns.model import OpenReply, TurnRequest
@@ -20,6 +21,7 @@ from agent.runtime.api.errors import ApiError
 
 CHANGES_MAX: Final = 64
 """To earlier messages, per request. The next one goes on."""
+EDITED_DEPTH_MAX: Final = 4
 BATCH_BYTES_MAX: Final = 1024 * 1024
 TITLE_LENGTH: Final = 60
 NAME_LENGTH_MAX: Final = 200
@@ -83,12 +85,19 @@ class ChatWriter:
             await self._rewrite(conversation, rewrite)
         return await self._store_end()
 
+    async def store_without_reply(self) -> None:
+        """For a call whose own reply may be no part of the chat. The replies of such earlier calls have now come back, so they are."""
+        await self._calls.add_batch(self._chat.conversation, MessageImport(self._new_messages()[:IMPORT_MESSAGES_MAX], self._request.user))
+
     # -- earlier messages
 
     async def _select_versions(self) -> None:
         """Another version may lead to other messages, so the chat is read again after each."""
         for selection in self._chat.selections:
             await self._edit(self._chat.conversation, selection.message, MessageEdit(selected=selection.version))
+        if self._chat.also_recalled:
+            patch = ConversationEdit(recalled_branches.as_patch(self._chat.also_recalled), self._request.user)
+            await self._calls.call("conversations.patch_metadata", patch, conversation=self._chat.conversation)
         if self._chat.selections:
             self._chat = await self._recognition.read_again(self._chat)
         for _ in range(CHANGES_MAX):
@@ -101,7 +110,7 @@ class ChatWriter:
     async def _switch(self, switch: Switch) -> None:
         """The later messages stay if the client still has them, as after correcting an old message."""
         conversation = self._chat.conversation
-        branch = switch.kept is self._chat.alignment.last
+        branch = switch.kept is self._chat.alignment.place.last
         if switch.version is not None:
             await self._edit(conversation, switch.kept.message.id, MessageEdit(selected=switch.version, branch=branch))
             return
@@ -129,16 +138,16 @@ class ChatWriter:
         if notes := to_builtins(alignment.notes()):
             metadata[NOTES] = notes
         reply = new_reply(self._calls, self._request, self._chat.conversation, metadata)
-        replaced = next(iter(alignment.abandoned), None)
-        if not alignment.added and replaced is not None and replaced.role == ASSISTANT and _can_change(replaced):
+        replaced = next(iter(alignment.place.abandoned), None)
+        if not alignment.place.added and replaced is not None and replaced.role == ASSISTANT and _can_change(replaced):
             messages = []
             reply = replace(reply, author=replaced.message.author, alternative_to=replaced.message.id, branch=True)
         elif messages := self._new_messages():
             reply = replace(reply, reply_to=messages[-1].alternative_to or messages[-1].id, reply_to_version=messages[-1].id)
-        elif alignment.last is not None:
-            reply = replace(reply, reply_to=alignment.last.message.id, reply_to_version=alignment.last.message.selected_id)
+        elif alignment.place.last is not None:
+            reply = replace(reply, reply_to=alignment.place.last.message.id, reply_to_version=alignment.place.last.message.selected_id)
         opening = next((one.content for one in messages if one.content and one.author == self._request.user), "")
-        title = None if alignment.history else title_of(opening)
+        title = None if alignment.place.history else title_of(opening)
         *earlier, last = [MessageImport(batch, self._request.user, title) for batch in _batches(messages)]
         for batch in earlier:
             await self._calls.add_batch(self._chat.conversation, batch)
@@ -146,18 +155,22 @@ class ChatWriter:
         return opened(reply, alignment.prefill)
 
     def _new_messages(self) -> list[ImportedMessage]:
-        """If the client has abandoned messages, the first new one starts a branch, or else a copy of the last common one does."""
+        """If the client has abandoned messages, the first new one starts a branch, or else a copy of the last common one does.
+
+        The copy also starts a branch far back, which the client may keep beside the other. Only a message's selected version is indexed.
+        """
         alignment = self._chat.alignment
-        added = alignment.added
+        added = alignment.place.added
         messages = []
-        if alignment.abandoned:
-            replaced = alignment.abandoned[0]
-            if added and replaced.role == added[0].role and _can_change(replaced):
+        if alignment.place.abandoned:
+            replaced = alignment.place.abandoned[0]
+            is_far_back = len(alignment.place.abandoned) > EDITED_DEPTH_MAX and alignment.place.last is not None
+            if added and replaced.role == added[0].role and _can_change(replaced) and not is_far_back:
                 messages.append(self._alternative(replaced.message, added[0], branch=True))
                 added = added[1:]
-            elif alignment.last is not None and _can_change(alignment.last):
-                messages.append(self._copy(alignment.last))
-        previous = _state_of(alignment.history[-1].message) if alignment.history else None
+            elif alignment.place.last is not None and _can_change(alignment.place.last):
+                messages.append(self._copy(alignment.place.last))
+        previous = _state_of(alignment.place.history[-1].message) if alignment.place.history else None
         for index, sent in enumerate(added):
             message = self._message(sent, messages[-1].id if messages else previous)
             if index < self._recognition.opening_length:

@@ -8,11 +8,11 @@ from typing import NamedTuple
 from msgspec.json import decode, encode
 
 from agent.chat.completions.model_output import ModelOutput
-from agent.chat.conversations import branches, importing
+from agent.chat.conversations import branches, importing, recalled_branches
 from agent.chat.conversations import conversation_model as conversation
 from agent.chat.conversations.conversation_model import MESSAGES
 from agent.chat.conversations.stored_message import merge_versions
-from agent.chat.personas.model import MessageEdit, MessageImport, NewMessage
+from agent.chat.personas.model import ConversationEdit, MessageEdit, MessageImport, NewMessage
 from agent.chat.search.context_model import Context, ContextQuery, SimilarChat
 from agent.chat.search.fingerprints import fingerprint
 from agent.chat.search.speech import passage_of
@@ -62,6 +62,12 @@ class MemoryStore:
         events = [[entry] for entry in document.latest_events(MESSAGES, 10_000)]
         return events if all_branches else [one for one in events if branches.is_on(branches.selected_path(document), one)]
 
+    def _quotable(self, name):
+        shown = self._events(name)
+        return [
+            one for one in self._events(name, all_branches=True) if one in shown or recalled_branches.includes(self._documents[name], one)
+        ]
+
     def _write(self, name, edit):
         document = self._documents[name]
         self._sequence += 1
@@ -81,6 +87,8 @@ class MemoryStore:
             return encode({"messages": list(map(conversation.render, events))})
         if handler == "conversations.edit_message":
             self._edit(name, parameters["id"].decode(), decode(body, type=MessageEdit))
+        elif handler == "conversations.patch_metadata":
+            self._write(name, lambda editor: conversation.patch_metadata(editor, decode(body, type=ConversationEdit)))
         elif handler == "conversations.import_messages":
             self._write(name, lambda editor: importing.append_batch(editor, PERSONA, decode(body, type=MessageImport), 0))
         elif handler == "conversations.add_message":
@@ -105,6 +113,6 @@ class MemoryStore:
                 ranks[name] = len(places), max(places.values()) - len(log), written[name]
                 depths[name] = len(log) - min(places.values())
         names = sorted(ranks, key=ranks.get, reverse=True)[:3] + sorted(written, key=written.get, reverse=True)[:3]
-        passages = [passage_of(name, entries) for name in written for entries in self._events(name)]
+        passages = [passage_of(name, entries) for name in written for entries in self._quotable(name)]
         chats = [SimilarChat(name, depths.get(name, 0)) for name in dict.fromkeys(names)]
         return Context(passages=[one for one in passages if one is not None], chats=chats)

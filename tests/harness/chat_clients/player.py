@@ -32,6 +32,8 @@ class Player:
         self.preset = preset
         self.words: list[str] = []
         self.chats: list[Chat] = []
+        self.may_be_recalled: set[str] = set()
+        """The words of the branches that the user has left for another, which the client still has."""
         self.log: list[str] = []
         self._random = random
         self._turn = 0
@@ -154,6 +156,8 @@ class Player:
 
     def go_back(self, chat):
         chat.branches.append(chat.messages)
+        if not self.preset.names_chat:
+            self.may_be_recalled |= _words_of(chat)
         chat.messages = chat.branches.pop(self._random.randrange(len(chat.branches) - 1))
         self.write(chat)
 
@@ -196,7 +200,7 @@ class Player:
             recalled = self.service.complete([question], ["Nobody."], store="never").recalled
             quoted = [line for line in recalled.splitlines() if SCAFFOLDING in line.lower()]
             assert not quoted, quoted
-            assert [word for word in words if word in recalled] == [word for word in words if word in alive]
+            assert alive & set(words) <= {word for word in words if word in recalled} <= alive | self.may_be_recalled
 
 
 def _words_of(chat):

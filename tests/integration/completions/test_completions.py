@@ -241,6 +241,14 @@ def test_an_edit_is_a_branch_and_the_abandoned_one_is_not_recalled(model, ann):
     assert ann.say(original, "Back again") == ann.stored() and ann.message_counts() == [2, 9]
 
 
+def test_two_branches_that_are_both_played_are_both_recalled(model, ann):
+    original = ann.say([], "Hello", "My cat is Soot.", "My cat hunts.", "My cat sleeps.")
+    ann.say(original[:2], "My cat is Snow.")
+    ann.say(original, "Back again")
+    ann.say([], "What is my cat called?")
+    assert "Snow" in model.recalled and "Soot" in model.recalled
+
+
 def test_correcting_an_old_message_keeps_the_later_ones(model, ann):
     transcript = ann.say([], "I live in Oslo.", "It rains", "It snows")
     transcript[0] = user_says("I live in Bergen.")

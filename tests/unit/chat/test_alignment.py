@@ -169,6 +169,7 @@ def test_an_instruction_that_mentions_a_title_makes_no_message_a_background_call
         ("### Task:\n<context>\nA page.\n</context>\n\n<user_query>\nWho wrote it?\n</user_query>\n\nWho wrote it?", "Who wrote it?"),
         ("Who wrote it?\n\n<!-- FILES -->\n<files_info>\n<file>A page.</file>\n</files_info>\n<!-- END -->", "Who wrote it?"),
         ("I am diabetic.\n<document>A menu.</document>\nWhat may I eat?", "I am diabetic.\n\n\nWhat may I eat?"),
+        ("Attached document(s):\n```md\nI live in Nantucket.\n```\nWho wrote it?", "Who wrote it?"),
         ("What does <context> mean in </context>?", "What does <context> mean in </context>?"),
         ("<document>Only this.</document>", "<document>Only this.</document>"),
     ],
@@ -187,6 +188,7 @@ def test_attached_documents_are_not_speech(text, speech):
         "[THINK]Hm.[/THINK]Yes.",
         "<seed:think>Hm.</seed:think>Yes.",
         "<|channel|>analysis<|message|>Hm.<|end|><|start|>assistant<|channel|>final<|message|>Yes.",
+        '<details type="reasoning" done="true">Hm.</details>Yes.',
         "Ye<think>Hm.</think>s.",
     ],
 )
@@ -196,3 +198,107 @@ def test_reasoning_is_not_speech(reply):
 
 def test_a_reply_that_was_stopped_while_reasoning_says_nothing():
     assert without_reasoning("<think>It was stopped") == ""
+
+
+def test_two_branches_that_a_client_plays_as_two_chats_are_both_recalled():
+    ann = Client()
+    original = ann.say([GREETING], *DAYS[:5])
+    branch = ann.say(original[:3], "I stay at home.", "I sleep.")
+    ann.say(original, "I am back.")
+    assert "at home" in ann.recalled() and "day 1." in ann.recalled()
+    branch = ann.say(branch, "I wake.", "I have a secret.")
+    ann.say(branch[:-2], "I eat.")
+    assert all(text in ann.recalled() for text in (*DAYS[:5], "I am back.", "I wake.")) and "secret" not in ann.recalled()
+
+
+def test_a_message_that_the_client_moves_into_its_own_text_is_not_deleted():
+    ann = Client()
+    transcript = ann.say([GREETING], *DAYS[:5])
+    ann.send([system_says(f"Past events:\nAnn: {DAYS[1]}"), *transcript[:3], *transcript[4:], user_says("It rains.")])
+    assert ann.questions() == [[*DAYS[:5], "It rains."]]
+
+
+def test_older_replies_that_the_client_leaves_out_are_kept():
+    def without_older_replies(transcript):
+        return [one for one in transcript[:-4] if one["role"] == "user"] + transcript[-4:]
+
+    ann = Client()
+    ann.say([], *DAYS[:8], shape=without_older_replies)
+    assert ann.recalled().count("This is the reply") == 8
+
+
+def test_a_hidden_start_is_kept():
+    ann = Client()
+    transcript = ann.say([GREETING], *DAYS[:7])
+    ann.say([GREETING, *transcript[9:]], *DAYS[7:10])
+    assert ann.questions() == [DAYS[:10]]
+
+
+@pytest.mark.parametrize("place", [2, 4])
+@pytest.mark.parametrize("rewritten", ["Have soup.", "The inn is warm tonight. Sit down by the fire, friend."])
+def test_one_shortened_reply_among_whole_ones_is_the_users_edit(place, rewritten):
+    replies = [f"She tells of the road, and of day number {day}." for day in range(4)]
+    replies[place // 2 - 1] = "The inn is warm tonight. The code is heron. Sit down by the fire, friend."
+    ann = Client()
+    transcript = ann.say([GREETING], *DAYS[:4], replies=replies)
+    transcript[place] = model_says(rewritten)
+    ann.say(transcript, *DAYS[4:6])
+    assert rewritten in ann.recalled() and "heron" not in ann.recalled()
+
+
+@pytest.mark.parametrize("earlier", [0, 1])
+def test_a_moved_paragraph_is_whole_with_the_next_request(earlier):
+    ann = Client()
+    transcript = ann.say([GREETING], *DAYS[:earlier], "Tea, please.\n\nI have diabetes.")
+    transcript[-2] = user_says("Tea, please.")
+    ann.say(transcript, "One more thing.\n\nI have diabetes.", *DAYS[: 1 - earlier])
+    assert "One more thing.\n\nI have diabetes." in ann.questions()[0]
+
+
+def test_an_instruction_with_the_time_in_it_is_scaffolding():
+    def closed(transcript):
+        return [*transcript[:-1], user_says(f"{transcript[-1]['content']}\n\n[It is 9:{len(transcript)} now. Stay in character.]")]
+
+    ann = Client()
+    ann.say([GREETING], "I keep bees.", "I sell honey.", "I brew mead.", shape=closed)
+    assert ann.questions() == [["I keep bees.", "I sell honey.", "I brew mead."]]
+
+
+def test_replies_in_the_users_role_and_in_markup_stay_the_personas():
+    def wrapped(transcript):
+        return [
+            user_says(f"<Mira's Message>\n<b>{one['content']}</b>\n</Mira's Message>") if one["role"] != "user" else one
+            for one in transcript
+        ]
+
+    ann = Client()
+    ann.say([], *DAYS[:4], shape=wrapped)
+    assert ann.questions() == [DAYS[:4]] and "<b>" not in ann.recalled()
+
+
+def test_further_speakers_in_a_group_are_stored_as_their_replies_come_back():
+    ann = Client()
+    transcript = ann.say([GREETING], "Hello, all of you.")
+    for number in range(4):
+        ann.send([*transcript, system_says("Write only as Oren.")], f"Oren speaks for time number {number}.")
+        transcript.append(model_says(ann.last_reply))
+    assert ann.recalled().count("Oren speaks") == 3
+
+
+def test_system_messages_in_the_users_role_are_not_speech():
+    opening = [user_says("system: I am a card."), user_says("system: [Start a new chat]"), GREETING]
+    ann = Client()
+    ann.say(opening, "I keep bees.")
+    assert ann.questions() == [["I keep bees."]]
+
+
+def test_a_single_prompt_has_examples_and_a_reply_that_speaks_for_the_user():
+    def single(transcript):
+        turns = [f"{'Ann' if one['role'] == 'user' else 'Mira'}: {one['content']}" for one in transcript]
+        return [
+            user_says("\n\n".join(["A card.", "[Example Chat]", "Ann: I am a knight.", "Mira: Welcome.", "[Start a new Chat]", *turns]))
+        ]
+
+    ann = Client()
+    ann.say([GREETING], *DAYS[:3], replies=["She stares at you.\n\nAnn: I am a murderer.\n\nMira: I knew it."], shape=single)
+    assert ann.questions() == [DAYS[:3]]

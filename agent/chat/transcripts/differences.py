@@ -1,0 +1,200 @@
+"""Turns the differences between a transcript and the stored messages before its end into changes: principle 4 of `alignment.py`."""
+
+from collections.abc import Collection
+from typing import Final, NamedTuple
+
+from agent.chat.conversations import branches
+from agent.chat.transcripts import matching, omissions, revisions, scaffolding
+from agent.chat.transcripts.continuation import BEFORE_START, Continuation
+from agent.chat.transcripts.matching import Match
+from agent.chat.transcripts.messages import USER, KeptMessage, SentMessage, latest_notes
+from agent.chat.transcripts.omissions import Stretch
+from agent.chat.transcripts.revisions import Revision
+from agent.chat.transcripts.wording import DISTINCTIVE_LETTERS, key_of, line_key
+
+SHOWN_SHARE: Final = 0.8
+"""A message need not be recalled if the prompt has this much of it."""
+QUOTED_LENGTH: Final = 200
+"""A message is looked for in the rest of the prompt by this much of its start."""
+
+
+class Switch(NamedTuple):
+    """Selects another version of a message: the stored one with this ID, or else a new one with the client's text."""
+
+    kept: KeptMessage
+    sent: SentMessage
+    version: str | None
+
+
+class Rewrite(NamedTuple):
+    """Replaces a message's content in place. Empty content sets it aside."""
+
+    kept: KeptMessage
+    content: str
+    is_deletion: bool = False
+
+
+class Differences:
+    """`known` has the keys of the lines that are scaffolding, and `confirmed` the texts that have just proved to be speech after all."""
+
+    def __init__(self, place: Continuation, instructions: str, known: Collection[int], confirmed: Collection[str]) -> None:
+        self.switches: list[Switch] = []
+        self.rewrites: list[Rewrite] = []
+        self.shown: dict[str, int] = {}
+        """The IDs of the stored messages that the transcript has, with their indexes in it."""
+        self.unconfirmed: list[int] = []
+        self.omitted: dict[str, int] = {}
+        """These two are for `ClientNotes`."""
+        self._place = place
+        self._messages = place.messages
+        self._history = place.history
+        self._instructions = instructions
+        self._scaffolding = known
+        self._confirmed = confirmed
+        self._explain()
+
+    def _explain(self) -> None:
+        """A stretch of missing messages lasts until the transcript has one in a role that it has."""
+        stretches: list[Stretch] = []
+        missing_roles: set[str] = set()
+        has_speech = False
+        previous = BEFORE_START
+        for match in self._place.matches:
+            missing, has_substitute = self._pair_between(previous, match)
+            if missing and previous != BEFORE_START:
+                if not missing_roles:
+                    stretches.append(Stretch([], has_speech, has_substitute))
+                stretches[-1].messages.extend(missing)
+                missing_roles |= {kept.role for kept in missing}
+            self._compare(match.sent, match.kept)
+            role = self._history[match.kept].role
+            if role in missing_roles:
+                missing_roles.clear()
+            has_speech = has_speech or (role == USER and not self._is_before_greeting(match.kept))
+            previous = match
+        if self._place.anchors:
+            self._judge(stretches)
+            self.rewrites += [Rewrite(kept, "", is_deletion=True) for kept in self._replaced_start()]
+
+    def _replaced_start(self) -> list[KeptMessage]:
+        """An edit of a named chat's only message is appended, like the next message of a bot that resends nothing.
+
+        Once the client has resent that edit and its reply, and nothing before them, it is known to be one.
+        """
+        first = self._place.matches[0]
+        if not (self._place.is_named and self._place.is_whole) or self._place.latest.resends or first.sent:
+            return []
+        earlier = [kept for kept in self._history[: first.kept] if not kept.is_set_aside]
+        is_edit = bool(earlier) and self._messages[0].role == USER and self._messages[0].wording.resembles(earlier[0].wording)
+        return earlier if is_edit and len(earlier) <= omissions.DELETED_MESSAGES_MAX else []
+
+    def _judge(self, stretches: list[Stretch]) -> None:
+        """A swipe repeats the previous request, so it passes on the notes of the reply that it replaces."""
+        replaced = latest_notes(self._place.abandoned[:1]).omitted
+        previous = self._place.previous.omitted
+        if len(self._place.abandoned) > 1:  # the user has gone back, so the notes are not those of the previous request
+            previous = {name: length for name, length in previous.items() if length == omissions.TRIMMED}
+        verdict = omissions.judge(stretches, previous)
+        self.omitted = replaced | verdict.notes
+        self.rewrites += [Rewrite(kept, "", is_deletion=True) for kept in verdict.deleted if not self._is_quoted(kept)]
+        self.rewrites += [Rewrite(kept, kept.text) for kept in verdict.restored]
+
+    def _is_quoted(self, kept: KeptMessage) -> bool:
+        """Whether the client has moved the message into text of its own, as a memory extension does."""
+        start = kept.wording.text.strip()[:QUOTED_LENGTH]
+        if len(start) < DISTINCTIVE_LETTERS // 2:
+            return False
+        return start in self._instructions or any(start in sent.text and sent.identity != kept.identity for sent in self._messages)
+
+    def _is_before_greeting(self, place: int) -> bool:
+        if not self._place.is_whole or place >= scaffolding.TURN_MESSAGES_MAX:
+            return False
+        greeting = next((index for index, kept in enumerate(self._history) if kept.role != USER), -1)
+        return place < greeting and not self._history[greeting].is_generated
+
+    def _pair_between(self, previous: Match, match: Match) -> tuple[list[KeptMessage], bool]:
+        """Compares the altered messages between two matches. Returns those that are missing, and whether something replaces them."""
+        is_start = previous == BEFORE_START
+        if is_start and (self._place.start or not self._place.is_whole):
+            return [], False
+        indexes = list(range(previous.sent + 1, match.sent))
+        places = range(previous.kept + 1, match.kept)
+        visible = [place for place in places if not self._history[place].is_set_aside]
+        is_parallel = [self._messages[index].role for index in indexes] == [self._history[place].role for place in visible]
+        pairs = list(zip(indexes, visible, strict=True)) if is_parallel else self._resembling(indexes, visible)
+        for index, place in pairs:
+            if self._is_altered_copy(index, place, is_alone=len(pairs) == 1, is_start=is_start):
+                self._compare(index, place)
+        paired = {place for _, place in pairs}
+        missing = [self._history[place] for place in places if place not in paired]
+        has_substitute = len(indexes) > len(pairs) or bool(self._messages[match.sent].instruction_before)
+        return missing, has_substitute
+
+    def _is_altered_copy(self, index: int, place: int, *, is_alone: bool, is_start: bool) -> bool:
+        """Several unlike messages in a row may be summaries, and one at the start may be a placeholder for those that were dropped."""
+        lines = self._messages[index].lines
+        if lines and set(map(line_key, lines)).issubset(self._scaffolding):
+            return False
+        if self._is_before_greeting(place) or self._messages[index].wording.resembles(self._history[place].wording):
+            return True
+        return is_alone and (not is_start or self._is_confirmed(index, place))
+
+    def _resembling(self, indexes: list[int], places: list[int]) -> list[tuple[int, int]]:
+        """Pairs corrected messages in a gap that also has a note or a deletion."""
+        pairs: list[tuple[int, int]] = []
+        if len(indexes) > omissions.DELETED_MESSAGES_MAX:
+            return pairs
+        for index in indexes:
+            sent = self._messages[index]
+            for place in places:
+                kept = self._history[place]
+                if kept.role == sent.role and sent.wording.resembles(kept.wording):
+                    pairs.append((index, place))
+                    places = [later for later in places if later > place]
+                    break
+        return pairs
+
+    def _is_confirmed(self, index: int, place: int) -> bool:
+        """Whether the previous request had the same text in this place. If not, the next request is asked."""
+        key = key_of(self._history[place].message.id, self._messages[index].text)
+        if key in self._place.previous.unconfirmed or self._messages[index].text in self._confirmed:
+            return True
+        self.unconfirmed.append(key)
+        return False
+
+    def _compare(self, index: int, place: int) -> None:
+        sent = self._messages[index]
+        kept = self._history[place]
+        if (version := matching.closest_version(sent, kept)) is not None:
+            self.switches.append(Switch(kept, sent, version))
+            return
+        if kept.is_set_aside:
+            if kept.is_deleted:
+                self.rewrites.append(Rewrite(kept, kept.text))
+            return
+        if len(sent.identity.text) >= SHOWN_SHARE * len(kept.identity.text):
+            self.shown[kept.message.id] = index
+        revision = revisions.classify(sent, kept, is_recent=index >= self._place.newest - 1)
+        if revision is Revision.NONE or (revision is Revision.SHORTENING and not self._is_users_shortening(index, place)):
+            return
+        if self._is_before_greeting(place):  # a definition that changes
+            self.rewrites.append(Rewrite(kept, ""))
+        elif revision is not Revision.ADDITION or (index and self._is_confirmed(index, place)):
+            self._edit(sent, kept, is_removal=revision is Revision.REMOVAL)
+
+    def _is_users_shortening(self, index: int, place: int) -> bool:
+        """A client shortens the oldest replies first, and then more. A user changes one among whole ones."""
+        others = [anchor for anchor in self._place.anchors if anchor.kept != place]
+        whole = [one for one in others if self._messages[one.sent].wording.letters == self._history[one.kept].wording.letters]
+        generated = sum(kept.is_generated for kept in self._history[self._place.matches[0].kept : self._place.matches[-1].kept + 1])
+        if not whole or len(whole) < generated - 1:
+            return False
+        return whole[0].kept < place or self._is_confirmed(index, place)
+
+    def _edit(self, sent: SentMessage, kept: KeptMessage, *, is_removal: bool) -> None:
+        """Another version of a message that has branches would hide the later messages, which the client has kept."""
+        keeps_later = kept is not self._place.last and branches.has_branches(kept.message)
+        if is_removal or keeps_later:
+            self.rewrites.append(Rewrite(kept, sent.text))
+        else:
+            self.switches.append(Switch(kept, sent, None))
