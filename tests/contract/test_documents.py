@@ -335,6 +335,7 @@ def test_responses_match_the_openapi_description(store):
         "post memories": {"content": "text"},
         "post context": {"user": "ann", "query": "text", "bytes": 1000},
         "post turns": {"user": "ann", "question": "text", "bytes": 1000},
+        "put character": {"prompt": "text"},
         "post forget": {"user": "ann"},
         "post emotions": {"changes": {"joy": 1}},
         "post relationships": {"user": "ann", "changes": {"trust": 1}},
@@ -348,7 +349,9 @@ def test_responses_match_the_openapi_description(store):
     for method in ("post", "put", "patch", "get", "delete"):
         for path, operations in description["paths"].items():
             if method in operations and path.split("/")[2] in ("documents", "queries", "personas", "conversations", "subjects", "replicas"):
-                target = path[4:].format(collection="x", id="x", name="x") + "?conversation=x&id=x&user=ann"
+                target = path[4:].format(collection="x", id="x", name="x") + (
+                    "?user=ann" if path.endswith("/character") else "?conversation=x&id=x&user=ann"
+                )
                 status, body = store.call(method.upper(), target, bodies.get(f"{method} {path.split('/')[-1]}"))
                 needs_cluster = (method, path) == ("post", "/v1/documents") and "postgres" in store.settings
                 assert status == (404 if "replicas" in path or "erasure" in path else 409 if needs_cluster else 200), (path, body)

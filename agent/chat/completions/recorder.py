@@ -76,7 +76,7 @@ class Recorder:
             raise error_of(error.status, error.document(), None) from None
         if response["status"] == "stopped":
             self._on_stopped()
-        if not self._ended.is_set():
+        if response.get("watched", True) and not self._ended.is_set():
             await asyncio.sleep(FLUSH_INTERVAL_S)  # the next request then carries several tokens
         return response
 

@@ -104,6 +104,7 @@ class Alignment:
             self.place.messages, history, self.place.matches, self._scaffolding, follows_end=not self.place.abandoned
         )
         contents = {place: scaffolding.without_lines(history[place].text, keys) for place, keys in moved.items()}
+        contents |= {place: "" for place in moved if self.place.is_whole and scaffolding.is_before_greeting(history, place)}
         learned = {key for place, keys in moved.items() for key in keys if self._is_proven(key, place)}
         if (place := self._reply_with_dropped_prefill()) is not None:
             contents[place] = history[place].text.removeprefix(self.prefill).lstrip()

@@ -107,10 +107,7 @@ class Differences:
         return start in self._instructions or any(start in sent.text and sent.identity != kept.identity for sent in self._messages)
 
     def _is_before_greeting(self, place: int) -> bool:
-        if not self._place.is_whole or place >= scaffolding.TURN_MESSAGES_MAX:
-            return False
-        greeting = next((index for index, kept in enumerate(self._history) if kept.role != USER), -1)
-        return place < greeting and not self._history[greeting].is_generated
+        return self._place.is_whole and scaffolding.is_before_greeting(self._history, place)
 
     def _pair_between(self, previous: Match, match: Match) -> tuple[list[KeptMessage], bool]:
         """Compares the altered messages between two matches. Returns those that are missing, and whether something replaces them."""

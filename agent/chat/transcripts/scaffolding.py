@@ -115,6 +115,12 @@ def _is_opening(messages: Sequence[SentMessage | KeptMessage]) -> bool:
 # -- what two requests show
 
 
+def is_before_greeting(history: list[KeptMessage], place: int) -> bool:
+    """Whether a message of a whole chat is in the user's role, and precedes a first reply that no model has written here."""
+    greeting = next((index for index, kept in enumerate(history[: TURN_MESSAGES_MAX + 1]) if kept.role != USER), -1)
+    return place < greeting and not history[greeting].is_generated
+
+
 def without_lines(text: str, keys: Collection[int]) -> str:
     kept = [line for line in text.split("\n") if not line.strip() or line_key(line.strip()) not in keys]
     return re.sub(r"\n{3,}", "\n\n", "\n".join(kept)).strip()
