@@ -11,6 +11,12 @@ from typing import Any, NamedTuple
 
 CHANGED_FACTS = Path(__file__).with_name("changed_facts.txt")
 CHANGES_PER_HISTORY = 8
+SCENE = (
+    "*Evening light slants through the kitchen window as I set down my bag and kick off my shoes. A kettle murmurs on the stove, and the "
+    "neighbour's dog barks at children playing in the street. I find two mugs, slice what is left of the cake, and carry it all to the "
+    "table, pushing aside a pile of books and letters. Music drifts up from the shop below. It has been a long week, and my back aches "
+    "from the walk home through the park. I sink into the chair, tuck one foot under me, and smile at my old friend.*"
+)
 
 
 class Message(NamedTuple):
@@ -69,6 +75,12 @@ def locomo(folder: Path) -> Iterator[History]:
         yield History(_chats(conversation["turns"]), questions)
 
 
+def long_posts(folder: Path) -> Iterator[History]:
+    """Every fourth question of `locomo`, after a scene with everyday words."""
+    for history in locomo(folder):
+        yield History(history.chats, [Question(f"{SCENE} {one.text}", one.evidence) for one in history.questions[::4]])
+
+
 def _backgrounds(folder: Path, count: int) -> Iterator[list[list[Message]]]:
     conversations = list(_load(folder / "locomo-half.json.gz").values())
     return (_chats(conversations[number % len(conversations)]["turns"]) for number in range(count))
@@ -103,4 +115,4 @@ def changed_facts(folder: Path) -> Iterator[History]:
         yield History(chats, [Question(question, [new]) for question, _, new in group])
 
 
-SETS = {"locomo": locomo, "preferences": preferences, "changed facts": changed_facts}
+SETS = {"locomo": locomo, "long posts": long_posts, "preferences": preferences, "changed facts": changed_facts}
