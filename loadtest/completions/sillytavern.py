@@ -56,7 +56,7 @@ class Page:
         return self._browser.evaluate(f"(async () => {{ const app = SillyTavern.getContext(); {script} }})()")
 
     def wait(self, condition: str) -> None:
-        wait_until(lambda: self.run(f"return Boolean({condition})"), condition, interval_s=0.2)
+        wait_until(lambda: self.run(f"return Boolean({condition})"), condition, START_S, 0.2)
 
     def fill(self, selector: str, text: str) -> None:
         self.run(f"$({selector!r}).val({json.dumps(text)})[0].dispatchEvent(new Event('input', {{ bubbles: true }}))")
@@ -64,15 +64,22 @@ class Page:
     def click(self, selector: str) -> None:
         self.run(f"$({selector!r})[0].click()")
 
-    def connect(self, address: str, key: str) -> None:
+    def connect(self, address: str, key: str, persona: str = "mira") -> None:
         self.fill("#custom_api_url_text", f"http://{address}/v1")
         self.fill("#api_key_custom", key)
         self.click("#api_button_openai")
-        self.wait("app.onlineStatus !== 'no_connection' && $('#model_custom_select option[value=mira]').length")
+        self.wait(f"app.onlineStatus !== 'no_connection' && $('#model_custom_select option[value={persona}]').length")
+
+    def open_chat(self, model: str) -> None:
+        self.fill("#custom_model_id", model)
+        self.run("await app.executeSlashCommandsWithOptions('/newchat')")
+        self.wait("app.chat.length === 1")
 
     def generate(self, button: str) -> None:
         assert self._model is not None
         reply = f"Reply {self._model.calls + 1}."
+        self.wait("!document.body.dataset.generating")
+        self.run("await app.saveChat()")  # it ignores the button while it saves
         self.click(button)
         self.wait(f"app.chat.at(-1).mes.includes({reply!r}) && !document.body.dataset.generating && !document.body.dataset.swiping")
 
@@ -108,11 +115,52 @@ def hold_chat(page: Page, model: ScriptedModel, regions: DocumentRegions) -> Non
     wait_until(lambda: away.history(chat.id) == stored, "the chat to reach the other region")
     regions.agents["eu"].stop()
     page.connect(regions.agents["us"].addresses["rooms"][0], key)
-    page.run("await app.executeSlashCommandsWithOptions('/newchat')")
-    page.wait("app.chat.length === 1")
+    page.open_chat("mira")
     page.say("What is my sister called?")
     assert "Liv" in model.recalled and "Eva" not in model.recalled, model.request
     print(f"The stored chat equals the page. The other region recalled:\n{model.recalled}")
+
+
+def play_stories(page: Page, model: ScriptedModel, regions: DocumentRegions) -> None:
+    """With a character that is created while SillyTavern runs. The user then forgets a fact on the memory page."""
+    backend = regions.client("us")
+    listener = regions.agents["us"].addresses["rooms"][0]
+    key = backend.user_token("bo", conversations_by_prefix={"": "write"}, api_key=True, manage_memory=True, ttl_s=86_400)
+    backend.persona("tove").set_character(prompt="You are Tove.", user="bo")
+    page.connect(listener, key, "tove")
+    horses = {"winter": "Frost", "summer": "Ember"}
+    for story, horse in horses.items():
+        page.open_chat(f"tove/{story}")
+        page.say(f"My horse is called {horse}.")
+    for story, horse in horses.items():
+        page.open_chat(f"tove/{story}")
+        page.say("What is my horse called?")
+        assert [name for name in horses.values() if name in model.recalled] == [horse], model.request
+    forget_on_page(f"http://{listener}/v1/memory-page", key, "summer", "Ember")
+    page.open_chat("tove/summer")
+    page.say("Tell me the name of my horse.")
+    assert model.recalled and "Ember" not in model.recalled, model.request
+    print("Each story recalled only its own horse, and none after it was forgotten.")
+
+
+def forget_on_page(url: str, key: str, story: str, word: str) -> None:
+    with Browser() as browser:
+
+        def enter(field: str, text: str, action: str) -> None:
+            browser.evaluate(f"{{ const it = document.querySelector('#{field}'); it.value = {text!r}; {action} }}")
+
+        browser.open(url)
+        wait_until(lambda: browser.evaluate("document.readyState") == "complete" and browser.text("h1"), "the page to load", START_S)
+        enter("key", key, "it.form.requestSubmit()")
+        browser.shows("#persona", "tove")
+        enter("persona", "tove", "it.dispatchEvent(new Event('change'))")
+        browser.shows("#story", story)
+        enter("story", story, "it.dispatchEvent(new Event('change'))")
+        enter("question", "What is my horse called?", "it.form.requestSubmit()")
+        browser.shows("#recalled", word)
+        item = f"[...document.querySelectorAll('#recalled li')].find(one => one.innerText.includes({word!r}))"
+        browser.evaluate(f"{item}.querySelector('button').click()")
+        browser.shows("#status", "Forgotten")
 
 
 def main() -> None:
@@ -128,7 +176,9 @@ def main() -> None:
     ):
         browser.open(url)
         wait_until(lambda: browser.evaluate("Boolean(document.querySelector('.welcomePanel'))"), "the page to load", START_S, 0.5)
-        hold_chat(Page(browser, model), model, regions)
+        page = Page(browser, model)
+        hold_chat(page, model, regions)
+        play_stories(page, model, regions)
 
 
 if __name__ == "__main__":

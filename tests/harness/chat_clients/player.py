@@ -211,6 +211,8 @@ def play(service, preset: Preset, random: Random):
     player = Player(service, preset, random)
     try:
         player.open_chat()
+        if preset.opening == "many examples":  # only a second chat exposes them
+            player.open_chat()
         for _ in range(STEPS):
             player.step()
             player.check()

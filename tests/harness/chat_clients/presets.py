@@ -29,7 +29,7 @@ class Said:
 class Preset:
     greets: bool = False
     opening: str = ""
-    """`named examples`, `marked examples`, `definition` or `dot`."""
+    """`named examples`, `marked examples`, `many examples` without any mark, `definition` or `dot`."""
     closing_role: str = ""
     note_role: str = ""
     note_depth: int = 0
@@ -59,7 +59,7 @@ def random_preset(random: Random) -> Preset:
 
     preset = Preset(
         greets=random.random() < 0.7,
-        opening=sometimes("named examples", "marked examples", "definition", "dot"),
+        opening=sometimes("named examples", "marked examples", "many examples", "definition", "dot"),
         closing_role=sometimes("system", "user", "user"),
         note_role=sometimes("system", "user", "assistant"),
         note_depth=random.randint(1, 4),
@@ -81,6 +81,8 @@ def random_preset(random: Random) -> Preset:
 def _as_clients_combine(preset: Preset) -> Preset:
     if preset.opening:
         preset = replace(preset, greets=True)
+    if preset.opening == "many examples":  # a note among them, or a window over them, would hide where they end
+        preset = replace(preset, note_role="", window=0, older="")
     if preset.window:
         preset = replace(preset, older="")
     if preset.window or preset.older == "summary":  # a deeper note would stay at the start, like a greeting
@@ -102,7 +104,8 @@ def message(role, text, **more):
 def prompt_of(preset: Preset, chat: list[Said], turn: int) -> list[dict]:
     messages = [_sent(preset, said) for said in chat]
     if preset.attaches_documents:
-        document = f'<context>\n<source id="1">I am scaffold page {turn}.</source>\n</context>'
+        page = "i" * turn
+        document = f'<context>\n<source id="1">I am scaffold page {page}.</source>\n</context>'
         messages[-1]["content"] = f"### Task:\nAnswer my scaffold query.\n\n{document}\n{messages[-1]['content']}"
     messages = _thinned(preset, messages)
     if preset.note_role:
@@ -140,6 +143,7 @@ def _opening(preset, turn):
         "": [],
         "named examples": [{**one, "name": f"example_{one['role']}"} for one in examples],
         "marked examples": [marker, *examples, marker],
+        "many examples": [message(role, f"Scaffold {role} {'I' * length}.") for length in range(13) for role in ("user", "assistant")],
         "definition": [message("user", f"I am a scaffold baron.\nMy scaffold mood is number {turn}.")],
         "dot": [message("user", ".")],
     }[preset.opening]
