@@ -4,15 +4,15 @@ from collections.abc import Iterator
 from importlib.util import find_spec
 from typing import TYPE_CHECKING
 
-from agent.chat.config import ChatConfig, EmbeddingsConfig
 from agent.framework.spec import FeatureSpec
 
 if TYPE_CHECKING:
+    from agent.chat.config import EmbeddingsConfig
     from agent.framework.config import Settings
 
 SPEC = FeatureSpec(
     name="chat",
-    enabled=lambda settings: settings.documents is not None or settings.chat != ChatConfig(),  # validation rejects `chat` alone
+    enabled=lambda settings: settings.documents is not None or settings.chat != type(settings.chat)(),  # validation rejects `chat` alone
     requires=("api",),
     factory="agent.features.chat.feature:ChatFeature",
     validate="agent.features.chat.spec:validate",
@@ -38,7 +38,7 @@ def validate(settings: "Settings") -> list[tuple[str, str]]:
     return problems
 
 
-def _embedding_problems(settings: "Settings", config: EmbeddingsConfig) -> Iterator[tuple[str, str]]:
+def _embedding_problems(settings: "Settings", config: "EmbeddingsConfig") -> Iterator[tuple[str, str]]:
     from agent.framework.upstream_url import is_routed
 
     if not config.model:
