@@ -32,8 +32,8 @@ def _latest(corpus: Corpus) -> list[str]:
 
 def _with_same_texts(corpus: Corpus, query: ContextQuery) -> list[SimilarChat]:
     """Those that have most of the transcript's latest texts. Of equal ones, those that end soonest after them, and then the newest."""
-    numbers = relevance.find(corpus.messages["fingerprint"], query.fingerprints[-ALIGNED_MESSAGES:])
-    fingerprints = corpus.messages["fingerprint"][numbers].tolist()
+    numbers = relevance.find(corpus.fingerprints, query.fingerprints[-ALIGNED_MESSAGES:])
+    fingerprints = corpus.fingerprints[numbers].tolist()
     places: dict[int, dict[int, int]] = {}
     for conversation, fingerprint, number in zip(corpus.conversations[numbers].tolist(), fingerprints, numbers.tolist(), strict=True):
         places.setdefault(conversation, {})[fingerprint] = number

@@ -9,7 +9,7 @@ from agent.chat.conversations.payloads import text_of
 from agent.chat.conversations.stored_message import Alternative, StoredMessage
 from agent.chat.personas.model import MessageEdit
 from agent.chat.search.fingerprints import without_reasoning
-from agent.chat.transcripts.wording import Wording, lines_of
+from agent.chat.transcripts.wording import Wording, letters_of, lines_of
 
 USER: Final = "user"
 ASSISTANT: Final = "assistant"
@@ -75,6 +75,11 @@ class SentMessage(Struct, frozen=True, array_like=True, dict=True):
     @cached_property
     def lines(self) -> list[str]:
         return lines_of(self.text)
+
+    @cached_property
+    def letters(self) -> str:
+        """Of all its text, with any label."""
+        return letters_of(self.text)
 
     @property
     def name(self) -> str:

@@ -185,7 +185,7 @@ def _missing_lines(transcript: list[SentMessage], history: list[KeptMessage], ma
     for match in matches:
         if transcript[match.sent].identity != history[match.kept].identity and not history[match.kept].is_generated:
             missing[match.kept] = _absent(history[match.kept], transcript[match.sent : match.sent + 1])
-        first_sent = 0 if previous is None else previous.sent
+        first_sent = max(match.sent - TURN_MESSAGES_MAX, 0 if previous is None else previous.sent)
         first_kept = _after_last_reply(history, match.kept) if previous is None else previous.kept + 1
         for place in range(first_kept, match.kept):
             if not history[place].is_generated:
@@ -215,7 +215,7 @@ def _last_question(history: list[KeptMessage], matches: list[Match]) -> dict[int
 
 
 def _absent(kept: KeptMessage, sent: list[SentMessage]) -> list[str]:
-    present = "".join(letters_of(message.text) for message in sent)
+    present = "".join(message.letters for message in sent)
     lines = {line for message in sent for line in message.lines}
     return [line for line in kept.lines if line not in lines and not (letters_of(line) and letters_of(line) in present)]
 
