@@ -26,6 +26,8 @@ class Caller(NamedTuple):
     wants_storage: bool | None
     """None leaves it to `side_calls`."""
     story: str
+    keeps_history: bool
+    """Open WebUI names only chats that it stores."""
 
     @property
     def display_name(self) -> str:
@@ -76,7 +78,8 @@ def identify(call: Call, token: VerifiedToken | None, request: CompletionRequest
     if len(user) > USER_LENGTH_MAX or "/" in user or not user.isprintable() or user == persona:
         raise bad("user", user, f"at most {USER_LENGTH_MAX} printable characters, without a slash, other than the persona's name")
     story = _story(call, request)
-    return Caller(user, token, _named_conversation(call, user, story), _wants_storage(call, request), story)
+    keeps_history = bool(_header(call, b"x-openwebui-chat-id"))
+    return Caller(user, token, _named_conversation(call, user, story), _wants_storage(call, request), story, keeps_history)
 
 
 def _story(call: Call, request: CompletionRequest) -> str:

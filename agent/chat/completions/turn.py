@@ -89,6 +89,7 @@ class Turn:
             store=_STORE[self.caller.wants_storage],
             dry_run=dry_run,
             dropped=self.dropped,
+            keeps_history=self.caller.keeps_history,
             character=self.character.card.name,
             api_key_issued_at=token.issued_at if token is not None and token.grant.api_key else None,
         )

@@ -39,6 +39,7 @@ class Transcript(NamedTuple):
     """The persona's label, if the messages were unfolded from one."""
     instructions: str = ""
     """The text of its system messages."""
+    keeps_history: bool = False
 
 
 class Alignment:
@@ -51,7 +52,9 @@ class Alignment:
         """Empty if it is scaffolding."""
         self.rewrites: list[Rewrite] = []
         self._transcript = transcript
-        self._continue = partial(Continuation, compared=transcript.compared, is_whole=is_whole, is_named=is_named)
+        self._continue = partial(
+            Continuation, compared=transcript.compared, is_whole=is_whole, is_named=is_named, keeps_history=transcript.keeps_history
+        )
         self._latest = latest_notes(history)
         self._unconfirmed: list[int] = []
         self._confirmed: set[str] = set()

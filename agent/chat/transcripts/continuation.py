@@ -32,15 +32,19 @@ def with_true_roles(messages: list[SentMessage], start: int, history: list[KeptM
 class Continuation:
     """`history` is the end of the chat's selected branch, and `is_whole` whether it begins with the first message.
 
-    `is_named` means that a header has chosen the chat. Only the latest `compared` messages are matched.
+    `is_named` means that a header has chosen the chat, and `keeps_history` that the client never loses the chat's messages.
+    Only the latest `compared` messages are matched.
     """
 
-    def __init__(self, messages: list[SentMessage], history: list[KeptMessage], compared: int, *, is_whole: bool, is_named: bool) -> None:
+    def __init__(
+        self, messages: list[SentMessage], history: list[KeptMessage], compared: int, *, is_whole: bool, is_named: bool, keeps_history: bool
+    ) -> None:
         messages = joined_messages.separate(messages, max(len(messages) - compared, 0), history)
         messages = self.messages = with_true_roles(messages, max(len(messages) - compared, 0), history)
         self.history = history
         self.is_whole = is_whole
         self.is_named = is_named
+        self._keeps_history = keeps_history
         self.latest = latest_notes(history)
         """The notes of the chat's last reply."""
         self.newest = newest_start(messages)
@@ -95,7 +99,7 @@ class Continuation:
         if sent.role == ASSISTANT and is_only_turn and any(self.history[match.kept].role == USER for match in self.matches):
             return True
         starts_alike = bool(self.matches) and self.matches[-1].share >= STRONG_SHARE and len(self.messages) - index <= CONVINCING_MATCHES
-        return self.latest.resends and (starts_alike or sent.wording.resembles(later[0].wording))
+        return self.latest.resends and (self._keeps_history or starts_alike or sent.wording.resembles(later[0].wording))
 
     def is_same_chat(self) -> bool:
         """Different chats share greetings and examples, so it takes a generated reply to justify abandoning the user's messages."""

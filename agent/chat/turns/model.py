@@ -36,6 +36,8 @@ class TurnRequest(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults
     """Only report what would be recalled, and where the turn would be stored."""
     dropped: Annotated[int, Meta(ge=0)] = 0
     """How many of the first `messages` the model will not see, so that they can be recalled."""
+    keeps_history: bool = False
+    """The client stores its chats, so one that starts again has been edited. A bot may instead have lost its history."""
     character: str = ""
     """The name by which a prompt may label the persona's turns."""
     api_key_issued_at: float | None = None

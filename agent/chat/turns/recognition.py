@@ -40,7 +40,9 @@ class Recognition:
     """One request's view of a user's chats. Methods raise ApiError."""
 
     def __init__(self, calls: PersonaCalls, request: TurnRequest, prompt: Prompt) -> None:
-        self.transcript = Transcript(prompt.messages, prompt.prefill or "", instructions="\n".join(prompt.instructions))
+        self.transcript = Transcript(
+            prompt.messages, prompt.prefill or "", instructions="\n".join(prompt.instructions), keeps_history=request.keeps_history
+        )
         self.opening_length = 0
         """How many of the first messages of a new chat are scaffolding."""
         self.other_rewrites: dict[str, list[Rewrite]] = {}

@@ -310,6 +310,12 @@ def test_a_header_names_the_chat(ann):
         assert (ann.chat, ann.stored()) == (f"{ann.name}/inn", transcript)
 
 
+def test_a_client_that_stores_its_chats_can_rewrite_the_first_message(ann):
+    for text in ("Hello", "Good day"):
+        transcript = ann.say([], text, "More", extra_headers={"X-OpenWebUI-Chat-Id": "inn"})
+        assert ann.stored() == transcript
+
+
 def test_background_calls_are_not_stored(model, ann):
     model.replies.append("Der Wald ist dunkel.")
     transcript = ann.say([], "Erzähl mir vom Wald.")
