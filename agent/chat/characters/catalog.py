@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 
 from msgspec import MsgspecError, Raw, Struct
 
-from agent.chat.characters.model import PRIVATE, SHARED, StoredCharacter, read_character
+from agent.chat.characters.model import PRIVATE, SHARED, StoredCharacter, check_character_name, read_character
 from agent.chat.completions.config import CompletionsConfig
 from agent.chat.personas.stories import Reach
 from agent.chat.turns.begin import PATIENCE_SHARE
@@ -82,7 +82,9 @@ class Catalog:
         """While storage fails, a character that this user has used lately is served from memory. Raises ApiError for any other."""
         if persona in self.configured:
             return self.configured[persona]
-        if not 0 < len(persona) <= 200 or not persona.isprintable():
+        try:
+            check_character_name(persona)
+        except ApiError:
             return None
         try:
             character = await self._read(persona, user)

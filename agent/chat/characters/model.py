@@ -6,12 +6,14 @@ from msgspec import Meta, Struct
 
 from agent.chat.personas.stories import Reach
 from agent.chat.turns.calls import PersonaCalls
-from agent.runtime.api.errors import ApiError
+from agent.documents.keys import check_name
+from agent.runtime.api.errors import ApiError, bad
 
 SHARED: Final = "persona-characters"
 """The collection of the characters that any user may have. A document's ID is the persona's name."""
 PRIVATE: Final = "user-characters"
 """The collection of users' own characters, with the IDs `USER/NAME`."""
+NAME_LENGTH_MAX: Final = 200
 PROMPT_LENGTH_MAX: Final = 256 * 1024
 
 
@@ -49,6 +51,12 @@ class StoredCharacter(Struct, frozen=True):
 
 class _Document(Struct):
     value: StoredCharacter
+
+
+def check_character_name(persona: str) -> None:
+    """Raises ApiError (400) for a name that is not served as a model."""
+    if len(check_name("persona", persona)) > NAME_LENGTH_MAX:
+        raise bad("persona", persona, f"at most {NAME_LENGTH_MAX} characters")
 
 
 def document_of(persona: str, user: str) -> str:

@@ -93,6 +93,19 @@ def test_a_bad_character_is_refused(sidecar, arguments):
     assert sidecar.persona("bad").character() is None
 
 
+@pytest.mark.parametrize("name", ["山田\u3000花子", "Witch 🧙\u200d♀️", "x" * 200], ids=["wide_space", "joined_emoji", "longest"])
+def test_a_name_that_is_accepted_is_served(agent, sidecar, model, name):
+    ann = user_of_any_character(agent, sidecar)
+    sidecar.persona(name).set_character(prompt="You are odd.", user=ann.name)
+    ann.say([], "Hello", model=name)
+    assert model.request["messages"][0]["content"] == "You are odd." and ann.headers["Pilotfish-Stored"] == "true"
+
+
+def test_a_name_that_is_too_long_to_serve_is_refused(sidecar):
+    with pytest.raises(InvalidRequest, match="at most 200"):
+        sidecar.persona("x" * 201).set_character(prompt="Hi")
+
+
 def test_the_command_line_manages_a_character(agent, tmp_path):
     name = secrets.token_hex(4)
     card = tmp_path / "finn.json"
