@@ -6,16 +6,19 @@ from hashlib import blake2b
 from typing import TYPE_CHECKING, Any, Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
+from agent.chat.conversations.payloads import text_of
 from agent.chat.conversations.stored_message import StoredMessage
 from agent.chat.memory_page import model
 from agent.chat.personas import stories
-from agent.chat.personas.model import MemorySelection, NewMemory, RecallQuery
+from agent.chat.personas.model import ConversationEdit, MemorySelection, MessageEdit, NewMemory, RecallQuery
 from agent.chat.personas.request_names import persona_name
 from agent.chat.search.context_model import Context, ContextQuery
 from agent.chat.transcripts.messages import KeptMessage
 from agent.chat.turns import api_keys
 from agent.chat.turns.calls import PersonaCalls, RouteCaller
+from agent.chat.turns.writer import title_of
 from agent.documents.keys import check_name
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import NO, ApiError, bad
@@ -36,6 +39,11 @@ class _Chat(Struct):
     metadata: Any
     message_count: int
     last_message: dict[str, Any] | None = None
+
+    @property
+    def title(self) -> str:
+        title = self.metadata.get("title") if isinstance(self.metadata, dict) else None
+        return title if isinstance(title, str) else ""
 
 
 class _ChatPage(Struct):
@@ -59,9 +67,8 @@ class _Found(Struct):
 
 
 def _listed(chat: _Chat) -> model.ListedChat:
-    title = chat.metadata.get("title") if isinstance(chat.metadata, dict) else None
     time = (chat.last_message or {}).get("time")
-    title = title if isinstance(title, str) and title else chat.id.rpartition("/")[2]
+    title = chat.title or chat.id.rpartition("/")[2]
     return model.ListedChat(chat.id, stories.story_of(chat.id), title, chat.message_count, time if isinstance(time, float | int) else 0.0)
 
 
@@ -74,6 +81,14 @@ async def _chats(calls: PersonaCalls, prefix: str) -> AsyncIterator[_Chat]:
         if not page.more:
             return
         after = {"after": page.cursor}
+
+
+async def _find_chat(calls: PersonaCalls, conversation: str) -> _Chat:
+    """Raises ApiError (404), also for a chat that has not reached this region, and that a deletion here would therefore miss."""
+    async for chat in _chats(calls, conversation):
+        if chat.id == conversation:
+            return chat
+    raise ApiError(404, "conversation_not_found", "the persona has no such chat with this user", NO)
 
 
 async def _facts(calls: PersonaCalls, user: str, limit: int) -> list[model.ListedFact]:
@@ -136,8 +151,9 @@ class MemoryApi:
         assert what.conversation is not None
         if not what.conversation.startswith(f"{user}/"):
             raise forbidden(f"conversation: expected a name that starts with '{user}/'")
+        chat = await _find_chat(calls, what.conversation)
         if what.message:
-            return await _forget_passage(calls, user, what.conversation, what.message)
+            return await _forget_passage(calls, user, chat, what.message)
         await calls.call("conversations.delete", conversation=what.conversation)
         return model.Forgotten(1)
 
@@ -158,10 +174,35 @@ async def _forget_story(calls: PersonaCalls, user: str, story: str) -> model.For
     return model.Forgotten(len(chats))
 
 
-async def _forget_passage(calls: PersonaCalls, user: str, conversation: str, message_id: str) -> model.Forgotten:
+async def _forget_passage(calls: PersonaCalls, user: str, chat: _Chat, message_id: str) -> model.Forgotten:
     """The message is set aside and not deleted, since the user's client would send it again, and it would then be new."""
-    found = await calls.query(_Found, "conversations.message", conversation=conversation, id=message_id)
+    found = await calls.query(_Found, "conversations.message", conversation=chat.id, id=message_id)
     if found.message is None:
         raise ApiError(404, "message_not_found", "the chat has no such message", NO)
-    await calls.call("conversations.edit_message", KeptMessage(found.message, user).rewritten(""), conversation=conversation, id=message_id)
+    kept = KeptMessage(found.message, user)
+    await calls.call("conversations.edit_message", kept.rewritten(""), conversation=chat.id, id=message_id)
+    if _is_titled_after(chat, kept):
+        await calls.call("conversations.patch_metadata", ConversationEdit({"title": None}, user), conversation=chat.id)
+    await _set_aside_copies(calls, chat.id, kept)
     return model.Forgotten(1)
+
+
+def _is_titled_after(chat: _Chat, kept: KeptMessage) -> bool:
+    """The completions endpoint names a chat after its first message, which may have been edited since."""
+    texts = [kept.text, text_of(kept.payload), *(one.content for one in kept.message.versions())]
+    return any(title_of(text)["title"] == chat.title for text in texts if isinstance(text, str) and text)
+
+
+async def _set_aside_copies(calls: PersonaCalls, conversation: str, kept: KeptMessage) -> None:
+    """A branch may start with a copy of the last common message, so returning to the other branch would bring the text back.
+
+    Only the selected version can be edited, so each copy is selected for a moment.
+    """
+    message = kept.message
+    others = [one for one in message.versions() if one.id != message.selected_id]
+    copies = [one.id for one in others if one.content == kept.text]
+    edits = [replace(kept.rewritten(""), selected=copy) for copy in copies]
+    if not edits:
+        return
+    for edit in (*edits, MessageEdit(selected=message.selected_id)):
+        await calls.call("conversations.edit_message", edit, conversation=conversation, id=message.id)

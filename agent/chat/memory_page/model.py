@@ -49,6 +49,10 @@ class NewPin(Struct, frozen=True, forbid_unknown_fields=True):
     content: ForBrowsers[Annotated[str, Meta(min_length=1, max_length=1000)]]
     story: ForBrowsers[StoryName] = ""
 
+    def __post_init__(self) -> None:
+        if self.content.isspace():
+            raise ValueError("expected `content` that is not blank")
+
 
 class Forgetting(Struct, frozen=True, forbid_unknown_fields=True):
     """Names a fact, a story, a conversation, or a conversation and one of its messages."""

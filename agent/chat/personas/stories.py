@@ -9,7 +9,8 @@ MEMORY_KEY: Final = "only_in_story"
 """A memory with a story's name under this key of its metadata is quoted only there."""
 _MARK: Final = "story:"
 
-StoryName = Annotated[str, Meta(max_length=NAME_LENGTH_MAX, pattern=r"^[^/\x00]*$")]
+StoryName = Annotated[str, Meta(max_length=NAME_LENGTH_MAX, pattern=r"^[^/\x00-\x1f\x7f]*$(?!\n)")]
+"""No conversation's name can have a control character. Python's `$` alone would allow a final newline."""
 Reach = Literal["story", "all", "chat"]
 """Which of a user's chats a prompt may quote. The chats outside any story form one too."""
 

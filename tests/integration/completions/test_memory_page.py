@@ -34,7 +34,8 @@ def sidecar(agent):
 
 
 def managing_key(sidecar, user):
-    return sidecar.user_token(user.name, conversations={"mira": "write", "oren": "read"}, api_key=True, manage_memory=True)
+    grants = {"mira": "write", "finn": "write", "oren": "read"}
+    return sidecar.user_token(user.name, conversations=grants, api_key=True, manage_memory=True)
 
 
 def request(agent, key, action, body, persona="mira", **query):
@@ -87,6 +88,43 @@ def test_a_forgotten_passage_stays_forgotten_while_its_chat_goes_on(agent, sidec
     assert [text for text in texts if text not in model.recalled] == [texts[forgotten]] and ann.message_counts() == [2, 8]
 
 
+def test_a_forgotten_passage_leaves_the_title_that_was_made_from_it(agent, sidecar):
+    ann = User(agent, sidecar)
+    key = managing_key(sidecar, ann)
+    ann.say([], "My  address is 12 Harbour Lane.", "It rains.")
+    first, _, second, _ = ann.history()
+    for message, is_shown in ((second, True), (first, False)):
+        assert request(agent, key, "forget", {"conversation": ann.chat, "message": message.id}).status_code == 200
+        assert ("Harbour" in request(agent, key, "overview", None).text) == is_shown
+
+
+def test_a_passage_forgotten_at_a_fork_stays_forgotten_on_the_other_branch(agent, sidecar, model):
+    ann = User(agent, sidecar)
+    model.replies.append("Your sister is Liv.")
+    original = ann.say([], "Hello.", "It rains.", "It snows.", "It thaws.", "It blooms.")
+    ann.say(original[:2], "Let us sail instead.")
+    fork = ann.history()[1]
+    assert len(fork.alternatives) == 2
+    assert request(agent, managing_key(sidecar, ann), "forget", {"conversation": ann.chat, "message": fork.id}).status_code == 200
+    assert [message.content for message in ann.history()][:3] == ["Hello.", "", "Let us sail instead."]
+    ann.say(original, "It is summer.")
+    ann.say([], "Who is my sister, and does it thaw?")
+    assert "thaws" in model.recalled and "Liv" not in model.recalled
+
+
+def test_forgetting_a_missing_chat_is_not_acknowledged(agent, sidecar):
+    ann = User(agent, sidecar)
+    ann.say([], "Hello.")
+    key = managing_key(sidecar, ann)
+    names = (ann.chat[:-1], ann.chat, ann.chat)
+    assert [request(agent, key, "forget", {"conversation": name}).status_code for name in names] == [404, 200, 404]
+
+
+@pytest.mark.parametrize("pin", [{"content": " \n"}, {"content": "Is tall", "story": "winter\n"}, {"content": "Is tall", "story": "a\tb"}])
+def test_a_pin_that_no_chat_could_use_is_refused(agent, sidecar, pin):
+    assert request(agent, managing_key(sidecar, User(agent, sidecar)), "pin", pin).status_code == 400
+
+
 @pytest.mark.slow
 def test_the_page_works_at_a_phones_width(agent, sidecar, model, tmp_path):
     ann = User(agent, sidecar)
@@ -119,9 +157,18 @@ def test_the_page_works_at_a_phones_width(agent, sidecar, model, tmp_path):
         browser.evaluate("{ const it = document.querySelector('#story'); it.value = 'winter'; it.dispatchEvent(new Event('change')) }")
         browser.shows("#chats", "Frost")
         click("#forget-story")
-        browser.shows("#chats", "My address")
+        wait_until(lambda: "Frost" not in browser.text("#chats"), "the story to go")
+        assert "2 messages" in browser.text("#chats") and "Harbour" not in browser.text("#chats")
         click("#chats button")
         browser.shows("#chats", "No chats yet")
         click("#facts button")
         browser.shows("#facts", "No facts yet")
-        assert ann.message_counts() == [] and not browser.problems
+        assert ann.message_counts() == []
+
+        sidecar.persona("finn").set_character(prompt="You are Finn.", user=ann.name)
+        ann.say([], "I keep bees.", model="finn")
+        sidecar.persona("finn").delete_character(user=ann.name)
+        browser.evaluate("window.prompt = () => 'finn'")
+        browser.evaluate("{ const it = document.querySelector('#persona'); it.value = ''; it.dispatchEvent(new Event('change')) }")
+        browser.shows("#chats", "I keep bees")
+        assert not browser.problems

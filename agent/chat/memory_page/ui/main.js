@@ -85,12 +85,25 @@ async function refresh() {
   if (overview.more) element("status").textContent = "Only some of your chats and facts are listed. Ask a question to find the others.";
 }
 
+/** The list lacks deleted characters, whose chats remain, and those beyond the first hundred. The user can type their names. */
+async function choosePersona() {
+  const select = element("persona");
+  for (const id of ["recalled", "facts", "chats"]) element(id).replaceChildren();
+  if (!select.value) {
+    const name = prompt("The character's name, as in your chat client");
+    if (name) select.prepend(h("option", { value: name }, name));
+    select.selectedIndex = 0;
+  }
+  if (!select.value) throw new Error("no character is chosen");
+  await refresh();
+}
+
 async function signIn() {
   key = element("key").value.trim();
   const { data } = await request("models");
-  if (!data.length) throw new Error("this key has no character");
-  element("persona").replaceChildren(...data.map(({ id }) => h("option", { value: id }, id)));
-  await refresh();
+  const options = data.map(({ id }) => h("option", { value: id }, id));
+  element("persona").replaceChildren(...options, h("option", { value: "" }, "Another character…"));
+  await choosePersona();
   element("sign-in").hidden = true;
   document.querySelector("main").hidden = false;
 }
@@ -103,7 +116,7 @@ async function pin() {
 
 const forgetStory = () => forget({ story: story() }, `Delete all chats and facts of the story "${story()}"?`);
 element("sign-in").addEventListener("submit", reporting(signIn));
-element("persona").addEventListener("change", reporting(refresh));
+element("persona").addEventListener("change", reporting(choosePersona));
 element("story").addEventListener("change", reporting(showStory));
 element("ask").addEventListener("submit", reporting(showRecalled));
 element("pin").addEventListener("submit", reporting(pin));
