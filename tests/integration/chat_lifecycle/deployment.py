@@ -1,21 +1,32 @@
 """The agents under test, with a backend's clients, users' clients, and watchers."""
 
 import asyncio
+import re
 import socket
 import sqlite3
 from contextlib import AsyncExitStack, closing
+from functools import partial
 
+import httpx
 import psycopg
 
 from agent.documents.storage.postgres import NAMESPACE
 from agent.documents.storage.sqlite import FILE_NAME
 from pilotfish import AccessDenied, AsyncSidecar, Credentials
 from tests.harness.documents.regions import DocumentRegions, region_of
+from tests.harness.embeddings import embed_concepts
 from tests.integration.chat_lifecycle.model import view_of
 
 TIMEOUT_S = 60
 BROWSER_PORT = 15031
 BROWSER = {"secrets": ["s" * 32], "origins": ["https://app.example.com"], "requests_per_second": 100_000}
+WORD = re.compile(r"zq\d{5}")
+"""Each text has a word that no other has."""
+
+
+def embed_without_words(text):
+    """The unique words mean nothing, or two with the same hash would find each other."""
+    return embed_concepts(WORD.sub("", text))
 
 
 async def eventually(read, expected):
@@ -30,9 +41,9 @@ async def eventually(read, expected):
 class ChatRegions(DocumentRegions):
     """With a `server`, the region `eu` stores in PostgreSQL."""
 
-    def __init__(self, directory, *names, network, server):
+    def __init__(self, directory, *names, network, server, sections):
         postgres = {"eu": network.postgres_url(server)} if server else None
-        super().__init__(directory, *names, postgres=postgres, relayed=False, over=network)
+        super().__init__(directory, *names, postgres=postgres, relayed=False, over=network, **sections)
         self._server = server
 
     def config(self, name):
@@ -46,12 +57,19 @@ class ChatRegions(DocumentRegions):
 
     def count_rows(self, name, collection):
         """The rows that an agent's store has for a collection's documents, including deleted ones."""
+        return self._count(name, f"partition_documents WHERE collection = '{collection}'")
+
+    def count_vectors(self, name):
+        row_bytes = 12 + len(embed_concepts(""))
+        return self._count(name, f"partition_terms WHERE length(key) = 8 AND length(data) = {row_bytes}")
+
+    def _count(self, name, rows):
         if region_of(name) in self.postgres:
             connection = psycopg.connect(self._server.url(), options=f"-c search_path={NAMESPACE}")
         else:
             connection = sqlite3.connect(self.directory / name / FILE_NAME, timeout=TIMEOUT_S)
         with closing(connection):
-            return connection.execute(f"SELECT count(*) FROM partition_documents WHERE collection = '{collection}'").fetchone()[0]
+            return connection.execute(f"SELECT count(*) FROM {rows}").fetchone()[0]
 
 
 class MeshedChatRegions(ChatRegions):
@@ -121,18 +139,38 @@ class Watcher:
 class Deployment(AsyncExitStack):
     """All clients share one causal session, so each request sees the earlier ones in any region."""
 
-    def __init__(self, regions, random):
+    def __init__(self, regions, model, random):
         super().__init__()
         self.regions = regions
+        self.model = model
         self.is_restarting = False
         self.server_errors = []
         self._random = random
         self._tokens = {None: ""}
         self._clients = {}
+        without_reuse = httpx.Limits(max_keepalive_connections=0)  # agents restart
+        self._http = httpx.AsyncClient(timeout=TIMEOUT_S, limits=without_reuse, trust_env=False)
+        self.push_async_callback(self._http.aclose)
 
-    def client(self, user=None):
-        """A client of a random agent: the user's, or else the backend's."""
-        name = self._random.choice(list(self.regions.hosts))
+    def any_agent(self):
+        return self._random.choice(list(self.regions.hosts))
+
+    async def everywhere(self, read, expected):
+        """Wait until the coroutine function returns the expected value for each agent. For routes outside the causal session."""
+        for name in self.regions.hosts:
+            await eventually(partial(read, name), expected)
+
+    async def request(self, name, user, path, body=None, headers=None):
+        """A user's request to a route that the SDK lacks."""
+        headers = {"Authorization": f"Bearer {self._tokens[user]}", **(headers or {})}
+        url = f"http://{self.regions.browser(name)}/v1/{path}"
+        response = await self._http.request("GET" if body is None else "POST", url, json=body, headers=headers)
+        assert response.status_code in (200, 404), response.text
+        return response
+
+    def client(self, user=None, name=None):
+        """A client of the named or a random agent: the user's, or else the backend's."""
+        name = name or self.any_agent()
         token = self._tokens[user]
         if (name, token) not in self._clients:
             address = self.regions.browser(name) if user else self.regions.api(name)
@@ -153,6 +191,7 @@ class Deployment(AsyncExitStack):
             imports=True,
             export=True,
             erase=True,
+            manage_memory=True,
         )
 
     def watch(self, chat, *, user, tokens):
@@ -163,7 +202,7 @@ class Deployment(AsyncExitStack):
         return watcher
 
     async def restart(self):
-        name = self._random.choice(list(self.regions.hosts))
+        name = self.any_agent()
         agent = self.regions.agents[name]
         await asyncio.to_thread(self._random.choice([agent.stop, agent.kill]))
         await asyncio.to_thread(self.regions.start, name)

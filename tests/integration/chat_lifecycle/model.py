@@ -1,6 +1,7 @@
 """What a chat should hold, in plain lists. Every alternative in this model is made with `branch=True`."""
 
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 
 @dataclass
@@ -40,11 +41,26 @@ def with_hidden(messages):
             yield from with_hidden(version.followers)
 
 
+class Character(NamedTuple):
+    prompt: str
+    remember: str
+
+
+class Fact(NamedTuple):
+    """A memory about a user. Without a story, it is quoted in all."""
+
+    persona: str
+    user: str
+    story: str
+    text: str
+
+
 @dataclass(eq=False)
 class Chat:
     persona: str
     name: str
     user: str
+    story: str = ""
     shown: list = field(default_factory=list)
     metadata: dict = field(default_factory=dict)
 

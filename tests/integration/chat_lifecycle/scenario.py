@@ -2,17 +2,20 @@
 
 import asyncio
 import json
-import re
+from functools import partial
 from itertools import count
 from uuid import UUID
 
-from tests.integration.chat_lifecycle.deployment import TIMEOUT_S, eventually
-from tests.integration.chat_lifecycle.model import Chat, Message, Version, view_of
+from tests.integration.chat_lifecycle.deployment import TIMEOUT_S, WORD, eventually
+from tests.integration.chat_lifecycle.model import Character, Chat, Fact, Message, Version, view_of
 
 USERS = ("7", "007", "0000000000000042", "3f2b8c1e-9d4a-4e6f-8a7b-5c0d1e2f3a4b", "zoe+chat@example.com", "ユーザー", "user_7")
 PERSONAS = ("mira", "Фёдор")
-WORD = re.compile(r"zq\d{5}")
-"""Each text is a word that no other has."""
+STORIES = ("", "冬 2", "冬")
+"""One name starts with another."""
+TOPIC = "vessel"
+SYNONYM = "boat"
+"""Some texts have the topic. No text has its synonym, so only their vectors can find them."""
 OPERATIONS = {}
 
 
@@ -22,6 +25,10 @@ def operation(weight):
         return method
 
     return register
+
+
+def words_in(value):
+    return set(WORD.findall(json.dumps(value)))
 
 
 class Scenario:
@@ -35,6 +42,15 @@ class Scenario:
         for user in USERS:
             for name in (f"{user}/{self.new_id()}", self.new_id()):
                 self.chats.append(Chat(random.choice(PERSONAS), name, user))
+        first = random.choice([chat for chat in self.chats if chat.is_private])
+        self.story_chats = [first]
+        """One user's chats with one persona, one in each story."""
+        for story in STORIES[1:]:
+            self.story_chats.append(Chat(first.persona, f"{first.user}/story:{story}/{self.new_id()}", first.user, story))
+        self.chats += self.story_chats[1:]
+        self.facts = []
+        self.characters = {}
+        """By persona and user, who is None for a shared one."""
 
     def new_id(self):
         number = next(self.numbers)
@@ -43,7 +59,7 @@ class Scenario:
 
     def new_text(self):
         self.words.append(f"zq{next(self.numbers):05}")
-        return self.words[-1]
+        return f"{self.words[-1]} {TOPIC}" if self.random.random() < 0.4 else self.words[-1]
 
     def new_version(self):
         return Version(self.new_id(), self.new_text())
@@ -94,11 +110,12 @@ class Scenario:
                 await self.export(chat)
             await self.check(chat)
             await self.check_watchers(chat)
+        await self.check_vector_count()
         assert self.deployment.server_errors == []
 
     async def run_operations(self):
         """A round keeps to a few chats, so that their branches nest."""
-        chats = self.random.sample(self.chats, 3)
+        chats = [*self.random.sample(self.chats, 2), self.random.choice(self.story_chats[1:])]
         operations = [method for method, weight in OPERATIONS.items() for _ in range(weight)]
         self.random.shuffle(operations)
         for method in operations:
@@ -145,11 +162,30 @@ class Scenario:
         assert sorted(match.message.id for match in matches) == sorted(expected)
 
     @operation(2)
+    async def search_by_meaning(self, chat):
+        """A vector must follow its message through edits, branches and deletions."""
+
+        async def search():
+            matches = await self.deployment.client(chat.user).search_messages(chat.user, SYNONYM, 100)
+            return sorted(match.message.id for match in matches)
+
+        shown = [message for one in self.chats_of(chat.user) for message in one.shown]
+        await eventually(search, sorted(message.id for message in shown if TOPIC in message.selected.text))
+
+    async def check_vector_count(self):
+        """Once every chat has been cleared and has one new message, no earlier vector may remain."""
+        regions = self.deployment.regions
+        for name in regions.gateways.values():
+            await eventually(partial(asyncio.to_thread, regions.count_vectors, name), len(self.chats) + len(self.facts))
+
+    @operation(2)
     async def export(self, chat):
         export = await self.deployment.client(chat.user).documents.export(chat.user, wait_s=TIMEOUT_S)
         expected = [(one.metadata, [message.view() for message in one.stored()]) for one in self.chats_of(chat.user)]
+        expected += [fact for fact in self.facts if fact.user == chat.user]
+        expected += [character for (_, user), character in self.characters.items() if user == chat.user]
         assert export.complete
-        assert set(WORD.findall(json.dumps(export.documents))) == set(WORD.findall(json.dumps(expected)))
+        assert words_in(export.documents) == words_in(expected)
 
     # -- messages
 
@@ -278,6 +314,121 @@ class Scenario:
         branch = chat.branch_with(question) if asked is question.selected else asked.followers
         branch.append(Message(chat.persona, answer))
 
+    # -- characters
+
+    async def check_character(self, persona, user):
+        async def read(agent):
+            stored = await self.deployment.client(name=agent).persona(persona).character(user=user)
+            return stored and Character(stored["prompt"], stored["remember"])
+
+        await self.deployment.everywhere(read, self.characters.get((persona, user)))
+
+    async def set_character(self, chat, user):
+        character = self.characters[chat.persona, user] = Character(self.new_text(), self.random.choice(["story", "all"]))
+        await self.backend(chat).set_character(prompt=character.prompt, remember=character.remember, user=user)
+        await self.check_character(chat.persona, user)
+
+    @operation(1)
+    async def share_character(self, chat):
+        await self.set_character(chat, None)
+        await self.complete(chat)
+
+    @operation(1)
+    async def own_character(self, chat):
+        await self.set_character(chat, chat.user)
+        await self.complete(chat)
+        await self.complete(self.random.choice([one for one in self.chats if one.persona == chat.persona and one.user != chat.user]))
+
+    @operation(1)
+    async def delete_character(self, chat):
+        user = self.random.choice([None, chat.user])
+        await self.set_character(chat, user)
+        await self.backend(chat).delete_character(user=user)
+        del self.characters[chat.persona, user]
+        await self.check_character(chat.persona, user)
+        await self.complete(chat)
+
+    # -- stories
+
+    def recallable(self, chat, story, remember="story"):
+        """The words that a prompt for the chat's user and persona may quote in a story."""
+        chats = [one for one in self.chats_of(chat.user) if one.persona == chat.persona and one.is_private]
+        facts = [one for one in self.facts if (one.persona, one.user) == (chat.persona, chat.user)]
+        if remember == "story":
+            chats = [one for one in chats if one.story == story]
+            facts = [one for one in facts if one.story in ("", story)]
+        return words_in([message.selected.text for one in chats for message in one.shown]) | words_in(facts)
+
+    def question(self, chat):
+        """Has words of each of the user's stories, and the latest ones, which may be deleted, hidden or another user's."""
+        words = [word for story in STORIES for word in sorted(self.recallable(chat, story))[-3:]]
+        return " ".join([*words, *self.words[-10:], SYNONYM])
+
+    async def caught_up_agent(self, user):
+        """An agent that has all the session's writes to the user's chats."""
+        agent = self.deployment.any_agent()
+        for chat in self.chats_of(user):
+            await self.deployment.client(name=agent).persona(chat.persona).history(chat.name, 1)
+        return agent
+
+    async def complete(self, chat):
+        """The model gets the user's own character before the shared one, and only what that character may recall."""
+        question = self.question(chat)
+        body = {"model": f"{chat.persona}/{chat.story}".rstrip("/"), "messages": [{"role": "user", "content": question}]}
+        agent = await self.caught_up_agent(chat.user)
+        response = await self.deployment.request(agent, chat.user, "chat/completions", body, {"Pilotfish-Store": "false"})
+        character = self.characters.get((chat.persona, chat.user)) or self.characters.get((chat.persona, None))
+        assert response.status_code == (200 if character else 404)
+        if character:
+            model = self.deployment.model
+            recallable = self.recallable(chat, chat.story, character.remember)
+            assert model.request["messages"][0]["content"] == character.prompt
+            assert recallable & words_in(question) <= words_in(model.recalled) <= recallable
+
+    @operation(1)
+    async def recall_each_story(self, _):
+        chat = self.story_chats[0]
+        question = self.question(chat)
+        persona = self.deployment.client(name=await self.caught_up_agent(chat.user)).persona(chat.persona)
+        for story in STORIES:
+            context = await persona.context(chat.user, question, story=story)
+            quoted = words_in([one.content for one in (*context.memories, *context.passages)])
+            recallable = self.recallable(chat, story)
+            assert recallable & words_in(question) <= quoted <= recallable
+
+    async def change_memory(self, chat, action, body):
+        agent = await self.caught_up_agent(chat.user)
+        response = await self.deployment.request(agent, chat.user, f"memory/{chat.persona}/{action}", body)
+        assert response.status_code == 200
+
+    async def check_memory_page(self, chat):
+        async def read(agent):
+            overview = (await self.deployment.request(agent, chat.user, f"memory/{chat.persona}/overview")).json()
+            facts = sorted((one["story"], one["content"]) for one in overview["facts"])
+            return facts, {one["conversation"]: one["story"] for one in overview["chats"]}
+
+        facts = sorted((one.story, one.text) for one in self.facts if (one.persona, one.user) == (chat.persona, chat.user))
+        chats = [one for one in self.chats_of(chat.user) if one.persona == chat.persona and one.is_private and one.exists]
+        await self.deployment.everywhere(read, (facts, {one.name: one.story for one in chats}))
+
+    @operation(1)
+    async def pin(self, chat):
+        self.facts.append(Fact(chat.persona, chat.user, chat.story, self.new_text()))
+        await self.change_memory(chat, "pin", {"content": self.facts[-1].text, "story": chat.story})
+        await self.check_memory_page(chat)
+
+    @operation(1)
+    async def forget_story(self, _):
+        for chat in self.story_chats[1:]:
+            await self.pin(chat)
+        chat = self.story_chats[-1]
+        await self.change_memory(chat, "forget", {"story": chat.story})
+        chat.clear()
+        self.facts = [fact for fact in self.facts if fact.story != chat.story]
+        await self.check_memory_page(chat)
+        await self.ask(chat)
+        await self.recall_each_story(chat)
+
     # -- deletion
 
     @operation(3)
@@ -304,9 +455,15 @@ class Scenario:
 
     @operation(1)
     async def erase(self, chat):
+        await self.set_character(chat, chat.user)
+        await self.pin(chat)
         erasure = await self.deployment.client(chat.user).documents.erase(chat.user, wait_s=TIMEOUT_S)
         assert erasure.complete
         await self.sign_in(chat.user)
+        self.facts = [fact for fact in self.facts if fact.user != chat.user]
+        for persona in PERSONAS:
+            self.characters.pop((persona, chat.user), None)
+            await self.check_character(persona, chat.user)
         for erased in self.chats_of(chat.user):
             erased.clear()
             await self.check(erased)
@@ -314,7 +471,10 @@ class Scenario:
             self.watchers[erased][0] = self.deployment.watch(erased, user=erased.user, tokens=True)
         await self.export(chat)
         await self.ask(chat)
-        await self.backend(chat).remember("Has returned", user=chat.user)
+        self.facts.append(Fact(chat.persona, chat.user, "", self.new_text()))
+        await self.backend(chat).remember(self.facts[-1].text, user=chat.user)
+        await self.check_memory_page(chat)
+        await self.complete(chat)
 
     # -- upkeep
 

@@ -7,14 +7,30 @@ from random import Random
 import pytest
 
 from pilotfish.transport import Transport
+from tests.harness.completions import ScriptedModel
 from tests.harness.documents.networks import PlainNetwork, StrictMtls
+from tests.harness.embeddings import EmbeddingServer
 from tests.harness.postgres.server import PostgresServer
-from tests.integration.chat_lifecycle.deployment import ChatRegions, Deployment, MeshedChatRegions
+from tests.integration.chat_lifecycle.deployment import ChatRegions, Deployment, MeshedChatRegions, embed_without_words
 from tests.integration.chat_lifecycle.scenario import Scenario
 
 
+@pytest.fixture
+def model():
+    with ScriptedModel() as server:
+        yield server
+
+
+@pytest.fixture
+def sections(model):
+    """No character is configured, so the endpoint serves only those that the scenario stores."""
+    with EmbeddingServer(embed_without_words) as embedder:
+        completions = {"upstream": "http://llm/v1", "model": "small"}
+        yield embedder.added_to({"api": {"timeout": "60s"}, "services": model.sections()["services"], "completions": completions})
+
+
 @pytest.fixture(params=["plain", pytest.param("strict_mtls", marks=pytest.mark.slow)])
-def run(request, tmp_path, monkeypatch):
+def run(request, tmp_path, monkeypatch, model, sections):
     send = Transport.once
 
     async def drive(regions, random, rounds):
@@ -24,7 +40,7 @@ def run(request, tmp_path, monkeypatch):
             return response
 
         monkeypatch.setattr(Transport, "once", send_and_check)
-        async with Deployment(regions, random) as deployment:
+        async with Deployment(regions, model, random) as deployment:
             await Scenario(deployment, random).run(rounds)
 
     def run(*agents, seed, rounds, server=None):
@@ -32,7 +48,7 @@ def run(request, tmp_path, monkeypatch):
         is_plain = request.param == "plain"
         network = PlainNetwork() if is_plain else StrictMtls(tmp_path)
         kind = ChatRegions if is_plain else MeshedChatRegions
-        with network, kind(tmp_path, *agents, network=network, server=server) as regions:
+        with network, kind(tmp_path, *agents, network=network, server=server, sections=sections) as regions:
             asyncio.run(drive(regions, random, int(os.environ.get("CHAT_ROUNDS", rounds))))
 
     return run
