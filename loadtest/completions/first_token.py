@@ -76,7 +76,7 @@ def main() -> None:
     parser.add_argument("--messages", type=int, default=10_000)
     parser.add_argument("--chats", type=int, nargs="+", default=[1, 20, 200], help="how many chats hold them; 0 for a new user")
     parser.add_argument("--turns", type=int, default=200)
-    parser.add_argument("--prefill-ms", type=float, default=20.0, help="the model's own delay, during which the question is stored")
+    parser.add_argument("--prefill-ms", type=float, default=20.0, help="the model's own delay")
     parser.add_argument("--interpreted", action="store_true", help="do not compile this checkout")
     args = parser.parse_args()
     texts = sentences()

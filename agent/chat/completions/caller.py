@@ -84,8 +84,8 @@ def identify(call: Call, token: VerifiedToken | None, request: CompletionRequest
 
 def _story(call: Call, request: CompletionRequest) -> str:
     story = _header(call, b"pilotfish-story") or request.model.partition("/")[2]
-    if len(story) > stories.NAME_LENGTH_MAX or "/" in story or not story.isprintable():
-        raise bad("story", story, f"at most {stories.NAME_LENGTH_MAX} printable characters without a slash")
+    if not stories.is_name(story):
+        raise bad("story", story, f"at most {stories.NAME_LENGTH_MAX} characters, without a slash or a control character")
     return story
 
 

@@ -111,4 +111,5 @@ API: Final = Api(
     ),
     error=Named("CompletionError", {"type": "object", "required": ["error"]}),
     errors=(400, 401, 403, 404, 413, 429, 502, 503),
+    path_parameters={"name": "The model, or the user whose keys are revoked"},
 )

@@ -1,5 +1,6 @@
 """A story is a group of a user's chats with a persona that remember only each other. Its conversations are named `USER/story:NAME/…`."""
 
+import re
 from typing import Annotated, Final, Literal
 
 from msgspec import Meta
@@ -8,11 +9,16 @@ NAME_LENGTH_MAX: Final = 40
 MEMORY_KEY: Final = "only_in_story"
 """A memory with a story's name under this key of its metadata is quoted only there."""
 _MARK: Final = "story:"
-
-StoryName = Annotated[str, Meta(max_length=NAME_LENGTH_MAX, pattern=r"^[^/\x00-\x1f\x7f]*$(?!\n)")]
+_NAME_PATTERN: Final = r"^[^/\x00-\x1f\x7f]*$(?!\n)"
 """No conversation's name can have a control character. Python's `$` alone would allow a final newline."""
+
+StoryName = Annotated[str, Meta(max_length=NAME_LENGTH_MAX, pattern=_NAME_PATTERN)]
 Reach = Literal["story", "all", "chat"]
 """Which of a user's chats a prompt may quote. The chats outside any story form one too."""
+
+
+def is_name(story: str) -> bool:
+    return len(story) <= NAME_LENGTH_MAX and re.match(_NAME_PATTERN, story) is not None
 
 
 def prefix(user: str, story: str) -> str:

@@ -3,6 +3,7 @@
 import json
 import secrets
 
+import httpx
 import openai
 import pytest
 
@@ -154,3 +155,14 @@ def test_a_character_in_use_answers_while_postgresql_is_down(model):
         server.kill()
         ann.say(transcript, "Are you there?", model="tove")
         assert model.request["messages"][0]["content"] == "You are Tove." and "mira" in listed(ann)
+
+
+def test_a_story_may_have_an_ideographic_space(agent, sidecar):
+    ann = User(agent, sidecar)
+    ann.say([], "It is snowing.", model="mira/冬\u3000話")
+    assert [chat.id for chat in ann.persona.conversations(user=ann.name)][0].startswith(f"{ann.name}/story:冬\u3000話/")
+
+
+def test_the_api_description_has_the_completions_routes(agent):
+    paths = httpx.get(f"http://{agent.addresses['api'][0]}/v1/openapi.json").json()["paths"]
+    assert {"/v1/chat/completions", "/v1/models/{name}", "/v1/api-keys/{name}"} <= paths.keys()
