@@ -6,7 +6,15 @@ from typing import Final
 from msgspec import Struct
 
 from agent.chat import rules
-from agent.chat.characters.model import NewCharacter, StoredCard, StoredCharacter, check_character_name, document_of, read_character
+from agent.chat.characters.model import (
+    NewCharacter,
+    StoredCard,
+    StoredCharacter,
+    check_character_name,
+    document_of,
+    persona_of,
+    read_character,
+)
 from agent.chat.personas.request_names import persona_name
 from agent.chat.turns.calls import PersonaCalls, RouteCaller
 from agent.documents.keys import check_name
@@ -51,10 +59,10 @@ def _read_card(data: bytes) -> StoredCard:
 async def _put(routes: RouteCaller, call: Call, new: NewCharacter) -> FoundCharacter:
     calls = _calls(routes, call)
     check_character_name(calls.persona)
-    document = document_of(calls.persona, _user_of(call))
+    user = _user_of(call)
     card = await asyncio.to_thread(_read_card, new.card) if new.card else None
-    character = StoredCharacter(card, new.prompt, new.model, new.remember, new.make_room)
-    await calls.call("documents.put", character, name=document)
+    character = StoredCharacter(card, new.prompt, new.model, new.remember, new.make_room, persona_of(calls.persona, user))
+    await calls.call("documents.put", character, name=document_of(calls.persona, user))
     return FoundCharacter(character)
 
 

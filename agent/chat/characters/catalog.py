@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 
 from msgspec import MsgspecError, Raw, Struct
 
-from agent.chat.characters.model import PRIVATE, SHARED, StoredCharacter, check_character_name, read_character
+from agent.chat.characters.model import PRIVATE, SHARED, check_character_name, persona_of, read_character
 from agent.chat.completions.config import CompletionsConfig
 from agent.chat.personas.stories import Reach
 from agent.chat.turns.begin import PATIENCE_SHARE
@@ -28,6 +28,7 @@ SHARED_NAMES_S: Final = 2.0
 
 class Character(NamedTuple):
     persona: str
+    """Holds its chats and memories."""
     model: str
     prompt: str
     card: Card
@@ -97,15 +98,16 @@ class Catalog:
 
     async def _read(self, persona: str, user: str) -> Character | None:
         calls = PersonaCalls(self._routes, persona, b"", self._timeout_s)
+        owners = [user, ""] if user else [""]
         try:
-            found = await asyncio.gather(*(read_character(calls, owner) for owner in dict.fromkeys([user, ""])))
+            found = await asyncio.gather(*(read_character(calls, owner) for owner in owners))
         except MsgspecError:  # written through the document API in another shape
             return None
-        stored: StoredCharacter | None = next(filter(None, found), None)
-        if stored is None:
-            return None
-        card = None if stored.card is None else Card(stored.card.name, stored.card.prompt, [], stored.card.lore)
-        return _character(self._config, persona, stored, card)
+        for owner, stored in zip(owners, found, strict=True):
+            if stored is not None:
+                card = None if stored.card is None else Card(stored.card.name, stored.card.prompt, [], stored.card.lore)
+                return _character(self._config, persona, stored, card)._replace(persona=persona_of(persona, owner))
+        return None
 
     def _remember(self, persona: str, user: str, character: Character | None) -> None:
         if (former := self._remembered.pop((persona, user), None)) is not None:

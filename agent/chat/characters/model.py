@@ -1,5 +1,6 @@
 """A character as it is requested and stored."""
 
+from hashlib import blake2b
 from typing import Annotated, Any, Final
 
 from msgspec import Meta, Struct
@@ -47,6 +48,8 @@ class StoredCharacter(Struct, frozen=True):
     model: str = ""
     remember: Reach = "story"
     make_room: bool = False
+    persona: str = ""
+    """Holds the character's chats and memories."""
 
 
 class _Document(Struct):
@@ -57,6 +60,11 @@ def check_character_name(persona: str) -> None:
     """Raises ApiError (400) for a name that is not served as a model."""
     if len(check_name("persona", persona)) > NAME_LENGTH_MAX:
         raise bad("persona", persona, f"at most {NAME_LENGTH_MAX} characters")
+
+
+def persona_of(name: str, user: str) -> str:
+    """A user's own character gets a persona of its own. Its bare name may be another user's ID, whose export and erasure would cover it."""
+    return f"{name}~{blake2b(user.encode(), digest_size=8).hexdigest()}" if user else name
 
 
 def document_of(persona: str, user: str) -> str:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from agent.chat.characters.model import persona_of
 from agent.chat.conversations.payloads import text_of
 from agent.chat.conversations.stored_message import StoredMessage
 from agent.chat.memory_page import model
@@ -102,11 +103,20 @@ class MemoryApi:
         self._catalog = catalog
         self._budget_bytes = budget_bytes
 
+    async def _persona(self, call: Call, user: str) -> str:
+        """The one behind the character's name. The chats of a user's own character outlast it."""
+        name = persona_name(call)
+        if character := await self._catalog.find(name, user):
+            return character.persona
+        own = PersonaCalls(self._routes, persona_of(name, user), b"", call.plan.timeout_s)
+        has_chats = await anext(_chats(own, f"{user}/"), None) is not None
+        return own.persona if has_chats or await _facts(own, user, 1) else name
+
     async def _authorize(self, call: Call) -> tuple[PersonaCalls, str]:
         """Returns the calls and the user. Raises ApiError (401) for a token that a revocation or an erasure has ended."""
         plan = call.plan
         user = check_name("user", plan.text("user"))
-        calls = PersonaCalls(self._routes, persona_name(call), plan.parameters.get(TOKEN_PARAMETER, b""), plan.timeout_s)
+        calls = PersonaCalls(self._routes, await self._persona(call, user), plan.parameters.get(TOKEN_PARAMETER, b""), plan.timeout_s)
         try:
             issued_at = float(plan.text(KEY_ISSUED_AT)) if KEY_ISSUED_AT in plan.parameters else None
         except ValueError:
@@ -128,7 +138,7 @@ class MemoryApi:
     async def recall(self, call: Call, asked: model.MemoryQuestion) -> model.Recollection:
         """For a persona that remembers only within a chat, it shows what any chat of the story could recall."""
         calls, user = await self._authorize(call)
-        character = await self._catalog.find(calls.persona, user)
+        character = await self._catalog.find(persona_name(call), user)
         reach: stories.Reach = "all" if character is not None and character.remembers == "all" else "story"
         query = ContextQuery(user, asked.question, self._budget_bytes, story=asked.story, remember=reach)
         context = await calls.query(Context, "context.gather", query)

@@ -328,6 +328,11 @@ class Scenario:
         await self.backend(chat).set_character(prompt=character.prompt, remember=character.remember, user=user)
         await self.check_character(chat.persona, user)
 
+    async def remove_character(self, chat, user):
+        await self.backend(chat).delete_character(user=user)
+        del self.characters[chat.persona, user]
+        await self.check_character(chat.persona, user)
+
     @operation(1)
     async def share_character(self, chat):
         await self.set_character(chat, None)
@@ -343,9 +348,7 @@ class Scenario:
     async def delete_character(self, chat):
         user = self.random.choice([None, chat.user])
         await self.set_character(chat, user)
-        await self.backend(chat).delete_character(user=user)
-        del self.characters[chat.persona, user]
-        await self.check_character(chat.persona, user)
+        await self.remove_character(chat, user)
         await self.complete(chat)
 
     # -- stories
@@ -372,16 +375,20 @@ class Scenario:
         return agent
 
     async def complete(self, chat):
-        """The model gets the user's own character before the shared one, and only what that character may recall."""
+        """The model gets the user's own character before the shared one, and only what that character may recall.
+
+        The scenario's chats are with the shared persona, so a user's own character recalls none of them.
+        """
         question = self.question(chat)
         body = {"model": f"{chat.persona}/{chat.story}".rstrip("/"), "messages": [{"role": "user", "content": question}]}
         agent = await self.caught_up_agent(chat.user)
         response = await self.deployment.request(agent, chat.user, "chat/completions", body, {"Pilotfish-Store": "false"})
-        character = self.characters.get((chat.persona, chat.user)) or self.characters.get((chat.persona, None))
+        own = self.characters.get((chat.persona, chat.user))
+        character = own or self.characters.get((chat.persona, None))
         assert response.status_code == (200 if character else 404)
         if character:
             model = self.deployment.model
-            recallable = self.recallable(chat, chat.story, character.remember)
+            recallable = set() if own else self.recallable(chat, chat.story, character.remember)
             assert model.request["messages"][0]["content"] == character.prompt
             assert recallable & words_in(question) <= words_in(model.recalled) <= recallable
 
@@ -397,6 +404,8 @@ class Scenario:
             assert recallable & words_in(question) <= quoted <= recallable
 
     async def change_memory(self, chat, action, body):
+        if (chat.persona, chat.user) in self.characters:  # the page would show its persona instead
+            await self.remove_character(chat, chat.user)
         agent = await self.caught_up_agent(chat.user)
         response = await self.deployment.request(agent, chat.user, f"memory/{chat.persona}/{action}", body)
         assert response.status_code == 200
@@ -455,8 +464,8 @@ class Scenario:
 
     @operation(1)
     async def erase(self, chat):
-        await self.set_character(chat, chat.user)
         await self.pin(chat)
+        await self.set_character(chat, chat.user)
         erasure = await self.deployment.client(chat.user).documents.erase(chat.user, wait_s=TIMEOUT_S)
         assert erasure.complete
         await self.sign_in(chat.user)

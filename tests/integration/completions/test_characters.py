@@ -76,6 +76,21 @@ def test_a_users_own_character_is_private_exported_and_erased(agent, sidecar, mo
     assert sidecar.persona("rex").character(user=ann.name) is None
 
 
+def test_a_user_whose_id_is_the_name_of_anothers_character_neither_exports_nor_erases_its_chats(agent, sidecar, model):
+    ann = user_of_any_character(agent, sidecar)
+    sidecar.persona("luna").set_character(prompt="You are Luna.", user=ann.name)
+    ann.say([], "My sister is Liv.", model="luna")
+    assert not sidecar.documents.export("luna").documents
+    assert sidecar.documents.erase("luna").complete
+    ann.say([], "Who is my sister?", model="luna")
+    assert "User: My sister is Liv." in model.recalled.replace(" (Ann)", "")
+    persona = sidecar.persona(sidecar.persona("luna").character(user=ann.name)["persona"])
+    assert [chat.message_count for chat in persona.conversations(user=ann.name)] == [2, 2]
+    assert "My sister is Liv." in str(sidecar.documents.export(ann.name))
+    assert sidecar.documents.erase(ann.name).complete
+    assert not list(persona.conversations(user=ann.name))
+
+
 def test_a_key_must_grant_a_character_and_be_valid_to_list_it(agent, sidecar):
     ann = User(agent, sidecar)
     sidecar.persona("tove").set_character(prompt="You are Tove.", user=ann.name)
@@ -160,7 +175,8 @@ def test_a_character_in_use_answers_while_postgresql_is_down(model):
 def test_a_story_may_have_an_ideographic_space(agent, sidecar):
     ann = User(agent, sidecar)
     ann.say([], "It is snowing.", model="mira/冬\u3000話")
-    assert [chat.id for chat in ann.persona.conversations(user=ann.name)][0].startswith(f"{ann.name}/story:冬\u3000話/")
+    (chat,) = ann.persona.conversations(user=ann.name)
+    assert chat.id.startswith(f"{ann.name}/story:冬\u3000話/")
 
 
 def test_the_api_description_has_the_completions_routes(agent):
