@@ -111,8 +111,8 @@ def grouped() -> Iterator[Group]:
 
 
 def _everybody_follows(change: Any) -> Any:
-    async def changed(op: str, key: str) -> Any:
-        return {**await change(op, key), "acknowledged": 3, "of": 3, "errors": {}}
+    async def changed(op: str, key: str, *, force: bool) -> Any:
+        return {**await change(op, key, force=force), "acknowledged": 3, "of": 3, "errors": {}}
 
     return changed
 
