@@ -106,6 +106,13 @@ def shared_opening(transcript: list[SentMessage], other: list[KeptMessage]) -> t
     return sent_greeting, list(range(greeting))
 
 
+def known_opening(transcript: list[SentMessage], stripped: list[SentMessage]) -> int:
+    """How many messages open a new chat, judging by a single one before the greeting that has lost lines of known scaffolding."""
+    opening = stripped[: max(newest_start(stripped) - 1, 0)]
+    is_single = len(opening) == 1 and opening[0].role == USER
+    return 1 if is_single and all(message.text != opening[0].text for message in transcript) else 0
+
+
 def _is_opening(messages: Sequence[SentMessage | KeptMessage]) -> bool:
     if len(messages) == 1:
         return messages[0].role == USER

@@ -164,6 +164,7 @@ class Recognition:
         """It inherits what the user's other chats have shown about their client."""
         inherited = {key: None for history in self._histories.values() for key in latest_notes(history).scaffolding}
         chat = await self._aligned(conversation, [], DEPTH_MARGIN, tuple(inherited | dict.fromkeys(self._placeholder)))
+        self.opening_length = scaffolding.known_opening(self.transcript.messages, chat.alignment.place.messages)
         for other, history in self._histories.items():
             length, places = scaffolding.shared_opening(chat.alignment.place.messages, history)
             self.opening_length = max(self.opening_length, length)
