@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 
 from msgspec import MsgspecError, Raw, Struct
 
-from agent.chat.characters.model import PRIVATE, SHARED, check_character_name, persona_of, read_character
+from agent.chat.characters.model import PRIVATE, SHARED, StoredCard, check_character_name, persona_of, read_character
 from agent.chat.completions.config import CompletionsConfig
 from agent.chat.personas.stories import Reach
 from agent.chat.turns.begin import PATIENCE_SHARE
@@ -50,10 +50,17 @@ def _character(config: CompletionsConfig, persona: str, settings: Any, card: Car
     return Character(persona, model, prompt, card or Card(persona, "", [], []), settings.make_room, settings.remember)
 
 
+def _card_of(stored: StoredCard | None) -> Card | None:
+    if stored is None:
+        return None
+    return Card(stored.name, stored.prompt, [], stored.lore)
+
+
 def load_character(config: CompletionsConfig, persona: str) -> Character:
     """One from the configuration. Raises OSError or CardError."""
     settings = config.personas[persona]
-    return _character(config, persona, settings, read_card(Path(settings.card).read_bytes()) if settings.card else None)
+    card = read_card(Path(settings.card).read_bytes()) if settings.card else None
+    return _character(config, persona, settings, card)
 
 
 class _Listed(Struct):
@@ -105,8 +112,8 @@ class Catalog:
             return None
         for owner, stored in zip(owners, found, strict=True):
             if stored is not None:
-                card = None if stored.card is None else Card(stored.card.name, stored.card.prompt, [], stored.card.lore)
-                return _character(self._config, persona, stored, card)._replace(persona=persona_of(persona, owner))
+                character = _character(self._config, persona, stored, _card_of(stored.card))
+                return character._replace(persona=persona_of(persona, owner))
         return None
 
     def _remember(self, persona: str, user: str, character: Character | None) -> None:

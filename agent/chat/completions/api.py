@@ -176,7 +176,8 @@ class CompletionsApi:
         character = await self._catalog.find(request.persona, caller.user)
         if character is None:
             raise _unknown_model(request.model)
-        calls = PersonaCalls(self._routes, character.persona, b"" if token is None else token.parameter, self._server.config.timeout)
+        token_parameter = b"" if token is None else token.parameter
+        calls = PersonaCalls(self._routes, character.persona, token_parameter, self._server.config.timeout)
         return Turn(calls, character, caller, request, self._budget_bytes)
 
     def _warn_if_unstored(self, turn: Turn) -> None:

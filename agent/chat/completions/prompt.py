@@ -135,7 +135,10 @@ def messages_for_model(request: CompletionRequest, system_prompt: str, recalled:
         sent = message.get("content")
         content = sent if message["role"] in INSTRUCTION_ROLES else _defused(sent)
         if recalled and place == question:
-            content = [{"type": "text", "text": recalled}, *content] if isinstance(content, list) else recalled + (content or "")
+            if isinstance(content, list):
+                content = [{"type": "text", "text": recalled}, *content]
+            else:
+                content = recalled + (content or "")
         messages.append(request.raw_messages[place] if content == sent else {**message, "content": content})
     return messages
 

@@ -57,7 +57,7 @@ CHANCE_MAX: Final = 0.0001
 USUAL_SHARE_MAX: Final = 0.25
 """If they fail more often than this, failures come in clumps, and no run is evidence."""
 OWN_FAILURES_MIN: Final = 3
-"""So many failures in one run, of an operation that succeeds on the other endpoints, are the endpoint's own fault."""
+"""An endpoint is at fault after this many consecutive failures of an operation that succeeds on the other endpoints."""
 STREAM_S: Final = 0.1
 """A response whose body lasts longer than this is a stream."""
 STREAM_SCORE_MAX: Final = 8
