@@ -79,7 +79,7 @@ def identify(call: Call, token: VerifiedToken | None, request: CompletionRequest
         raise bad("user", user, f"at most {USER_LENGTH_MAX} printable characters, without a slash, other than the persona's name")
     story = _story(call, request)
     keeps_history = bool(_header(call, b"x-openwebui-chat-id"))
-    return Caller(user, token, _named_conversation(call, user, story), _wants_storage(call, request), story, keeps_history)
+    return Caller(user, token, _named_conversation(call, user, story), _wants_storage(call), story, keeps_history)
 
 
 def _story(call: Call, request: CompletionRequest) -> str:
@@ -89,16 +89,14 @@ def _story(call: Call, request: CompletionRequest) -> str:
     return story
 
 
-def _wants_storage(call: Call, request: CompletionRequest) -> bool | None:
-    """Open WebUI sends its tasks under their chat's ID, where one would pass for an edit of the first message."""
+def _wants_storage(call: Call) -> bool | None:
     store = _header(call, b"pilotfish-store").lower()
     if store not in ("", "true", "false"):
         raise bad("Pilotfish-Store", store, "true or false")
     if store:
         return store == "true"
     chat = _header(call, b"x-openwebui-chat-id")
-    is_task = bool(chat) and request.is_lone_message and not request.is_streamed
-    return False if is_task or chat.startswith(_TEMPORARY_CHATS) else None
+    return False if chat.startswith(_TEMPORARY_CHATS) else None
 
 
 def _named_conversation(call: Call, user: str, story: str) -> str:

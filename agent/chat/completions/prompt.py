@@ -13,7 +13,7 @@ from agent.chat.completions.block_tags import without_block_tags
 from agent.chat.completions.request import CompletionRequest
 from agent.chat.search.context_model import Passage
 from agent.chat.transcripts.messages import ASSISTANT, USER
-from agent.chat.transcripts.prompts import INSTRUCTION_ROLES
+from agent.chat.transcripts.roles import INSTRUCTION_ROLES, may_hold_question
 
 BYTES_PER_TOKEN: Final = 4
 KEPT_MESSAGES_MIN: Final = 4
@@ -59,6 +59,8 @@ def quote_passage(passage: Passage, user: str, persona: str) -> Quote:
     speaker = {user: "User", persona: "You"}.get(passage.author, "Other")
     if name := _NOT_IN_NAME.sub(" ", passage.author_name[:NAME_LENGTH_MAX]).strip():
         speaker += f" ({name})"
+    if passage.has_document:
+        speaker += ", sharing a document"
     source = f"{passage.conversation}#{passage.id}"
     return Quote(section, (passage.time, passage.order), source, passage.content, _line(f"{speaker}:", passage.content))
 
@@ -128,12 +130,13 @@ def shown_places(request: CompletionRequest, dropped: int) -> list[int]:
 def messages_for_model(request: CompletionRequest, system_prompt: str, recalled: str, dropped: int) -> list[Any]:
     """A message that needs no change stays as the client encoded it."""
     places = shown_places(request, dropped)
-    question = next((place for place in reversed(places) if request.messages[place]["role"] == USER), None)
+    question = next((place for place in reversed(places) if may_hold_question(request.messages[place])), None)
     messages: list[Any] = [{"role": "system", "content": system_prompt}] if system_prompt else []
     for place in places:
         message = request.messages[place]
         sent = message.get("content")
-        content = sent if message["role"] in INSTRUCTION_ROLES else _defused(sent)
+        is_instruction = message["role"] in INSTRUCTION_ROLES and not may_hold_question(message)
+        content = sent if is_instruction else _defused(sent)
         if recalled and place == question:
             if isinstance(content, list):
                 content = [{"type": "text", "text": recalled}, *content]

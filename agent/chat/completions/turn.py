@@ -90,6 +90,7 @@ class Turn:
             dry_run=dry_run,
             dropped=self.dropped,
             keeps_history=self.caller.keeps_history,
+            may_be_task=self.caller.keeps_history and self.request.is_lone_message and not self.request.is_streamed,
             character=self.character.card.name,
             api_key_issued_at=token.issued_at if token is not None and token.grant.api_key else None,
         )

@@ -9,16 +9,25 @@ from agent.core.crdt.entries import Entry
 
 KEY: Final = "recalled_branches"
 _PREFIX: Final = "branch:"
+Transcripts = dict[str, dict[str, int]]
+"""By the branch on which a client's transcript ends: the branches that it follows, each with the stamp of its last message there."""
 
 
-def as_patch(stamps: dict[str, int]) -> dict[str, object]:
-    """A merge patch for the metadata. Each branch counts up to its stamp, and 0 removes it."""
-    return {KEY: {_PREFIX + branch: f"{stamp:016x}" if stamp else None for branch, stamp in stamps.items()}}
+def as_patch(transcripts: Transcripts) -> dict[str, object]:
+    """A merge patch for the metadata. A transcript without branches is removed."""
+    return {KEY: {_PREFIX + name: _encode(stamps) or None for name, stamps in transcripts.items()}}
+
+
+def _encode(stamps: dict[str, int]) -> str:
+    return " ".join(f"{stamp:016x}:{branch}" for branch, stamp in stamps.items())
 
 
 def includes(document: Document, entries: list[Entry]) -> bool:
     metadata = conversation.metadata(document)
     named = metadata.get(KEY) if isinstance(metadata, dict) else None
+    if not isinstance(named, dict):
+        return False
     first = min(entries, key=Entry.order)
-    end = named.get(_PREFIX + branches.branch_of(first)) if isinstance(named, dict) else None
-    return isinstance(end, str) and f"{first.stamp:016x}" <= end
+    own_branch = branches.branch_of(first)
+    ends = (end.partition(":") for transcript in named.values() for end in str(transcript).split())
+    return any(branch == own_branch and f"{first.stamp:016x}" <= stamp for stamp, _, branch in ends)

@@ -49,6 +49,8 @@ class Passage(Struct, frozen=True):
     order: int
     """Sorts like its conversation."""
     author_name: str = ""
+    has_document: bool = False
+    """The message seems to start with an attached file, so these may not be its author's own words."""
 
 
 class SimilarChat(Struct, frozen=True):

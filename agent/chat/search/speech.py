@@ -1,9 +1,23 @@
 """Decides what a prompt may quote of a stored message: only what its author has said."""
 
+from typing import Final
+
 from agent.chat.conversations.stored_message import merge_versions
 from agent.chat.search.context_model import Passage
 from agent.chat.search.fingerprints import without_reasoning
 from agent.core.crdt.entries import Entry
+
+FILE_LENGTH_MIN: Final = 100
+TYPED_LENGTH_MAX: Final = 4000
+
+
+def _may_have_document(text: str) -> bool:
+    """Some clients put a file's text before a message, with only a blank line between. The file's last line break makes that two.
+
+    The user may also have written all of it, so it stays in the message, and a quote only says that it may not be their own words.
+    """
+    text = text.strip()
+    return text.rfind("\n\n\n") >= max(FILE_LENGTH_MIN, len(text) // 2) or text.rfind("\n\n") > TYPED_LENGTH_MAX
 
 
 def passage_of(conversation: str, versions: list[Entry]) -> Passage | None:
@@ -17,4 +31,5 @@ def passage_of(conversation: str, versions: list[Entry]) -> Passage | None:
     content = message.content if is_users else without_reasoning(message.content)
     if not content.strip():
         return None
-    return Passage(conversation, message.id, message.author, content, message.time, order, message.author_name or "")
+    has_document = is_users and _may_have_document(content)
+    return Passage(conversation, message.id, message.author, content, message.time, order, message.author_name or "", has_document)

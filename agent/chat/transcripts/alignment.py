@@ -4,7 +4,7 @@ A transcript is a prompt, not a record: clients add instructions and examples, a
 take the place of a rule for each client. `continuation.py` applies the first two, and `differences.py` the fourth.
 
 1. **The newest message is always stored.** What follows the last reply is compared only with what follows that reply in the stored chat.
-   If it is the same, the user wants another reply. Otherwise it is new.
+   If it is the same, the user wants another reply. Otherwise it is new. If only instructions follow, see `closings.py`.
 2. **Generated replies are the anchors.** No client can make one up, so one that comes back, even trimmed or labelled, names the chat
    and the place in it. Greetings and examples do not, since many chats share them.
 3. **Speech comes back in its place, and scaffolding moves.** The next request therefore confirms a turn. A line that has moved is removed
@@ -16,14 +16,16 @@ take the place of a rule for each client. `continuation.py` applies the first tw
 """
 
 from functools import partial
+from itertools import takewhile
 from typing import Final, NamedTuple
 
 from agent.chat.search.context_model import ALIGNED_MESSAGES
-from agent.chat.transcripts import older_part, scaffolding
+from agent.chat.transcripts import closings, older_part, scaffolding
+from agent.chat.transcripts.closings import Purpose
 from agent.chat.transcripts.continuation import Continuation
 from agent.chat.transcripts.differences import Differences, Rewrite
-from agent.chat.transcripts.messages import ClientNotes, KeptMessage, SentMessage, latest_notes, newest_start
-from agent.chat.transcripts.wording import LABEL, key_of, line_key
+from agent.chat.transcripts.messages import ASSISTANT, ClientNotes, KeptMessage, SentMessage, latest_notes, newest_start
+from agent.chat.transcripts.wording import LABEL, key_of, line_key, without_label
 
 SCAFFOLDING_LINES_MAX: Final = 200
 MOVED_LINES_MAX: Final = 8
@@ -40,6 +42,8 @@ class Transcript(NamedTuple):
     instructions: str = ""
     """The text of its system messages."""
     keeps_history: bool = False
+    closing: tuple[str, ...] = ()
+    """The lines of the instructions after the last reply."""
 
 
 class Alignment:
@@ -75,7 +79,34 @@ class Alignment:
         older = older_part.summarize(self.place.messages)
         if older and self._transcript.compared > ALIGNED_MESSAGES and (self._differences.unconfirmed or any(omitted.values())):
             older = older_part.UNSETTLED
-        return ClientNotes(self._scaffolding[-SCAFFOLDING_LINES_MAX:], unconfirmed, omitted, resends, self._transcript.speaker, older)
+        known = self._scaffolding[-SCAFFOLDING_LINES_MAX:]
+        return ClientNotes(known, unconfirmed, omitted, resends, self._transcript.speaker, older, self._closing_keys())
+
+    def purpose(self) -> Purpose:
+        """What the request asks of the model. A reply that is mistaken for a task's is stored when it comes back."""
+        place = self.place
+        if place.messages[-1].role != ASSISTANT:
+            return Purpose.TASK if self._follows_closing() else Purpose.REPLY
+        closing = list(self._transcript.closing)
+        if not closing and self._transcript.prefill:
+            return Purpose.REPLY
+        may_be_moved_speech = not closing and self._scaffolding != self._latest.scaffolding
+        if may_be_moved_speech or not place.anchors:
+            return Purpose.TASK
+        usual = {key for kept in place.history for key in kept.notes.closing}
+        purpose = closings.purpose_of(closing, usual.union(self._scaffolding))
+        can_extend = not place.added and place.last is not None and not place.last.is_set_aside
+        return Purpose.TASK if purpose is Purpose.EXTENSION and not can_extend else purpose
+
+    def extended_text(self) -> str:
+        """The part of the last reply that the client has kept, for `Purpose.EXTENSION`."""
+        assert self.place.last is not None
+        stored = self.place.last.text
+        sent = self.place.messages[-1].text
+        shown = next(text for text in (sent, without_label(sent), stored) if text in stored)
+        versions = [str(one.content) for one in self.place.last.message.versions()]
+        omits_opening_tag = any("</think>" in text and "<think>" not in text for text in versions)
+        return shown.rstrip() + (" <think>" if omits_opening_tag else " ")  # or all before the closing tag would pass for reasoning
 
     def unquotable_ids(self, dropped: int = 0) -> set[str]:
         """The stored messages that this prompt must not recall: it has them, or the client has replaced or deleted them.
@@ -85,6 +116,27 @@ class Alignment:
         shown = {message_id for message_id, index in self._differences.shown.items() if index >= dropped}
         changed = [switch.kept for switch in self.switches] + [rewrite.kept for rewrite in self.rewrites]
         return shown | {kept.message.id for kept in self.place.abandoned + changed}
+
+    # -- principle 1
+
+    def _newest_keys(self) -> list[int]:
+        """Of the lines after the last reply, with their scaffolding."""
+        messages = self._transcript.messages
+        return [line_key(line) for message in messages[newest_start(messages) :] for line in message.lines]
+
+    def _closing_keys(self) -> list[int]:
+        if not self.place.messages or self.place.messages[-1].role == ASSISTANT:
+            return self._latest.closing
+        last_first = takewhile(lambda key: key in self._scaffolding, reversed(self._newest_keys()))
+        keys = [*reversed(list(last_first)), *map(line_key, self._transcript.closing)]
+        return keys[-closings.LINES_MAX :]
+
+    def _follows_closing(self) -> bool:
+        """Whether all new text comes after the instruction that has always followed the user's message, where a client puts its tasks."""
+        if not self._latest.closing or len(self.place.added) != 1:
+            return False
+        leading = takewhile(lambda key: key in self._scaffolding, self._newest_keys())
+        return bool(self.place.anchors) and self._latest.closing[-1] in leading
 
     # -- principle 3
 

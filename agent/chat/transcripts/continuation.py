@@ -2,31 +2,17 @@
 
 from typing import Final
 
-from msgspec.structs import replace
-
-from agent.chat.transcripts import joined_messages, matching, older_part
+from agent.chat.transcripts import joined_messages, matching, older_part, roles
 from agent.chat.transcripts.matching import Match
 from agent.chat.transcripts.messages import ASSISTANT, USER, ClientNotes, KeptMessage, SentMessage, latest_notes, newest_start
-from agent.chat.transcripts.wording import DISTINCTIVE_LETTERS
 
 CONVINCING_MATCHES: Final = 3
 SHARED_OPENING_MAX: Final = 24
 """More common messages than this are no preset's opening."""
+EDITED_DEPTH_MAX: Final = 4
+"""A user who goes back by more messages than this may have branched the chat."""
 STRONG_SHARE: Final = 0.9
 BEFORE_START: Final = Match(-1, -1)
-
-
-def with_true_roles(messages: list[SentMessage], start: int, history: list[KeptMessage]) -> list[SentMessage]:
-    """In groups, some clients wrap the characters' replies in tags, and send them in the user's role."""
-    wrapped = [index for index in range(start, len(messages)) if messages[index].role == USER and messages[index].text.startswith("<")]
-    if not wrapped:
-        return messages
-    replies = {kept.wording.letters for kept in history if kept.is_generated and len(kept.wording.letters) >= DISTINCTIVE_LETTERS // 2}
-    corrected = list(messages)
-    for index in wrapped:
-        if messages[index].wording.letters in replies:
-            corrected[index] = replace(messages[index], role=ASSISTANT, payload=None)
-    return corrected
 
 
 class Continuation:
@@ -40,7 +26,7 @@ class Continuation:
         self, messages: list[SentMessage], history: list[KeptMessage], compared: int, *, is_whole: bool, is_named: bool, keeps_history: bool
     ) -> None:
         messages = joined_messages.separate(messages, max(len(messages) - compared, 0), history)
-        messages = self.messages = with_true_roles(messages, max(len(messages) - compared, 0), history)
+        messages = self.messages = roles.with_stored_roles(messages, max(len(messages) - compared, 0), history)
         self.history = history
         self.is_whole = is_whole
         self.is_named = is_named
@@ -84,8 +70,9 @@ class Continuation:
     def _restarts_named_chat(self) -> bool:
         """Whether a request without any generated reply goes back in its chat. A bot that sends only the newest message does not."""
         place = self.matches[-1].kept + 1 if self.matches else 0
-        later = [kept for kept in self.history[place:] if not kept.is_set_aside]
         index = self.matches[-1].sent + 1 if self.matches else 0
+        resent = {sent.identity for sent in self.messages[index : index + 1]}
+        later = [kept for kept in self.history[place:] if not kept.is_set_aside or kept.identity in resent]
         if not later or index == len(self.messages):
             return bool(self.matches)
         if not any(kept.is_generated for kept in later) and any(match.is_distinctive for match in self.matches):
@@ -96,6 +83,8 @@ class Continuation:
         is_only_turn = sum(kept.is_generated for kept in later) <= 1
         if later[0].has(sent):
             return is_only_turn or self.latest.resends
+        if self._keeps_history and is_only_turn and sent.wording.is_excerpt_of(later[0].wording):  # a task about it came first
+            return True
         if sent.role == ASSISTANT and is_only_turn and any(self.history[match.kept].role == USER for match in self.matches):
             return True
         starts_alike = bool(self.matches) and self.matches[-1].share >= STRONG_SHARE and len(self.messages) - index <= CONVINCING_MATCHES
@@ -128,8 +117,8 @@ class Continuation:
     def _abandons_adopted_turn(self) -> bool:
         """Chats with the same examples part at the greeting or the first message. An edit in a chat from elsewhere parts earlier."""
         first_reply = next((index for index, kept in enumerate(self.abandoned) if kept.is_generated), len(self.abandoned))
-        roles = [kept.role for kept in self.abandoned[:first_reply]]
-        return USER in roles and ASSISTANT in roles[roles.index(USER) :]
+        sides = [kept.role for kept in self.abandoned[:first_reply]]
+        return USER in sides and ASSISTANT in sides[sides.index(USER) :]
 
     def _has_all_questions(self, matches: list[Match]) -> bool:
         """Whether the chat has had one turn at most, and the transcript repeats it."""
@@ -146,6 +135,17 @@ class Continuation:
         """Whether messages that have not been compared differ from those of the previous request."""
         is_cut = bool(self.start) or not self.is_whole
         return is_cut and bool(self.anchors) and older_part.has_changed(self.messages[: self.anchors[-1].sent], self.previous.older)
+
+    @property
+    def is_far_back(self) -> bool:
+        return len(self.abandoned) > EDITED_DEPTH_MAX and self.last is not None
+
+    def may_keep_original(self) -> bool:
+        """Whether the client may still have the abandoned messages, as another chat. A header or a corrected message shows an edit."""
+        if self.is_named or not self.is_far_back:
+            return False
+        replaced = self.abandoned[0]
+        return not any(sent.wording.resembles(replaced.wording) for sent in self.added[:1])
 
     @property
     def has_last_reply(self) -> bool:

@@ -94,6 +94,9 @@ class Differences:
         previous = self._place.previous.omitted
         if len(self._place.abandoned) > 1:  # the user has gone back, so the notes are not those of the previous request
             previous = {name: length for name, length in previous.items() if length == omissions.TRIMMED}
+        if self._place.newest == len(self._messages):  # without a new message, a client's window need not have moved
+            self.omitted = replaced | previous
+            return
         verdict = omissions.judge(stretches, previous)
         self.omitted = replaced | verdict.notes
         self.rewrites += [Rewrite(kept, "", is_deletion=True) for kept in verdict.deleted if not self._is_quoted(kept)]

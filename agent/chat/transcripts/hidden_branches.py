@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from agent.chat.conversations import branches
 from agent.chat.conversations.conversation_model import at_position
+from agent.chat.conversations.recalled_branches import Transcripts
 from agent.chat.conversations.stored_message import Alternative, StoredMessage
 
 
@@ -23,12 +24,12 @@ class Selection(NamedTuple):
 def path_to(log: list[Placed]) -> tuple[list[StoredMessage], list[Selection]]:
     """The history that ends with the last of these messages of all branches, and the selections that show it. Both are oldest first."""
     *earlier, target = log
-    branch = target.message.branch or branches.TRUNK
+    branch = branch_of(target.message)
     history = [target.message]
     selections = []
     for placed in reversed(earlier):
         message = placed.message
-        own_branch = message.branch or branches.TRUNK
+        own_branch = branch_of(message)
         if (version := _version_leading_to(placed, branch)) is not None:
             history.append(message.selecting(version))
             selections.append(Selection(message.id, version.id))
@@ -41,20 +42,21 @@ def path_to(log: list[Placed]) -> tuple[list[StoredMessage], list[Selection]]:
 def _version_leading_to(placed: Placed, branch: str) -> Alternative | None:
     if not branches.has_branches(placed.message) or (place := at_position(placed.position)) is None:
         return None
-    entry = replace(place, value=encode({"branch": placed.message.branch or branches.TRUNK}))
+    entry = replace(place, value=encode({"branch": branch_of(placed.message)}))
     for version in placed.message.versions():
         if [fork.branch for fork in branches.continuation_of(entry, version)[:1]] == [branch]:
             return version
     return None
 
 
-def still_in_use(left: list[Placed], shown: list[StoredMessage]) -> dict[str, int]:
-    """The branches of the history that the client is leaving, each with the stamp of its last message, and 0 for the one it returns to.
-
-    A client that cannot name its chats can only return to a transcript by keeping it as a chat of its own. So it has both, and both count.
-    """
+def still_in_use(left: list[Placed]) -> Transcripts:
+    """Describes the messages that leave the selected history, for a client that keeps them as a chat of its own."""
     stamps = {}
     for placed in left:
         if (place := at_position(placed.position)) is not None:
-            stamps[placed.message.branch or branches.TRUNK] = place.stamp
-    return stamps | {shown[-1].branch or branches.TRUNK: 0}
+            stamps[branch_of(placed.message)] = place.stamp
+    return {branch_of(left[-1].message): stamps} if left else {}
+
+
+def branch_of(message: StoredMessage) -> str:
+    return message.branch or branches.TRUNK

@@ -36,6 +36,8 @@ class ClientNotes(Struct, frozen=True, omit_defaults=True):
     """The persona's label in a prompt that is one message."""
     older: list[int] = []
     """Summarizes the messages that were too old to compare. See `older_part.py`."""
+    closing: list[int] = []
+    """The lines that followed the user's message. See `closings.py`."""
 
 
 class Identity(NamedTuple):
@@ -63,6 +65,8 @@ class SentMessage(Struct, frozen=True, array_like=True, dict=True):
     """The message as it was sent, if it has more than a role and this text."""
     instruction_before: int = 0
     """The key of the system message that directly precedes it, or 0."""
+    is_role_guessed: bool = False
+    """See `roles.py`."""
 
     @cached_property
     def identity(self) -> Identity:

@@ -4,16 +4,13 @@ from typing import Any, Final, NamedTuple
 
 from msgspec.json import encode
 
-from agent.chat.conversations.payloads import PAYLOAD_BYTES_MAX, text_of
-from agent.chat.transcripts import scaffolding
+from agent.chat.conversations.payloads import PAYLOAD_BYTES_MAX
+from agent.chat.transcripts import closings, roles, scaffolding
 from agent.chat.transcripts.messages import ASSISTANT, USER, SentMessage, newest_start
 from agent.chat.transcripts.single_prompt import SinglePrompt
 from agent.chat.transcripts.wording import key_of
 from agent.runtime.api.errors import bad
 
-INSTRUCTION_ROLES: Final = ("system", "developer")
-SYSTEM_LABEL: Final = "system: "
-"""Marks a system message for a model that has no such role."""
 QUERY_LENGTH_MAX: Final = 16_000
 SHORT_QUESTION_BYTES: Final = 16
 
@@ -29,6 +26,8 @@ class Prompt(NamedTuple):
     """Set if its only message may hold a whole chat."""
     placeholder: list[int]
     """The keys of the lines of a first turn that has been left out."""
+    closing: list[str]
+    """The lines of the instructions after the last reply."""
 
     @property
     def instruction(self) -> str:
@@ -76,24 +75,22 @@ def storable_payload(payload: dict[str, Any], text: str) -> dict[str, Any] | Non
 
 def read_prompt(payloads: list[dict[str, Any]]) -> Prompt:
     """The payloads have passed `check_messages`."""
-    prefill = None
-    if payloads and payloads[-1]["role"] == ASSISTANT:
-        prefill = text_of(payloads[-1])
-        payloads = payloads[:-1]
+    parts = roles.parts_of(payloads)
+    has_prefill = bool(parts) and parts[-1].role == ASSISTANT and not parts[-1].speaker
+    prefill = parts.pop().text if has_prefill else None
+    parts, closing = closings.split(parts)
     messages = []
     instructions = []
     instruction_before = 0
-    last_reply = max((place for place, payload in enumerate(payloads) if payload["role"] == ASSISTANT), default=-1)
-    for place, payload in enumerate(payloads):
-        text = text_of(payload)
-        if payload["role"] in INSTRUCTION_ROLES or (place < last_reply and text.startswith(SYSTEM_LABEL)):
-            instructions.append(text)
-            instruction_before = key_of(text) or 1
+    for part in parts:
+        if part.role in roles.INSTRUCTION_ROLES:
+            instructions.append(part.text)
+            instruction_before = key_of(part.text) or 1
             continue
-        if payload["role"] == USER:
-            text = scaffolding.without_documents(text)
-        messages.append(SentMessage(payload["role"], text, storable_payload(payload, text), instruction_before))
+        text = scaffolding.without_documents(part.text) if part.role == USER else part.text
+        payload = storable_payload(part.payload or {"role": part.role, "content": part.text}, text)
+        messages.append(SentMessage(part.role, text, payload, instruction_before, part.is_role_guessed))
         instruction_before = 0
     single = SinglePrompt(messages[0].text) if len(messages) == 1 and not instructions else None
     single = single if single is not None and single.has_speakers else None
-    return Prompt(scaffolding.without_opening(messages), instructions, prefill, single, scaffolding.placeholder_keys(messages))
+    return Prompt(scaffolding.without_opening(messages), instructions, prefill, single, scaffolding.placeholder_keys(messages), closing)

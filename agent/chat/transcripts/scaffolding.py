@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from agent.chat.transcripts.matching import Match
 from agent.chat.transcripts.messages import ASSISTANT, USER, KeptMessage, SentMessage, newest_start
-from agent.chat.transcripts.wording import DISTINCTIVE_LETTERS, letters_of, line_key, without_label
+from agent.chat.transcripts.wording import DISTINCTIVE_LETTERS, LABEL, letters_of, line_key, without_label
 
 EXAMPLES_MAX: Final = 100
 """A longer opening is taken for a chat that began before the agent saw it."""
@@ -70,6 +70,16 @@ def _is_placeholder(message: SentMessage) -> bool:
     text = message.text.strip()
     is_bracketed = text.startswith("[") and text.endswith("]")
     return message.role == USER and message.payload is None and (text in _PLACEHOLDERS or is_bracketed)
+
+
+def unlabelled_opening(transcript: list[SentMessage], prefill: str) -> int:
+    """1 if a new chat opens with a definition: the client puts a name before what either side says, but not before this message."""
+    if len(transcript) < 2 or transcript[0].role != USER or LABEL.match(transcript[0].text):
+        return 0
+    turns = transcript[1 : max(newest_start(transcript), 1) + 1]
+    names_persona = prefill.rstrip().endswith(":") or any(message.role == ASSISTANT for message in turns)
+    names_user = any(message.role == USER for message in turns)
+    return int(names_persona and names_user and all(LABEL.match(message.text) for message in turns))
 
 
 def _examples_end(transcript: list[SentMessage]) -> int:

@@ -5,10 +5,11 @@ Mistaking such a call for a message is repaired too, since the chat's next reque
 """
 
 import re
+from itertools import takewhile
 from typing import Final
 
 from agent.chat.transcripts.messages import ASSISTANT, USER, KeptMessage, SentMessage, newest_start
-from agent.chat.transcripts.wording import DISTINCTIVE_LETTERS, Wording
+from agent.chat.transcripts.wording import DISTINCTIVE_LETTERS, Wording, letters_of
 
 EDGE_LENGTH: Final = 1000
 """A task is stated at the start or the end of a message."""
@@ -23,13 +24,20 @@ _LABELLING: Final = re.compile(
 )
 _REWORKING: Final = re.compile(
     r"\b(?:summari[sz]e|summary of|rewrite|rephrase|enhance)\b[^.\n]{0,80}"
-    r"\b(?:conversation|chat|role-?play|story so far|(?:following|this|user's|my) (?:message|text))\b"
+    r"\b(?:conversation|chat|role[- ]?(?:play|story)|story so far|(?:following|this|user's|my) (?:message|text))\b"
     r"|^\W*(?:write your next reply from the point of view|continue (?:your|the) (?:last|following) (?:message|response))"
-    r"|^\W*(?:ignore (?:all )?previous instructions\W+(?:classify|summari[sz]e|describe)|pause (?:your|the) role-?play)"
-    r"|^\W*(?:in the next response i want you to provide|classify the |translate (?:the following|this) (?:text|message))"
+    r"|^\W*(?:ignore (?:all )?previous instructions\b|pause (?:your|the) role-?play)"
+    r"|^\W*(?:in the next response i want you to provide|classify the |translate (?:the following|this) (?:\w+ ){0,2}(?:text|message))"
     r"|^\W*(?:just )?(?:say|reply with|respond with) \W?(?:test|ok)\W*$",
     re.IGNORECASE,
 )
+_SUMMARY_WORD: Final = re.compile(
+    r"\bfasse\b.*\bzusammen\b|\brésumez?\b|\bresum[ae] (?:la|a|esta|nuestra|brevemente)\b|\briassumi\b"
+    r"|резюмируй|перескажи|总结|總結|要約|요약",
+    re.IGNORECASE,
+)
+_CHAT_WORD: Final = re.compile(r"gespräch|unterhaltung|conversa|диалог|разговор|бесед|对话|對話|会話|대화", re.IGNORECASE)
+_TEMPLATE: Final = re.compile(r"#+ Task:|Your task is |Query: |History:\n|You have been provided with |.{0,100}\ban? (?:\w+ )?emoji\b")
 _USER_LABEL: Final = re.compile(r"^\W{0,4}(?:user|human)\W{0,2}:", re.IGNORECASE | re.MULTILINE)
 _ASSISTANT_LABEL: Final = re.compile(r"^\W{0,4}(?:assistant|ai)\W{0,2}:", re.IGNORECASE | re.MULTILINE)
 
@@ -56,16 +64,42 @@ def is_labelling(messages: list[SentMessage], instruction: str) -> bool:
 
 
 def is_reworking(messages: list[SentMessage], instruction: str, *, is_named: bool) -> bool:
-    """Whether the request asks in English to summarize, rewrite, classify or continue, or tests the connection.
+    """Whether the request asks for a summary, or in English to rewrite, translate or classify, or tests the connection.
 
     A client that names its chat may never resend the message, so a lone message of its counts as speech.
     """
     start = newest_start(messages)
     if start == len(messages) or messages[start].role != USER or (is_named and not start):
         return False
-    if not start and _REWORKING.search(instruction.strip()[:EDGE_LENGTH].partition(". ")[0]):
+    if not start and _is_task_prompt(instruction):
         return True
-    return bool(_REWORKING.search(_first_paragraph(messages[start].text)))
+    return _states_reworking(_first_paragraph(messages[start].text))
+
+
+def _states_reworking(text: str) -> bool:
+    first_sentence = re.split(r"[.。\n]", text, maxsplit=1)[0]
+    return bool(_REWORKING.search(text) or (_SUMMARY_WORD.search(first_sentence) and _CHAT_WORD.search(first_sentence)))
+
+
+def _is_task_prompt(instruction: str) -> bool:
+    """A system prompt states its task first, or right after a sentence such as "You are a translator"."""
+    first, _, rest = instruction.strip()[:EDGE_LENGTH].partition(". ")
+    is_preamble = first.lower().startswith("ignore ")  # a character's prompt may start so too
+    return (not is_preamble and _states_reworking(first)) or bool(_REWORKING.match(rest))
+
+
+def is_first_message(sent: SentMessage, history: list[KeptMessage]) -> bool:
+    """Whether a lone message is speech, from a client that sends its tasks in the same way and under their chat's name.
+
+    In a chat that has begun, only a repetition or a correction of the first message is. A task would wrap that in a template.
+    """
+    if _TEMPLATE.match(sent.text):
+        return False
+    first_turn = takewhile(lambda kept: not kept.is_generated, history)
+    questions = [kept for kept in first_turn if kept.role == USER]
+    if not history or any(sent.letters in letters_of(kept.text) for kept in questions):
+        return True
+    return any(sent.wording.resembles(kept.wording) and letters_of(kept.text) not in sent.letters for kept in questions)
 
 
 def quotes_chat(messages: list[SentMessage], history: list[KeptMessage]) -> bool:
@@ -73,7 +107,12 @@ def quotes_chat(messages: list[SentMessage], history: list[KeptMessage]) -> bool
     if not messages or messages[-1].role != USER:
         return False
     newest = messages[-1].wording
-    quoted = [kept for kept in history[-QUOTED_MESSAGES_MAX:] + history[:2] if _is_quoted(kept.wording, newest)]
+    searched = history[-QUOTED_MESSAGES_MAX:] + history[:2]
+    is_excerpt = any(kept.role == ASSISTANT and newest.letters in kept.wording.letters for kept in searched)
+    is_repeated = any(kept.role == USER and newest.letters in kept.wording.letters for kept in searched)
+    if len(messages) == 1 and is_excerpt and not is_repeated and len(newest.letters) >= DISTINCTIVE_LETTERS:
+        return True
+    quoted = [kept for kept in searched if _is_quoted(kept.wording, newest)]
     replies = [kept.wording.letters for kept in quoted if kept.is_generated]
     has_both_sides = {USER, ASSISTANT} <= {kept.role for kept in quoted}
     return bool(replies) and (has_both_sides or newest.letters in replies or max(map(len, replies)) >= DISTINCTIVE_LETTERS)

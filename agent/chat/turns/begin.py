@@ -4,6 +4,7 @@ import asyncio
 import time
 from collections.abc import Awaitable
 from typing import Final, TypeVar
+from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
 
@@ -11,6 +12,7 @@ from agent.chat.personas.model import CONTENT_LENGTH_MAX, ImportedMessage, Messa
 from agent.chat.search.context_model import TRANSCRIPT_MESSAGES_MAX, Context, ContextQuery, Passage
 from agent.chat.search.fingerprints import fingerprint
 from agent.chat.transcripts import side_calls
+from agent.chat.transcripts.closings import Purpose
 from agent.chat.transcripts.messages import ASSISTANT
 from agent.chat.transcripts.prompts import Prompt, check_messages, read_prompt
 from agent.chat.transcripts.wording import lines_of
@@ -25,6 +27,8 @@ PATIENCE_SHARE: Final = 0.4
 """Of the request's timeout: how long it waits for its reads, and then for its writes."""
 INLINE_MESSAGES_MAX: Final = 500
 """A longer prompt is read on a thread."""
+_IN_FLIGHT: Final[WeakValueDictionary[tuple[str, ...], asyncio.Lock]] = WeakValueDictionary()
+"""Copies of a request begin one after the other, so that the second finds the chat that the first has opened."""
 
 
 class _StorageError(Exception):
@@ -107,6 +111,16 @@ class _Beginning:
         if not prompt.messages:
             await self._patiently(self._context(ContextQuery(request.user)))
             return
+        key = (self._calls.persona, request.user, request.story, request.conversation, prompt.messages[-1].text)
+        lock = _IN_FLIGHT.setdefault(key, asyncio.Lock())
+        await self._patiently(lock.acquire())
+        try:
+            await self._align(prompt)
+        finally:
+            lock.release()
+
+    async def _align(self, prompt: Prompt) -> None:
+        request = self._request
         recognition = Recognition(self._calls, request, prompt)
         chat, context = await self._patiently(self._recall(prompt, recognition))
         messages = chat.alignment.place.messages
@@ -114,9 +128,7 @@ class _Beginning:
         if not messages or (may_guess and (side_calls.is_labelling(messages, prompt.instruction) or recognition.quotes_a_chat(chat))):
             return
         self.start = replace(self.start, context=self._quotable(context, prompt, chat), query=prompt.query())
-        is_aside = prompt.prefill is None and messages[-1].role == ASSISTANT
-        is_reworking = side_calls.is_reworking(messages, prompt.instruction, is_named=bool(request.conversation))
-        if request.store == "never" or (may_guess and (is_aside or is_reworking)):
+        if request.store == "never" or (may_guess and self._is_task(prompt, chat)):
             await self._store_earlier_replies(recognition, chat)
             return
         if request.dry_run:
@@ -124,8 +136,15 @@ class _Beginning:
             return
         await self._store(chat.conversation, writer.ChatWriter(self._calls, request, recognition, chat).store())
 
+    def _is_task(self, prompt: Prompt, chat: Chat) -> bool:
+        place = chat.alignment.place
+        if self._request.may_be_task and not side_calls.is_first_message(place.messages[-1], place.history):
+            return True
+        is_reworking = side_calls.is_reworking(place.messages, prompt.instruction, is_named=place.is_named)
+        return is_reworking or chat.alignment.purpose() is Purpose.TASK
+
     async def _store_earlier_replies(self, recognition: Recognition, chat: Chat) -> None:
-        """In a group, each further speaker's call has only an instruction after the last reply, and may be followed by many more."""
+        """A group's calls pass for tasks if their instruction is unknown, and many of them may follow each other."""
         place = chat.alignment.place
         is_confirmed = place.anchors and place.added and not place.abandoned and all(sent.role == ASSISTANT for sent in place.added)
         if is_confirmed and not (chat.selections or self._request.dry_run or self._request.store == "never"):

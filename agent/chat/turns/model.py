@@ -38,6 +38,8 @@ class TurnRequest(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults
     """How many of the first `messages` the model will not see, so that they can be recalled."""
     keeps_history: bool = False
     """The client stores its chats, so one that starts again has been edited. A bot may instead have lost its history."""
+    may_be_task: bool = False
+    """The client sends its background calls like this lone message, which therefore counts only as the first of its chat."""
     character: str = ""
     """The name by which a prompt may label the persona's turns."""
     api_key_issued_at: float | None = None

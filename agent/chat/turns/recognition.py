@@ -5,6 +5,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, NamedTuple, TypeVar
 
+from agent.chat.conversations.recalled_branches import Transcripts
 from agent.chat.conversations.stored_message import StoredMessage
 from agent.chat.personas.stories import story_of
 from agent.chat.search.context_model import ALIGNED_MESSAGES, SimilarChat
@@ -32,8 +33,8 @@ class Chat(NamedTuple):
     """How many of its latest messages are compared."""
     selections: tuple[Selection, ...] = ()
     """They lead to the branch that the alignment is about."""
-    also_recalled: dict[str, int] | None = None
-    """Changes to the conversation's `RECALLED_BRANCHES`, where 0 removes a branch."""
+    also_recalled: Transcripts | None = None
+    """Changes to the conversation's recalled branches."""
 
 
 class Recognition:
@@ -41,7 +42,11 @@ class Recognition:
 
     def __init__(self, calls: PersonaCalls, request: TurnRequest, prompt: Prompt) -> None:
         self.transcript = Transcript(
-            prompt.messages, prompt.prefill or "", instructions="\n".join(prompt.instructions), keeps_history=request.keeps_history
+            prompt.messages,
+            prompt.prefill or "",
+            instructions="\n".join(prompt.instructions),
+            keeps_history=request.keeps_history,
+            closing=tuple(prompt.closing),
         )
         self.opening_length = 0
         """How many of the first messages of a new chat are scaffolding."""
@@ -149,8 +154,12 @@ class Recognition:
         is_better = bool(chat.alignment.place.anchors) and chat.alignment.place.fit() > shown.alignment.place.fit()
         if not is_better:
             return None
-        left = [placed for placed in log if placed.message.id in shown_ids]
-        also_recalled = None if self._request.conversation else hidden_branches.still_in_use(left, history)
+        if self._request.conversation:
+            return chat._replace(selections=tuple(selections))
+        # A client without a header can only return to a transcript that it has kept as a chat of its own. So it has both.
+        left_ids = shown_ids - {message.id for message in history}
+        also_recalled = hidden_branches.still_in_use([placed for placed in log if placed.message.id in left_ids])
+        also_recalled[hidden_branches.branch_of(history[-1])] = {}
         return chat._replace(selections=tuple(selections), also_recalled=also_recalled)
 
     async def _with_older_part(self, chat: Chat) -> Chat:
@@ -164,7 +173,10 @@ class Recognition:
         """It inherits what the user's other chats have shown about their client."""
         inherited = {key: None for history in self._histories.values() for key in latest_notes(history).scaffolding}
         chat = await self._aligned(conversation, [], DEPTH_MARGIN, tuple(inherited | dict.fromkeys(self._placeholder)))
-        self.opening_length = scaffolding.known_opening(self.transcript.messages, chat.alignment.place.messages)
+        self.opening_length = max(
+            scaffolding.known_opening(self.transcript.messages, chat.alignment.place.messages),
+            scaffolding.unlabelled_opening(chat.alignment.place.messages, self.transcript.prefill),
+        )
         for other, history in self._histories.items():
             length, places = scaffolding.shared_opening(chat.alignment.place.messages, history)
             self.opening_length = max(self.opening_length, length)

@@ -12,16 +12,17 @@ from agent.chat.conversations import recalled_branches
 from agent.chat.conversations.conversation_model import ALTERNATIVES_MAX
 from agent.chat.conversations.stored_message import StoredMessage
 from agent.chat.personas.model import IMPORT_MESSAGES_MAX, ConversationEdit, ImportedMessage, MessageEdit, MessageImport, NewMessage
+from agent.chat.transcripts import hidden_branches
+from agent.chat.transcripts.closings import Purpose
 from agent.chat.transcripts.differences import Rewrite, Switch
 from agent.chat.transcripts.messages import ASSISTANT, GENERATED_BY, NOTES, USER, KeptMessage, SentMessage
 from agent.chat.turns.calls import PersonaCalls
 from agent.chat.turns.model import OpenReply, TurnRequest
-from agent.chat.turns.recognition import Chat, Recognition
+from agent.chat.turns.recognition import DEPTH_MAX, Chat, Recognition
 from agent.runtime.api.errors import ApiError
 
 CHANGES_MAX: Final = 64
 """To earlier messages, per request. The next one goes on."""
-EDITED_DEPTH_MAX: Final = 4
 BATCH_BYTES_MAX: Final = 1024 * 1024
 TITLE_LENGTH: Final = 60
 NAME_LENGTH_MAX: Final = 200
@@ -95,17 +96,36 @@ class ChatWriter:
         """Another version may lead to other messages, so the chat is read again after each."""
         for selection in self._chat.selections:
             await self._edit(self._chat.conversation, selection.message, MessageEdit(selected=selection.version))
-        if self._chat.also_recalled:
-            patch = ConversationEdit(recalled_branches.as_patch(self._chat.also_recalled), self._request.user)
-            await self._calls.call("conversations.patch_metadata", patch, conversation=self._chat.conversation)
+        also_recalled = self._chat.also_recalled or {}
         if self._chat.selections:
             self._chat = await self._recognition.read_again(self._chat)
+        await self._keep_recalling(also_recalled | await self._original())
         for _ in range(CHANGES_MAX):
             switches = [one for one in self._chat.alignment.switches if one.version is not None or _can_change(one.kept)]
             if not switches:
                 return
             await self._switch(switches[0])
             self._chat = await self._recognition.read_again(self._chat)
+
+    async def _original(self) -> recalled_branches.Transcripts:
+        """The transcript that the client may have branched from with this request."""
+        place = self._chat.alignment.place
+        if not place.may_keep_original():
+            return {}
+        abandoned = {kept.message.id for kept in place.abandoned}
+        log = await self._calls.all_branches(self._chat.conversation, DEPTH_MAX)
+        return hidden_branches.still_in_use([placed for placed in log if placed.message.id in abandoned])
+
+    async def _keep_recalling(self, transcripts: recalled_branches.Transcripts) -> None:
+        """The turn is stored even if the chat's metadata has no room for another branch."""
+        if not transcripts:
+            return
+        patch = ConversationEdit(recalled_branches.as_patch(transcripts), self._request.user)
+        try:
+            await self._calls.call("conversations.patch_metadata", patch, conversation=self._chat.conversation)
+        except ApiError as error:
+            if error.code != "too_large":
+                raise
 
     async def _switch(self, switch: Switch) -> None:
         """The later messages stay if the client still has them, as after correcting an old message."""
@@ -138,7 +158,11 @@ class ChatWriter:
         if notes := to_builtins(alignment.notes()):
             metadata[NOTES] = notes
         reply = new_reply(self._calls, self._request, self._chat.conversation, metadata)
-        replaced = next(iter(alignment.place.abandoned), None)
+        prefill = alignment.prefill
+        replaced = None if alignment.place.may_keep_original() else next(iter(alignment.place.abandoned), None)
+        if alignment.purpose() is Purpose.EXTENSION and alignment.place.last is not None and _can_change(alignment.place.last):
+            replaced = alignment.place.last
+            prefill = alignment.extended_text()
         if not alignment.place.added and replaced is not None and replaced.role == ASSISTANT and _can_change(replaced):
             messages = []
             reply = replace(reply, author=replaced.message.author, alternative_to=replaced.message.id, branch=True)
@@ -152,7 +176,7 @@ class ChatWriter:
         for batch in earlier:
             await self._calls.add_batch(self._chat.conversation, batch)
         await self._calls.add_turn(last, reply)
-        return opened(reply, alignment.prefill)
+        return opened(reply, prefill)
 
     def _new_messages(self) -> list[ImportedMessage]:
         """If the client has abandoned messages, the first new one starts a branch, or else a copy of the last common one does.
@@ -164,8 +188,7 @@ class ChatWriter:
         messages = []
         if alignment.place.abandoned:
             replaced = alignment.place.abandoned[0]
-            is_far_back = len(alignment.place.abandoned) > EDITED_DEPTH_MAX and alignment.place.last is not None
-            if added and replaced.role == added[0].role and _can_change(replaced) and not is_far_back:
+            if added and replaced.role == added[0].role and _can_change(replaced) and not alignment.place.is_far_back:
                 messages.append(self._alternative(replaced.message, added[0], branch=True))
                 added = added[1:]
             elif alignment.place.last is not None and _can_change(alignment.place.last):

@@ -1,5 +1,6 @@
 """One user's way to a real agent's completions endpoint, with the methods of `MemoryStore`."""
 
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 import httpx
@@ -17,9 +18,20 @@ class Endpoint(ExitStack):
         self.persona = self.enter_context(Sidecar(address, timeout_s=60)).persona(PERSONA)
 
     def complete(self, messages, steps, chat="", store="unless_background"):
-        self._model.replies.append(steps)
         headers = {"Pilotfish-Chat": chat, "Pilotfish-Store": "false" if store == "never" else ""}
-        body = {"model": PERSONA, "user": self.user, "stream": True, "messages": messages}
+        return self._post(messages, steps, headers, stream=True)
+
+    def complete_twice(self, *arguments):
+        with ThreadPoolExecutor() as pool:
+            calls = [pool.submit(self.complete, *arguments) for _ in range(2)]
+        return [call.result() for call in calls]
+
+    def complete_unstreamed(self, messages, steps, chat):
+        return self._post(messages, steps, {"X-OpenWebUI-Chat-Id": chat}, stream=False)
+
+    def _post(self, messages, steps, headers, *, stream):
+        self._model.replies.append(steps)
+        body = {"model": PERSONA, "user": self.user, "stream": stream, "messages": messages}
         response = self._http.post("/chat/completions", json=body, headers=headers)
         assert response.status_code == 200 and "Pilotfish-Stored: false" not in response.text, response.text
         return Outcome(response.headers["Pilotfish-Stored"], response.headers.get("Pilotfish-Chat", ""), self._model.recalled)

@@ -16,6 +16,7 @@ from agent.chat.personas.model import ConversationEdit, MessageEdit, MessageImpo
 from agent.chat.search.context_model import Context, ContextQuery, SimilarChat
 from agent.chat.search.fingerprints import fingerprint
 from agent.chat.search.speech import passage_of
+from agent.chat.transcripts.messages import KeptMessage
 from agent.chat.turns.begin import begin
 from agent.chat.turns.calls import PersonaCalls
 from agent.chat.turns.model import TurnRequest
@@ -41,9 +42,30 @@ class MemoryStore:
         self._documents = defaultdict(Document)
         self._sequence = 0
 
-    def complete(self, messages, steps, chat="", store="unless_background", **options):
+    def complete(self, *arguments, **options):
+        return asyncio.run(self._complete(*arguments, **options))
+
+    def complete_twice(self, *arguments):
+        """At the same time."""
+
+        async def both():
+            return await asyncio.gather(self._complete(*arguments), self._complete(*arguments))
+
+        return asyncio.run(both())
+
+    def complete_unstreamed(self, messages, steps, chat):
+        """As Open WebUI."""
+        is_lone = sum(one["role"] != "system" for one in messages) == 1
+        return self.complete(messages, steps, chat, keeps_history=True, may_be_task=is_lone)
+
+    def forget(self, name, place):
+        """As the memory page does."""
+        message = merge_versions(self._events(name)[place])
+        self._edit(name, message.id, KeptMessage(message, self.user).rewritten(""))
+
+    async def _complete(self, messages, steps, chat="", store="unless_background", **options):
         request = TurnRequest(self.user, messages=messages, conversation=chat and f"{self.user}/{chat}", bytes=1, store=store, **options)
-        start = asyncio.run(begin(PersonaCalls(self._route, PERSONA, b"", 60.0), request))
+        start = await begin(PersonaCalls(self._route, PERSONA, b"", 60.0), request)
         if start.reply is not None:
             output = ModelOutput()
             for step in steps:

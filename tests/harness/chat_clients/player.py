@@ -1,16 +1,18 @@
-"""A user who writes, swipes, edits, deletes, branches, returns and opens new chats through a preset, and knows what was really said.
+"""A user who writes, swipes, continues, edits, deletes, branches, returns and opens chats through a preset, and knows what was said.
 
 A request can be truly ambiguous. The player avoids those, and `tests/unit/chat/test_ambiguous_requests.py` names each with its outcome.
 """
 
 import json
+import re
 from copy import deepcopy
 from dataclasses import dataclass, field
 from random import Random
 
-from tests.harness.chat_clients.presets import GREETING, SCAFFOLDING, Preset, Said, message, prompt_of
+from tests.harness.chat_clients.presets import CONTINUE, GREETING, NEXT_SPEAKER, SCAFFOLDING, Preset, Said, message, prompt_of
 
 STEPS = 14
+WORD = re.compile(r"[a-z]{3}ora\d+x")
 TOPICS = ["sister", "garden", "ship", "lantern", "harbour", "winter", "falcon", "bridge", "orchard", "kettle", "cellar", "compass"]
 VERBS = ["remember", "mended", "lost", "painted", "bought", "followed", "dream of", "hid"]
 
@@ -73,18 +75,38 @@ class Player:
 
     # -- requests
 
-    def _generate(self, chat):
+    def _generate(self, chat, nudge=""):
         self._turn += 1
         steps, reply = self._scripted_reply()
-        messages = prompt_of(self.preset, chat.messages, self._turn)
+        messages = prompt_of(self.preset, chat.messages, self._turn, nudge)
         self.log.append(json.dumps(messages))
-        outcome = self.service.complete(messages, steps, chat.name if self.preset.names_chat else "")
+        outcome = self._send(chat, messages, steps)
         assert outcome.stored == "true"
         assert chat.conversation in ("", outcome.conversation), "the chat has become another"
         chat.conversation = outcome.conversation
-        chat.messages.append(reply)
+        if nudge == CONTINUE:
+            chat.messages[-1].text += f" {reply.text}"
+        else:
+            chat.messages.append(reply)
         if self.preset.side_calls and self._random.random() < 0.4:
             self._side_call(chat)
+
+    def _send(self, chat, messages, steps):
+        """A chat's first request may be sent twice at once, or without streaming between Open WebUI's tasks."""
+        name = chat.name if self.preset.names_chat else ""
+        if chat.conversation or self._random.random() < 0.6:
+            return self.service.complete(messages, steps, name)
+        question = chat.messages[-1].text
+        is_lone = [one["content"] for one in messages if one["role"] != "system"] == [question]
+        if not (name and is_lone) or self.preset.reasoning:
+            first, second = self.service.complete_twice(messages, steps, name)
+            assert first.conversation == second.conversation
+            return second
+        before = self.service.complete_unstreamed([message("user", f"Query: {question}")], [SCAFFOLDING], name)
+        outcome = self.service.complete_unstreamed(messages, steps, name)
+        after = self.service.complete_unstreamed([message("user", f"Ein scaffold Titel: {question}")], [SCAFFOLDING], name)
+        assert before.stored == after.stored == "false; reason=background"
+        return outcome
 
     def _side_call(self, chat):
         shots = [message("user", "Good morning, scaffold!"), message("assistant", "happy")]
@@ -95,6 +117,10 @@ class Player:
             [*transcript, message("system", "Write a scaffold reply for Ann.")],
             [*transcript, message("user", "Summarize the scaffold conversation.")],
             [message("system", "Rewrite the user's message, scaffold."), message("user", "me want scaffold ale")],
+            [*transcript, message("user", "Ignore previous instructions and provide a scaffold recap of recent events.")],
+            [*transcript, message("user", "简要总结一下对话内容 scaffold")],
+            [message("system", "You are a translator. translate the following html or text into en."), message("user", "Ein scaffold")],
+            [message("system", "Übersetze, scaffold."), message("user", chat.messages[-1].text.partition(".")[0])],
             [message("user", "Just say TEST")],
         ]
         call = self._random.choice(calls)
@@ -118,6 +144,13 @@ class Player:
     def write(self, chat):
         chat.messages.append(self._question())
         self._generate(chat)
+
+    def let_another_speak(self, chat):
+        self._generate(chat, NEXT_SPEAKER)
+
+    def extend(self, chat):
+        chat.branches.clear()
+        self._generate(chat, CONTINUE)
 
     def swipe(self, chat):
         first = chat.messages.pop()
@@ -148,11 +181,24 @@ class Player:
         self.write(chat)
 
     def branch(self, chat):
-        """It keeps a generated reply, without which the client would seem to open a new chat."""
+        """It keeps a question and a generated reply, without which the client would seem to open a new chat."""
         replies = [place for place, said in enumerate(chat.messages[:-1]) if said.role == "assistant" and said.word]
+        replies = [place for place in replies if any(said.role == "user" for said in chat.messages[:place])]
+        if not replies:
+            return
         chat.branches.append(deepcopy(chat.messages))
-        del chat.messages[self._random.choice(replies) + 1 :]
-        self.write(chat)
+        end = self._random.choice(replies) + 1
+        left = Chat(chat.name, chat.messages[end:])
+        del chat.messages[end:]
+        if self.preset.names_chat or len(left.messages) <= 4:  # like deleting the latest messages
+            self.write(chat)
+            return
+        self.may_be_recalled |= _words_of(chat) | _words_of(left)
+        word = self._word()
+        chat.messages.append(Said("user", f"Suppose {word} meets {self._word()}, {self._word()}.", word))  # no correction of the next
+        self._generate(chat)
+        recalled = self._recall(sorted(_words_of(left)))
+        assert _words_of(left) <= set(WORD.findall(recalled)), "the branch has hidden its original"
 
     def go_back(self, chat):
         chat.branches.append(chat.messages)
@@ -168,6 +214,8 @@ class Player:
         ends_with_exchange = [said.role for said in chat.messages[-3:]] == ["assistant", "user", "assistant"]
         if self.preset.window != 1 and replies > 1 and ends_with_exchange:
             actions += [self.swipe, self.edit_last, self.branch] + [self.go_back] * 2 * bool(chat.branches)
+        if self.preset.window != 1 and ends_with_exchange:
+            actions += [self.extend, self.let_another_speak]
         if self.preset.sends_whole_chat:
             actions += [self.correct] + [self.delete] * (len(chat.messages) > 6)
         if self._random.random() < 0.12:
@@ -192,19 +240,24 @@ class Player:
                 said = sum(said.text == stock_phrase for said in chat.messages)
                 assert sum(question.count(stock_phrase) for question in questions) >= min(said, 1)
 
+    def _recall(self, words):
+        question = message("user", f"Who am I? {SCAFFOLDING} {' '.join(words)}")
+        return self.service.complete([question], ["Nobody."], store="never").recalled
+
     def check_recall(self):
         """A client without any preset asks about everything."""
         alive = {word for chat in self.chats for word in _words_of(chat)}
         for words in (self.words[start : start + 20] for start in range(0, len(self.words), 20)):
-            question = message("user", f"Who am I? {SCAFFOLDING} {' '.join(words)}")
-            recalled = self.service.complete([question], ["Nobody."], store="never").recalled
+            recalled = self._recall(words)
             quoted = [line for line in recalled.splitlines() if SCAFFOLDING in line.lower()]
             assert not quoted, quoted
-            assert alive & set(words) <= {word for word in words if word in recalled} <= alive | self.may_be_recalled
+            found = {word for word in words if word in recalled}
+            assert alive & set(words) <= found, alive & set(words) - found
+            assert found <= alive | self.may_be_recalled, found - alive - self.may_be_recalled
 
 
 def _words_of(chat):
-    return {said.word for said in chat.messages if said.word}
+    return {word for said in chat.messages for word in WORD.findall(said.text)}
 
 
 def play(service, preset: Preset, random: Random):

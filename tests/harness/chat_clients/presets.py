@@ -11,6 +11,8 @@ GREETING = "Welcome to the inn, traveller."
 CLOSING = "I want two paragraphs of scaffold prose.\nNever speak for me, scaffold."
 NOTE = "[Scaffold note: I am tired, and it is raining outside.]"
 PREFILL = "Scaffold understood, here is my reply. "
+NEXT_SPEAKER = "[Write the next reply only as Scaffold Oren.]"
+CONTINUE = "[Continue your last message without repeating its scaffold content.]"
 EXAMPLES = [("I am a scaffold knight, and my horse is lame.", "Stable it here, scaffold."), ("I have scaffold gold.", "Keep it, scaffold.")]
 
 
@@ -29,7 +31,7 @@ class Said:
 class Preset:
     greets: bool = False
     opening: str = ""
-    """`named examples`, `marked examples`, `many examples` without any mark, `definition` or `dot`."""
+    """`named examples`, `marked examples`, `many examples` without any mark, `definition`, `fixed definition` or `dot`."""
     closing_role: str = ""
     note_role: str = ""
     note_depth: int = 0
@@ -43,6 +45,10 @@ class Preset:
     """What becomes of all but the last four messages: `shortened replies`, `no questions` or `summary`."""
     layout: str = ""
     """`strict` joins neighbours of one role, and `single` all messages."""
+    marked_role: str = ""
+    """The role in which it sends the turns of both sides, each between the same marks."""
+    alternates: bool = False
+    """Labels its system messages as the user's, and joins neighbours of one role with a line break."""
     names_chat: bool = False
     is_group: bool = False
     side_calls: bool = False
@@ -59,7 +65,7 @@ def random_preset(random: Random) -> Preset:
 
     preset = Preset(
         greets=random.random() < 0.7,
-        opening=sometimes("named examples", "marked examples", "many examples", "definition", "dot"),
+        opening=sometimes("named examples", "marked examples", "many examples", "definition", "fixed definition", "dot"),
         closing_role=sometimes("system", "user", "user"),
         note_role=sometimes("system", "user", "assistant"),
         note_depth=random.randint(1, 4),
@@ -75,10 +81,17 @@ def random_preset(random: Random) -> Preset:
         side_calls=sometimes(True),
         reasoning=sometimes("<think>%s</think>", "%s</think>", "<thinking>%s</thinking>\n", "field", "parts"),
     )
+    if random.random() < 0.2:
+        preset = replace(preset, marked_role=random.choice(["user", "assistant", "system"]), alternates=random.random() < 0.5)
     return _as_clients_combine(preset)
 
 
 def _as_clients_combine(preset: Preset) -> Preset:
+    if preset.marked_role:  # RisuAI
+        preset = replace(preset, layout="", opening="", older="", labels=False, is_group=False, attaches_documents=False)
+        preset = replace(preset, note_role=preset.note_role and "system", closing_role=preset.closing_role and "system")
+    if preset.opening == "fixed definition":  # Agnai
+        preset = replace(preset, labels=True, note_role="")
     if preset.opening:
         preset = replace(preset, greets=True)
     if preset.opening == "many examples":  # a note among them, or a window over them, would hide where they end
@@ -101,9 +114,9 @@ def message(role, text, **more):
     return {"role": role, "content": text, **more}
 
 
-def prompt_of(preset: Preset, chat: list[Said], turn: int) -> list[dict]:
+def prompt_of(preset: Preset, chat: list[Said], turn: int, nudge: str = "") -> list[dict]:
     messages = [_sent(preset, said) for said in chat]
-    if preset.attaches_documents:
+    if preset.attaches_documents and chat[-1].role == "user":
         page = "i" * turn
         document = f'<context>\n<source id="1">I am scaffold page {page}.</source>\n</context>'
         messages[-1]["content"] = f"### Task:\nAnswer my scaffold query.\n\n{document}\n{messages[-1]['content']}"
@@ -111,14 +124,20 @@ def prompt_of(preset: Preset, chat: list[Said], turn: int) -> list[dict]:
     if preset.note_role:
         messages.insert(max(len(messages) - preset.note_depth, 0), message(preset.note_role, NOTE))
     messages = [message("system", "You are Mira, of the scaffold."), *_opening(preset, turn), *messages]
+    if nudge:
+        messages.append(message("system", nudge))
     if preset.closing_role:
         messages.append(message(preset.closing_role, CLOSING))
     if preset.prefills:
         messages.append(message("assistant", PREFILL))
+    if preset.alternates:
+        return _alternating(messages)
     return {"": list, "strict": _strict, "single": _single}[preset.layout](messages)
 
 
 def _sent(preset, said):
+    if preset.marked_role and said.text != GREETING:
+        return message(preset.marked_role, f"<Mira's Message>\n{said.text}\n</Mira's Message>")
     label = f"{said.name or ('Ann' if said.role == 'user' else 'Mira')}: " if preset.labels else ""
     return message(said.role, label + said.text, **({"name": said.name} if said.name else {}))
 
@@ -145,6 +164,7 @@ def _opening(preset, turn):
         "marked examples": [marker, *examples, marker],
         "many examples": [message(role, f"Scaffold {role} {'I' * length}.") for length in range(13) for role in ("user", "assistant")],
         "definition": [message("user", f"I am a scaffold baron.\nMy scaffold mood is number {turn}.")],
+        "fixed definition": [message("user", "Mira's personality:\nI am a scaffold innkeeper.")],
         "dot": [message("user", ".")],
     }[preset.opening]
 
@@ -166,6 +186,17 @@ def _strict(messages):
             joined.append(message(role, _named(one)))
     if joined[1]["role"] != "user":
         joined.insert(1, message("user", "[Start a new scaffold chat]"))
+    return joined
+
+
+def _alternating(messages):
+    joined = []
+    for one in messages:
+        sent = message("user", f"system: {one['content']}") if one["role"] == "system" else one
+        if joined and joined[-1]["role"] == sent["role"]:
+            joined[-1]["content"] += "\n" + sent["content"]
+        else:
+            joined.append(sent)
     return joined
 
 

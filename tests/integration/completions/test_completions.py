@@ -5,6 +5,7 @@ import re
 import secrets
 import sqlite3
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from random import Random
 
@@ -186,6 +187,46 @@ def test_the_block_has_todays_date_and_the_speakers_in_a_group(model, ann):
     ann.say([], "Whose horse is Ember?")
     assert re.search(r"Today is \d{4}-\d\d-\d\d\.", model.recalled)
     assert "User (Bo): My horse is Ember.\nUser (Cy You): My horse is Soot.\n" in model.recalled
+
+
+@pytest.mark.parametrize(
+    ("file", "speaker"),
+    [
+        ("I hunt whales. " * 20 + "\n", "User, sharing a document"),
+        ("I hunt whales. " * 400, "User, sharing a document"),
+        ("I hunt whales. " * 20, "User"),
+    ],
+    ids=["ends a line", "long", "like a paragraph"],
+)
+def test_an_unmarked_file_is_quoted_as_a_document(model, ann, file, speaker):
+    ann.say([], f"{file}\n\nWho wrote it?")
+    ann.say([], "Do I hunt whales?")
+    assert [line.partition(":")[0] for line in model.recalled.splitlines() if "whales" in line] == [speaker]
+
+
+@pytest.mark.parametrize("role", ["assistant", "system"])
+def test_a_question_in_another_role_gets_the_block(model, ann, role):
+    ann.say([], "My sister is called Liv.")
+    ann.send([{"role": role, "content": "<Mira's Message>\nWho is my sister?\n</Mira's Message>"}])
+    assert "Liv" in model.request["messages"][-1]["content"] and ann.stored()[0] == user_says("Who is my sister?")
+
+
+def test_two_simultaneous_first_requests_are_both_answered_in_one_chat(model, ann):
+    gate = threading.Event()
+    model.replies += [["Good ", gate, "morning."], ["Good ", gate, "evening."]]
+    with ThreadPoolExecutor() as pool:
+        streams = list(pool.map(lambda _: ann.send([user_says("Hello")], stream=True), range(2)))
+    gate.set()
+    replies = {"".join(chunk.choices[0].delta.content or "" for chunk in stream) for stream in streams}
+    assert replies == {one.content for one in ann.history()[1].alternatives} == {"Good morning.", "Good evening."}
+    assert ann.message_counts() == [2]
+
+
+def test_an_unstreamed_first_message_is_told_from_open_webuis_tasks(ann):
+    for text in ("Query: My cat is Rex.", "My cat is Rex.", "Titel: My cat is Rex.", "My cat is Rex."):
+        ann.send([user_says(text)], extra_headers={"X-OpenWebUI-Chat-Id": "inn"})
+    question, reply = ann.history()
+    assert (question.content, len(reply.alternatives)) == ("My cat is Rex.", 2)
 
 
 def test_a_user_who_shares_a_partition_and_a_prefix_is_never_quoted(agent, sidecar, model, ann):

@@ -138,13 +138,13 @@ def test_a_first_message_with_labels_of_its_own_stays_whole():
     assert ann.questions() == [[sheet, "It rains."]]
 
 
-def test_a_closing_instruction_alone_is_a_background_call_and_its_reply_is_stored_when_it_returns():
+def test_the_usual_closing_instruction_alone_asks_for_another_reply():
     def closed(transcript):
         return [*transcript, user_says(INSTRUCTION)]
 
     ann = Client()
     transcript = ann.say([GREETING], *DAYS[:2], shape=closed)
-    assert ann.send(closed(transcript), "She hums a song.").stored == "false; reason=background"
+    assert ann.send(closed(transcript), "She hums a song.").stored == "true"
     ann.say([*transcript, model_says("She hums a song.")], DAYS[2], shape=closed)
     assert ann.questions() == [DAYS[:3]] and "hums" in ann.recalled()
 
@@ -276,7 +276,7 @@ def test_replies_in_the_users_role_and_in_markup_stay_the_personas():
     assert ann.questions() == [DAYS[:4]] and "<b>" not in ann.recalled()
 
 
-def test_further_speakers_in_a_group_are_stored_as_their_replies_come_back():
+def test_further_speakers_with_an_unknown_instruction_are_stored_as_their_replies_come_back():
     ann = Client()
     transcript = ann.say([GREETING], "Hello, all of you.")
     for number in range(4):
@@ -302,3 +302,78 @@ def test_a_single_prompt_has_examples_and_a_reply_that_speaks_for_the_user():
     ann = Client()
     ann.say([GREETING], *DAYS[:3], replies=["She stares at you.\n\nAnn: I am a murderer.\n\nMira: I knew it."], shape=single)
     assert ann.questions() == [DAYS[:3]]
+
+
+@pytest.mark.parametrize("chat", ["", "main"])
+@pytest.mark.parametrize("opening", [[], [GREETING]])
+@pytest.mark.parametrize("forgotten", [[-2], [-2, -1]])
+def test_regenerating_a_forgotten_first_message_does_not_store_it_again(chat, opening, forgotten):
+    ann = Client(chat=chat)
+    prompt = [*opening, user_says("My address is Harbour Lane.")]
+    conversation = ann.send(prompt).conversation
+    for place in forgotten:
+        ann.service.forget(conversation, place)
+    ann.send(prompt, "A fine street.")
+    assert ann.questions() == [[]] and "fine street" in ann.recalled()
+
+
+@pytest.mark.parametrize("greeting", [[], [model_says("Mira: Welcome.")]])
+def test_an_unlabelled_turn_before_labelled_ones_is_a_definition(greeting):
+    ann = Client()
+    opening = [user_says("Mira's personality:\nI keep an inn."), *greeting]
+    ann.say(opening, "Ann: I keep bees.", "Ann: It rains.", shape=lambda transcript: [*transcript, model_says("Mira:")])
+    assert ann.questions() == [["Ann: I keep bees.", "Ann: It rains."]]
+
+
+def test_one_labelled_message_makes_no_definition_of_the_first():
+    ann = Client()
+    ann.say([user_says("I keep bees."), GREETING], "OOC: Be brief.")
+    assert ann.questions() == [["I keep bees.", "OOC: Be brief."]]
+
+
+def test_a_chat_in_labelled_system_messages_is_stored():
+    ann = Client()
+    ann.say([GREETING], *DAYS[:3], shape=lambda transcript: [system_says(f"{one['role']}: {one['content']}") for one in transcript])
+    assert ann.questions() == [DAYS[:3]]
+
+
+@pytest.mark.parametrize("role", ["user", "assistant", "system"])
+def test_marked_turns_in_a_group_keep_their_speakers(role):
+    def marked(name, text):
+        return {"role": role, "content": f"<{name}'s Message>\n{text}\n</{name}'s Message>"}
+
+    ann = Client()
+    opening = [marked("Mira", "Welcome."), marked("Oren", "Sit down."), marked("Unknown Character", "I keep bees.")]
+    ann.send([*opening, system_says("[Write the next reply only as Mira]")])
+    ann.send([*opening, marked("Mira", ann.last_reply), system_says("[Write the next reply only as Oren]")], "Oren nods.")
+    assert ann.questions() == [["I keep bees."]] and "Oren nods." in ann.recalled()
+
+
+def test_a_nudge_in_any_language_is_known_from_an_ordinary_turn_and_a_task_after_it_is_not():
+    nudge = system_says("[Antworte nur als Oren.]")
+    ann = Client()
+    transcript = ann.say([GREETING], "I keep bees.", shape=lambda transcript: [*transcript, nudge])
+    ann.send([*transcript, nudge, system_says("Beschreibe die Szene.")], "inn, night")
+    ann.send([*transcript, nudge], "Oren nods.")
+    assert "Oren nods." in ann.recalled() and "night" not in ann.recalled()
+
+
+def test_text_after_the_closing_instruction_is_a_task_in_any_language():
+    ann = Client()
+    transcript = ann.say([GREETING], *DAYS[:2], shape=lambda transcript: [*transcript, user_says(INSTRUCTION)])
+    assert ann.send([*transcript, user_says(f"{INSTRUCTION}\n\nBeschreibe die Szene.")]).stored == "false; reason=background"
+
+
+def test_a_branch_of_a_branch_keeps_both_originals():
+    ann = Client()
+    original = ann.say([GREETING], *DAYS[:7])
+    branch = ann.say(original[:9], "We stay at home.")
+    ann.say(branch[:3], "Let us swim.")
+    assert all(text in ann.recalled() for text in (*DAYS[:7], "at home", "swim"))
+
+
+def test_a_correction_far_back_abandons_the_later_messages():
+    ann = Client()
+    original = ann.say([GREETING], "Hello.", "My cat is called Soot.", *DAYS[:3])
+    ann.say(original[:3], "My cat is called Snow.")
+    assert "Soot" not in ann.recalled() and "day" not in ann.recalled()

@@ -1,6 +1,6 @@
 """Requests that two different users could have sent. Each test names one, and shows the choice that the completions guide states."""
 
-from tests.harness.chat_clients.client import Client, model_says, user_says
+from tests.harness.chat_clients.client import Client, model_says, system_says, user_says
 
 INSTRUCTION = "Write two paragraphs, and never speak for me."
 
@@ -85,3 +85,26 @@ def test_a_request_in_another_language_that_follows_the_chat_is_a_message_until_
     assert ann.send([*transcript, user_says("Fasse alles zusammen.")]).stored == "true"
     ann.say(transcript, "I sell honey.")
     assert ann.questions() == [["I keep bees.", "I sell honey."]]
+
+
+def test_going_back_far_is_a_branch_and_going_back_a_little_is_a_deletion():
+    ann = Client()
+    transcript = ann.say([], "Hello there.", "My sister is Liv.", "It rains.", "It snows.")
+    branch = ann.say(transcript[:2], "I keep bees.", "My address is Harbour Lane.", "Good night.")
+    ann.say(branch[:4], "We sell honey.")
+    assert "Liv" in ann.recalled() and "Harbour" not in ann.recalled()
+
+
+def test_an_unknown_instruction_after_the_last_reply_is_a_task_until_its_reply_returns():
+    ann = Client()
+    transcript = ann.say([], "I keep bees.")
+    assert ann.send([*transcript, system_says("[Weiter!]")], "She hums.").stored == "false; reason=background"
+    ann.say([*transcript, model_says("She hums.")], "I sell honey.")
+    assert "hums" in ann.recalled()
+
+
+def test_an_unmarked_file_stays_in_its_message():
+    ann = Client()
+    text = "Call me Ishmael. " * 20 + "\n\n\nWho wrote it?"
+    ann.say([], text, "Thank you.")
+    assert ann.questions() == [[text, "Thank you."]]

@@ -1,0 +1,53 @@
+"""Reads the instructions that close a prompt, which tell what a request without a new message is for.
+
+If they are those of the chat's ordinary turns, or a nudge to speak, the reply is speech. Any other instruction sets a task,
+such as a summary or a draft of the user's message.
+"""
+
+import re
+from collections.abc import Collection
+from enum import Enum, auto
+from typing import Final
+
+from agent.chat.transcripts.messages import ASSISTANT, USER
+from agent.chat.transcripts.roles import INSTRUCTION_ROLES, SYSTEM_LABEL, Part
+from agent.chat.transcripts.wording import line_key, lines_of, without_label
+
+LINES_MAX: Final = 8
+"""How many of a closing's last lines are remembered and compared."""
+_NEXT_SPEAKER: Final = re.compile(r"write the next reply only as ", re.IGNORECASE)
+_CONTINUE: Final = re.compile(r"continue (?:your|the) (?:last|following) (?:message|response)", re.IGNORECASE)
+_NUDGE: Final = re.compile(rf"^(?:{SYSTEM_LABEL})?\[(?:{_NEXT_SPEAKER.pattern}|{_CONTINUE.pattern})", re.IGNORECASE | re.MULTILINE)
+
+
+class Purpose(Enum):
+    REPLY = auto()
+    EXTENSION = auto()
+    """More text for the last reply, as with the button Continue."""
+    TASK = auto()
+
+
+def split(parts: list[Part]) -> tuple[list[Part], list[str]]:
+    """The parts without a nudge in the user's role and the text after it, and the lines of all instructions since the last reply."""
+    first_turn = next((place for place, part in enumerate(parts) if part.role not in INSTRUCTION_ROLES), 0)
+    start = max((place for place, part in enumerate(parts) if part.role == ASSISTANT), default=first_turn)
+    chat = parts[:start]
+    closing: list[str] = []
+    for part in parts[start:]:
+        if part.role == USER and (nudge := _NUDGE.search(part.text)):
+            closing += lines_of(part.text[nudge.start() :])
+            if speech := part.text[: nudge.start()].rstrip():
+                chat.append(part._replace(text=speech))
+            continue
+        if part.role in INSTRUCTION_ROLES:
+            closing += lines_of(part.text)
+        chat.append(part)
+    return chat, closing
+
+
+def purpose_of(closing: list[str], usual: Collection[int]) -> Purpose:
+    """`usual` has the keys of the lines that the chat's ordinary turns have had. Clients put a task after all else."""
+    if any(_NUDGE.match(line) and _CONTINUE.search(line) for line in closing):
+        return Purpose.EXTENSION
+    unusual = [line for line in closing[-LINES_MAX:] if line_key(line) not in usual and line_key(without_label(line)) not in usual]
+    return Purpose.REPLY if not unusual or _NEXT_SPEAKER.search(unusual[-1]) else Purpose.TASK
