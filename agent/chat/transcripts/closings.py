@@ -11,7 +11,7 @@ from typing import Final
 
 from agent.chat.transcripts.messages import ASSISTANT, USER
 from agent.chat.transcripts.roles import INSTRUCTION_ROLES, SYSTEM_LABEL, Part
-from agent.chat.transcripts.wording import line_key, lines_of, without_label
+from agent.chat.transcripts.wording import LABEL, line_key, lines_of, without_label
 
 LINES_MAX: Final = 8
 """How many of a closing's last lines are remembered and compared."""
@@ -34,7 +34,7 @@ def split(parts: list[Part]) -> tuple[list[Part], list[str]]:
     chat = parts[:start]
     closing: list[str] = []
     for part in parts[start:]:
-        if part.role == USER and (nudge := _NUDGE.search(part.text)):
+        if part.role == USER and (nudge := _closing_nudge(part.text)):
             closing += lines_of(part.text[nudge.start() :])
             if speech := part.text[: nudge.start()].rstrip():
                 chat.append(part._replace(text=speech))
@@ -45,9 +45,22 @@ def split(parts: list[Part]) -> tuple[list[Part], list[str]]:
     return chat, closing
 
 
+def _closing_nudge(text: str) -> re.Match[str] | None:
+    """In a prompt that is one message, a nudge before further turns of both sides is part of the chat."""
+    nudges = list(_NUDGE.finditer(text))
+    if not nudges:
+        return None
+    later_paragraphs = text[nudges[-1].end() :].split("\n\n")
+    earlier = text[: nudges[-1].start()]
+    labels = {label[0] for label in map(LABEL.match, later_paragraphs[:LINES_MAX]) if label}
+    speakers = [label for label in labels if f"\n\n{label}" in earlier]
+    return nudges[-1] if len(speakers) < 2 else None
+
+
 def purpose_of(closing: list[str], usual: Collection[int]) -> Purpose:
     """`usual` has the keys of the lines that the chat's ordinary turns have had. Clients put a task after all else."""
-    if any(_NUDGE.match(line) and _CONTINUE.search(line) for line in closing):
-        return Purpose.EXTENSION
     unusual = [line for line in closing[-LINES_MAX:] if line_key(line) not in usual and line_key(without_label(line)) not in usual]
+    if any(_NUDGE.match(line) and _CONTINUE.search(line) for line in closing):
+        is_last = not unusual or unusual[-1].endswith("]")  # the nudge may quote several lines of the reply
+        return Purpose.EXTENSION if is_last else Purpose.TASK
     return Purpose.REPLY if not unusual or _NEXT_SPEAKER.search(unusual[-1]) else Purpose.TASK

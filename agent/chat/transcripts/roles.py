@@ -40,8 +40,10 @@ class Part(NamedTuple):
 
 def may_hold_question(payload: dict[str, Any]) -> bool:
     """Whether the user's words can be in this message."""
-    text = text_of(payload)
-    return payload["role"] == USER or text.startswith(f"{USER}: ") or _MARK in text
+    if payload["role"] == USER:
+        return True
+    message = _with_labelled_role(Part(payload["role"], text_of(payload)))
+    return message.role == USER or (_MARK in message.text and any(part.speaker for part in _split(message)))
 
 
 def parts_of(payloads: list[dict[str, Any]]) -> list[Part]:
@@ -77,6 +79,8 @@ def _split(message: Part) -> Iterator[Part]:
         end = text.find(end_mark, start.end())
         if end < 0:
             break
+        following = _TURN_START.search(text, end)
+        end = text.rfind(end_mark, end, following.start() if following else None)  # a model may copy the marks into its reply
         if before := text[place : start.start()].strip():
             yield Part(message.role, before)
         yield Part(message.role, text[start.end() : end], speaker=start[1])
@@ -152,5 +156,5 @@ class _StoredTexts:
         """The client may have trimmed the message to half."""
         letters = sent.wording.letters
         longest_sentence = max(sent.wording.sentences, key=len, default="")
-        place, stored = self._texts.get((role, letters)) or self._texts.get((role, longest_sentence), (None, ""))
-        return place if letters in stored and 2 * len(letters) >= len(stored) else None
+        place, stored = self._texts.get((role, letters)) or self._texts.get((role, longest_sentence), (0, ""))
+        return place if stored and letters in stored and 2 * len(letters) >= len(stored) else None

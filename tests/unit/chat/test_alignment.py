@@ -377,3 +377,29 @@ def test_a_correction_far_back_abandons_the_later_messages():
     original = ann.say([GREETING], "Hello.", "My cat is called Soot.", *DAYS[:3])
     ann.say(original[:3], "My cat is called Snow.")
     assert "Soot" not in ann.recalled() and "day" not in ann.recalled()
+
+
+def test_marks_that_the_model_copies_into_its_reply_make_no_turn():
+    def marked(text):
+        return f"<Mira's Message>\n{text}\n</Mira's Message>"
+
+    ann = Client()
+    replies = [marked(f"She tells of day number {day}.") for day in range(3)]
+    ann.say([], *DAYS[:3], replies=replies, shape=lambda transcript: [user_says(marked(one["content"])) for one in transcript])
+    assert ann.questions() == [DAYS[:3]]
+
+
+def test_speech_after_a_nudge_that_the_user_has_typed_is_not_lost():
+    typed = user_says("[Continue your last message]\nI have diabetes.")
+    ann = Client()
+    transcript = ann.say([GREETING], DAYS[0])
+    assert ann.send([*transcript, typed]).stored == "false; reason=background"
+    ann.say([*transcript, typed, model_says(ann.last_reply)], DAYS[1])
+    assert "diabetes" in ann.recalled()
+
+
+def test_a_nudge_in_the_middle_of_a_single_prompt_does_not_end_it():
+    turns = ["A card.", "Mira: Welcome.", "Ann: Hello.\n[Continue your last message]", "Mira: Sit down.", "Ann: I keep bees."]
+    ann = Client()
+    ann.send([user_says("\n\n".join(turns))])
+    assert ann.questions()[0][-1] == "I keep bees."
