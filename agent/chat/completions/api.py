@@ -7,8 +7,6 @@ import traceback
 from collections.abc import Coroutine
 from typing import Any, Final
 
-from aiohttp import ClientError
-
 from agent.chat.characters.catalog import Catalog
 from agent.chat.completions import prompt
 from agent.chat.completions.caller import Verifier, identify, may_chat, named_user, token_of
@@ -28,6 +26,7 @@ from agent.runtime.api.errors import NO, ApiError, bad
 from agent.runtime.api.server import ApiServer
 from agent.runtime.api.user_grant import VerifiedToken
 from agent.runtime.api.user_request import forbidden
+from agent.runtime.local_request import ResponseError
 from agent.runtime.log import Logger
 
 INLINE_BYTES_MAX: Final = 256 * 1024
@@ -102,7 +101,7 @@ class CompletionsApi:
             await getattr(self, endpoint.handler)(call)
         except ApiError as error:
             _fail(call, error)
-        except (ClientError, TimeoutError):
+        except (ResponseError, TimeoutError):
             _fail(call, ApiError(502, "model_failed", "the connection to the model failed before the end of its response"))
         except Exception:
             self._log.error("completion_failed", text=traceback.format_exc())

@@ -7,17 +7,17 @@ repeated, which has produced no tokens.
 import re
 import time
 from collections.abc import Callable
-from io import BytesIO
 from typing import Final, NamedTuple
 from urllib.parse import quote
 
-from aiohttp import ClientResponse, ClientSession
 from msgspec.json import encode
 
+from agent import __version__
 from agent.chat.completions import context_limits, prompt, relay
 from agent.chat.completions.context_limits import ContextLimits
 from agent.chat.completions.turn import Turn
 from agent.runtime.api.call import Call
+from agent.runtime.local_request import LocalRequest
 
 USER_FIELDS: Final = ("user", "safety_identifier")
 CUT_SHORT_SHARE: Final = 0.9
@@ -31,8 +31,9 @@ _UNKNOWN_FIELD: Final = re.compile(rb"extra|unknown|unrecognized|unsupported|not
 class ModelProxy(NamedTuple):
     """The way to the model through this agent's egress listener."""
 
-    session: ClientSession
-    url: str
+    accept: Callable[[], object]
+    """Makes the proxy's protocol for a new connection."""
+    target: str
     host: str
     annotate: Callable[[str, Turn], None]
     """Adds a turn to the explanation of the finished request with this ID."""
@@ -80,35 +81,41 @@ class ModelCaller:
             turn.budget_bytes = _room_within(turn, limit_bytes, turn.budget_bytes)
 
     async def call(self, call: Call, turn: Turn, request_id: str) -> None:
-        """Relays the response. Raises ClientError or TimeoutError."""
+        """Relays the response. Raises ResponseError or TimeoutError."""
         attempt = _Attempt(turn, self._dialects.get(turn.character.model, Dialect()))
         while True:
-            async with await self._post(attempt, request_id) as response:
-                is_stream = response.status == 200 and response.content_type == "text/event-stream"
-                body = await (relay.read_start(response, turn) if is_stream else relay.read_body(response))
-                is_from_model = "X-Pilotfish-Reason" not in response.headers
-                if is_from_model and attempt.adjust(response.status, body):
+            async with self._post(attempt, request_id) as response:
+                status = response.head.status
+                is_stream = status == 200 and (response.head.get(b"content-type") or b"").lower().startswith(b"text/event-stream")
+                body = await (relay.read_start(response, turn) if is_stream else response.read())
+                if not relay.is_from_proxy(response.head) and attempt.adjust(status, body):
                     continue
-                if response.status == 200:
+                if status == 200:
                     self._remember(attempt)
                 if is_stream:
-                    await relay.relay_events(call, response, body, turn, self._stall_s)
+                    await relay.relay_events(call, response, turn, request_id, self._stall_s)
                 else:
-                    await relay.relay_body(call, response, body, turn)
+                    await relay.relay_body(call, response.head, body, turn, request_id)
                 break
         self._note_short_reply(turn)
 
-    async def _post(self, attempt: "_Attempt", request_id: str) -> ClientResponse:
+    def _post(self, attempt: "_Attempt", request_id: str) -> LocalRequest:
         """The client's own headers stay here: they hold its key, and could select a route or another user's rate limit."""
         host, colon, port = self._proxy.host.partition(":")
+        body = attempt.body()
         headers = {
             "Host": f"{host}.localhost{colon}{port}" if attempt.dialect.needs_local_host else self._proxy.host,
             "Content-Type": "application/json",
+            "Content-Length": len(body),
+            "User-Agent": f"pilotfish/{__version__}",
+            "Accept": "*/*",
             "Accept-Encoding": "identity",
             "X-Request-Id": request_id,
             "X-User-Id": quote(attempt.turn.caller.user, safe="@"),
         }
-        return await self._proxy.session.post(self._proxy.url, data=BytesIO(attempt.body()), headers=headers, allow_redirects=False)
+        fields = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
+        head = f"POST {self._proxy.target} HTTP/1.1\r\n{fields}\r\n"
+        return LocalRequest(self._proxy.accept(), head.encode() + body)
 
     def _remember(self, attempt: "_Attempt") -> None:
         turn = attempt.turn

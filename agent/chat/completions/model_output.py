@@ -8,6 +8,7 @@ from msgspec.json import Decoder, encode
 
 _EVENT_END: Final = re.compile(rb"\n\r?\n|\r\r")
 _DONE: Final = b"[DONE]"
+DEFERRED_BYTES_MAX: Final = 32 * 1024
 
 
 class _Function(Struct):
@@ -61,8 +62,9 @@ def _text_in(content: object, depth: int = 2) -> str:
 
 
 def _thinking_in(content: object) -> str:
-    parts = content if isinstance(content, list) else []
-    thoughts = [part for part in parts if isinstance(part, dict) and part.get("type") in ("thinking", "reasoning")]
+    if not isinstance(content, list):
+        return ""
+    thoughts = [part for part in content if isinstance(part, dict) and part.get("type") in ("thinking", "reasoning")]
     return "".join(_text_in(part.get("thinking") or part.get("text")) for part in thoughts)
 
 
@@ -83,13 +85,31 @@ class ModelOutput:
         self._has_failed = False
         self._latest = _Completion()
         self.unfinished_event = bytearray()
+        self._deferred = bytearray()
 
     @property
     def is_complete(self) -> bool:
         return (self.is_done or "finish_reason" in self.metadata) and not self._has_failed
 
+    def defer(self, data: bytes) -> bool:
+        """Take whole events from the middle of a stream, to read them later. Returns False if they need `read_events`.
+
+        Reading many together costs a fraction of reading each when it arrives.
+        """
+        is_whole = data.endswith((b"\n\n", b"\n\r\n")) and not self.unfinished_event
+        if not is_whole or self.is_done or _DONE in data or len(self._deferred) > DEFERRED_BYTES_MAX:
+            return False
+        self._deferred += data
+        return True
+
+    def read_deferred(self) -> None:
+        for event in _EVENT_END.split(bytes(self._deferred))[:-1]:
+            self._read_event(event)
+        self._deferred.clear()
+
     def read_events(self, data: bytes) -> tuple[bytes, bytes]:
         """Returns the server-sent events that are now whole: those before `[DONE]`, and the rest."""
+        self.read_deferred()
         buffer = self.unfinished_event
         unsearched = max(len(buffer) - 2, 0)
         buffer += data
@@ -109,6 +129,7 @@ class ModelOutput:
 
     def stop_events(self) -> bytes:
         """Ends a stream that another device has stopped."""
+        self.read_deferred()
         latest = self._latest
         chunk = {"id": latest.id, "object": "chat.completion.chunk", "created": latest.created, "model": latest.model}
         choice = {"index": 0, "delta": {}, "finish_reason": "stop"}
@@ -129,12 +150,16 @@ class ModelOutput:
         self._has_failed |= completion.error is not None
         if isinstance(completion.usage, dict):
             self.metadata["usage"] = completion.usage
-        for report, field in ((completion.timings, "predicted_n"), (completion.usage, "completion_tokens")):
-            if isinstance(report, dict) and isinstance(report.get(field), int):
-                self.token_count = report[field]
+        if completion.timings or completion.usage:
+            self._read_token_count(completion)
         for choice in completion.choices or ():
             if not choice.index:
                 self._read_choice(choice)
+
+    def _read_token_count(self, completion: _Completion) -> None:
+        for report, field in ((completion.timings, "predicted_n"), (completion.usage, "completion_tokens")):
+            if isinstance(report, dict) and isinstance(report.get(field), int):
+                self.token_count = report[field]
 
     def _read_choice(self, choice: _Choice) -> None:
         if choice.finish_reason:

@@ -39,16 +39,19 @@ class Recorder:
         self._prefill = ""
         """Until it has been written."""
         self._writer: ReplyWriter | None = None
+        self._is_posting = False
+        """The writer has a request in flight, so it has no use for more output yet."""
         self._ended = asyncio.Event()
 
     def on_output(self) -> None:
         """Takes what `output` has gained. The writer reports a failure when the reply ends."""
-        if self._writer is not None:
+        if self._writer is not None and not self._is_posting:
             with suppress(SidecarError):
                 self._flush(self._writer, is_last=False)
 
     def end(self) -> None:
         """No more output follows."""
+        self.output.read_deferred()
         self._ended.set()
 
     async def record(self, conversation: str, reply: OpenReply) -> None:
@@ -68,6 +71,14 @@ class Recorder:
             await self._finish(writer, reply)
 
     async def _post(self, tokens: dict[str, Any], **reply: str) -> Page:
+        self._is_posting = True
+        try:
+            return await self._write(tokens, reply)
+        finally:
+            self._is_posting = False
+            self.on_output()
+
+    async def _write(self, tokens: dict[str, Any], reply: dict[str, str]) -> Page:
         try:
             response: Page = decode(await self._calls.call("replies.write", tokens, conversation=self._conversation, **reply))
         except ApiError as error:
@@ -86,6 +97,7 @@ class Recorder:
 
     def _flush(self, writer: ReplyWriter, *, is_last: bool) -> None:
         output = self.output
+        output.read_deferred()
         if output.new_reasoning:
             writer.write_reasoning("".join(output.new_reasoning))
             output.new_reasoning.clear()

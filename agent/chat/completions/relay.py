@@ -6,18 +6,19 @@ from contextlib import suppress
 from typing import Any, Final
 from urllib.parse import quote
 
-from aiohttp import ClientError, ClientResponse
 from msgspec import DecodeError
 from msgspec.json import decode, encode
 
 from agent.chat.completions.endpoints import openai_error
+from agent.chat.completions.recorder import Recorder
 from agent.chat.completions.turn import Turn
+from agent.core.http.body import LAST_CHUNK, encode_chunk
+from agent.core.http.head import ResponseHead
 from agent.runtime.api import wire
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError
+from agent.runtime.local_request import BUFFER_BYTES_MAX, LocalRequest, ResponseError
 
-RESPONSE_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Of a whole body, or of one event."""
 _PASSED_HEADERS: Final = (b"retry-after", b"x-should-retry", b"x-ratelimit-", b"ratelimit")
 """By prefix. Others may describe the operator's account."""
 _EXPOSED: Final = b"Access-Control-Expose-Headers: Pilotfish-Chat, Pilotfish-Stored, X-Request-Id\r\n"
@@ -25,9 +26,12 @@ _STREAM_FIELDS: Final = b"Content-Type: text/event-stream\r\nCache-Control: no-s
 
 
 class EventStream:
-    """A response that ends with its connection. It is chunked where possible, so that the client notices a break."""
+    """A response that ends with its connection. It is chunked where possible, so that the client notices a break.
 
-    def __init__(self, call: Call, fields: bytes, stall_s: float) -> None:
+    While the client does not read, the model's `response` is paused, and after `stall_s` it is closed.
+    """
+
+    def __init__(self, call: Call, response: LocalRequest, fields: bytes, stall_s: float) -> None:
         head = call.plan.sender.head
         self._is_chunked = head.minor == 1
         if self._is_chunked:
@@ -37,22 +41,31 @@ class EventStream:
         self._head = b"%b%b\r\n%b%b\r\n" % (wire.status_line(200), wire.date(), _STREAM_FIELDS, fields)
         self._cancel: Callable[[], None] | None = call.on_gone
         self._stall_s = stall_s
+        self._response = response
+        self._stall: asyncio.TimerHandle | None = None
         self._transport: Any = None
         self._writable = asyncio.Event()
 
     def begin(self, transport: Any) -> None:
         self._transport = transport
-        self._writable.set()
+        self.on_writable(writable=True)
         transport.write(self._head)
 
     def on_data(self, data: bytes) -> None:
         """No further request is served."""
 
     def on_writable(self, writable: bool) -> None:
+        self._cancel_stall()
         if writable:
             self._writable.set()
         else:
             self._writable.clear()
+            self._stall = asyncio.get_running_loop().call_later(self._stall_s, self._response.close)
+        self._response.set_paused(paused=not writable)
+
+    def _cancel_stall(self) -> None:
+        if self._stall is not None:
+            self._stall.cancel()
 
     def on_gone(self) -> None:
         if self._cancel is not None:
@@ -61,26 +74,34 @@ class EventStream:
     def end(self) -> None:
         self.on_gone()
 
-    async def send(self, data: bytes, *, is_last: bool = False) -> None:
+    async def wait_writable(self) -> None:
         """Raises TimeoutError if the client has stopped reading."""
         if not self._writable.is_set():
             await asyncio.wait_for(self._writable.wait(), self._stall_s)
-        if self._transport.is_closing():
-            return
-        if data:
-            self._transport.write(b"%x\r\n%b\r\n" % (len(data), data) if self._is_chunked else data)
-        if is_last:
-            self._transport.write(b"0\r\n\r\n" if self._is_chunked else b"")
+
+    def send(self, data: bytes) -> None:
+        if data and not self._transport.is_closing():
+            self._transport.write(encode_chunk(data) if self._is_chunked else data)
+
+    def finish(self, data: bytes) -> None:
+        self.send(data)
+        if not self._transport.is_closing():
+            self._transport.write(LAST_CHUNK if self._is_chunked else b"")
             self._transport.close()
 
     def abort_if_unfinished(self) -> None:
+        self._cancel_stall()
         if self._transport is not None and not self._transport.is_closing():
             self._transport.abort()
 
 
-def _fields(response: ClientResponse, turn: Turn) -> bytes:
-    headers = [(name, value) for name, value in response.raw_headers if name.lower().startswith(_PASSED_HEADERS)]
-    headers.append((b"X-Request-Id", response.request_info.headers["X-Request-Id"].encode()))
+def is_from_proxy(head: ResponseHead) -> bool:
+    return head.get(b"x-pilotfish-reason") is not None
+
+
+def _fields(head: ResponseHead, turn: Turn, request_id: str) -> bytes:
+    headers = [(field.name, field.value) for field in head.fields if field.name.startswith(_PASSED_HEADERS)]
+    headers.append((b"X-Request-Id", request_id.encode()))
     headers.append((b"Pilotfish-Stored", turn.outcome().encode()))
     if turn.conversation:
         headers.append((b"Pilotfish-Chat", quote(turn.conversation, safe="/@:").encode()))
@@ -110,65 +131,59 @@ def _with_openai_error(problem: bytes) -> bytes:
     return encode({"error": error, **document})
 
 
-async def read_body(response: ClientResponse) -> bytes:
-    """Raises ClientError."""
-    buffer = bytearray()
-    async for data in response.content.iter_any():
-        buffer += data
-        if len(buffer) > RESPONSE_BYTES_MAX:
-            raise ClientError("the response is too large")
-    return bytes(buffer)
-
-
-async def relay_body(call: Call, response: ClientResponse, body: bytes, turn: Turn) -> None:
-    if response.status == 200:
+async def relay_body(call: Call, head: ResponseHead, body: bytes, turn: Turn, request_id: str) -> None:
+    if head.status == 200:
         turn.recorder.output.read_body(body)
-    elif "X-Pilotfish-Reason" in response.headers:
+    elif is_from_proxy(head):
         body = _with_openai_error(body)
     await turn.wait_reply_stored()
-    kind = response.headers.get("Content-Type", "application/json").encode(errors="replace")
-    if response.status >= 500 and call.connection.conceal is not None:
+    kind = head.get(b"content-type") or wire.JSON
+    if head.status >= 500 and call.connection.conceal is not None:
         kind = wire.JSON
-        body = encode({"error": openai_error(call.shown(_failure_of(response.status, body)))["error"]})
-    call.reply(response.status, kind, body, _fields(response, turn))
+        body = encode({"error": openai_error(call.shown(_failure_of(head.status, body)))["error"]})
+    call.reply(head.status, kind, body, _fields(head, turn, request_id))
 
 
-async def read_start(response: ClientResponse, turn: Turn) -> bytes:
-    """A stream's first bytes, if they could be a refusal of the block. Raises ClientError."""
-    return await response.content.readany() if turn.quotes else b""
+async def read_start(response: LocalRequest, turn: Turn) -> bytes:
+    """A stream's first bytes, if they could be a refusal of the block. Raises ResponseError."""
+    return await response.peek() if turn.quotes else b""
 
 
-async def relay_events(call: Call, response: ClientResponse, start: bytes, turn: Turn, stall_s: float) -> None:
+async def relay_events(call: Call, response: LocalRequest, turn: Turn, request_id: str, stall_s: float) -> None:
     """The last event waits until the reply is stored, so that the client's next request finds it."""
     announced = turn.outcome()
-    stream = EventStream(call, _fields(response, turn), stall_s)
+    stream = EventStream(call, response, _fields(response.head, turn, request_id), stall_s)
     call.become(stream)
     try:
-        ending = await _relay_until_end(response, start, stream, turn)
+        await stream.wait_writable()
+        ending = await _relay_until_end(response, stream, turn.recorder)
         await turn.wait_reply_stored()
         if turn.outcome() != announced:
             ending = b": Pilotfish-Stored: %b\n\n%b" % (turn.outcome().encode(), ending)
-        await stream.send(ending, is_last=True)
+        await stream.wait_writable()
+        stream.finish(ending)
     finally:
         stream.abort_if_unfinished()
 
 
-async def _relay_until_end(response: ClientResponse, data: bytes, stream: EventStream, turn: Turn) -> bytes:
-    """Returns the stream's last bytes, which have not been sent. `data` has been read already."""
-    recorder = turn.recorder
+async def _relay_until_end(response: LocalRequest, stream: EventStream, recorder: Recorder) -> bytes:
+    """Returns the stream's last bytes, which have not been sent."""
     output = recorder.output
-    recorder.stopped.add_done_callback(lambda _: response.close())
     ending = bytearray()
+
+    def on_body(data: bytes) -> None:
+        if not output.defer(data):
+            data, last_events = output.read_events(data)
+            ending.extend(last_events)
+            if len(output.unfinished_event) + len(ending) > BUFFER_BYTES_MAX:
+                raise ResponseError("an event is too large")
+        stream.send(data)
+        recorder.on_output()
+
+    recorder.stopped.add_done_callback(lambda _: response.close())
     try:
-        while data or (data := await response.content.readany()):
-            events, last_events = output.read_events(data)
-            ending += last_events
-            if len(output.unfinished_event) + len(ending) > RESPONSE_BYTES_MAX:
-                raise ClientError("an event is too large")
-            await stream.send(events)
-            recorder.on_output()
-            data = b""
-    except ClientError:
+        await response.stream_to(on_body)
+    except ResponseError:
         if recorder.stopped.done():
             return output.stop_events()
         if not output.is_done:

@@ -2,9 +2,8 @@
 
 import asyncio
 from functools import partial
-from typing import Final
-
-import aiohttp
+from string import punctuation
+from urllib.parse import quote, urlsplit
 
 from agent.browser.tokens import verify
 from agent.chat.characters.catalog import Catalog, Character, load_character
@@ -18,14 +17,11 @@ from agent.chat.memory_page.api import MemoryApi
 from agent.features.api.spec import API
 from agent.features.documents.spec import DOCUMENT_ROUTES
 from agent.framework.feature import Feature
+from agent.proxy.downstream.connection import ClientConnection
+from agent.proxy.listener_context import EGRESS
 from agent.proxy.telemetry import explain
 from agent.runtime.api.typed import TypedRoutes
-from agent.runtime.http_client import through_own_proxy
 from pilotfish.cards import CardError
-
-CONNECT_S: Final = 5.0
-SILENCE_S: Final = 3600.0
-"""The service's own timeouts normally apply first."""
 
 
 def _load_characters(config: CompletionsConfig) -> dict[str, Character]:
@@ -46,18 +42,19 @@ class CompletionsFeature(Feature):
         characters = await asyncio.to_thread(_load_characters, config)
         rooms = agent.settings.rooms
         secrets = rooms.browser.secrets if rooms and rooms.browser else ()
-        self._proxy = self._connect(config.upstream)
+        proxy = self._connect(config.upstream)
         verifier = partial(verify, secrets=secrets)
         routes = agent.require(DOCUMENT_ROUTES)
         server = agent.require(API)
         catalog = Catalog(config, characters, routes.call, server.config.timeout)
-        self._api = CompletionsApi(server, routes.call, catalog, config, self._proxy, verifier, agent.log)
+        self._api = CompletionsApi(server, routes.call, catalog, config, proxy, verifier, agent.log)
         TypedRoutes(server, memory_endpoints.API, MemoryApi(routes.call, catalog, config.context_tokens * BYTES_PER_TOKEN), agent.log)
 
     def _connect(self, upstream: str) -> ModelProxy:
-        timeout = aiohttp.ClientTimeout(sock_connect=CONNECT_S, sock_read=SILENCE_S)
-        server = through_own_proxy(self.agent.addresses["egress"][0], upstream, "chat/completions", timeout)
-        return ModelProxy(server.session, server.url, server.host, self._annotate)
+        egress = next(context for context in self.agent.listener_contexts if context.kind == EGRESS)
+        base = urlsplit(upstream)
+        target = f"{base.path.rstrip('/')}/chat/completions?{base.query}".removesuffix("?")
+        return ModelProxy(partial(ClientConnection, egress), quote(target, safe=punctuation), base.netloc, self._annotate)
 
     def _annotate(self, request_id: str, turn: Turn) -> None:
         """The record names the quotes without their text, which operators need not see and an erasure could not remove."""
@@ -75,4 +72,3 @@ class CompletionsFeature(Feature):
     async def stop(self) -> None:
         for task in self._api.tasks:
             task.cancel()
-        await self._proxy.session.close()

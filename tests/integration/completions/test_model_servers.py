@@ -1,6 +1,7 @@
 """A request that a model's server accepts directly also works through the endpoint."""
 
 import secrets
+from itertools import chain
 
 import httpx
 import pytest
@@ -8,6 +9,7 @@ import pytest
 from tests.harness.agent import AgentProcess
 from tests.harness.chat_clients.client import model_says, system_says, user_says
 from tests.harness.completions import ScriptedModel
+from tests.harness.wait import wait_until
 
 WINDOW = 2000
 """In tokens of four bytes, with the reply."""
@@ -133,6 +135,21 @@ def test_an_overflow_in_a_streams_first_event_is_a_refusal(model, post):
     model.replies += [[b'data: {"error": {"message": "The prompt exceeds the context length."}}\n\n'], "Who knows?"]
     response = post([user_says("Who is my sister?")], stream=True)
     assert "Who knows?" in response.text and "error" not in response.text and model.recalled == ""
+
+
+def test_a_client_that_does_not_read_pauses_the_model_and_then_gets_everything(agent, model):
+    comment, total = b": %b\n\n" % (b"x" * 100_000), 600
+    sent = []
+    model.replies.append(chain((sent.append(None) or comment for _ in range(total)), ["The end"]))
+    body = {"model": "mira", "user": "slow", "stream": True, "messages": [{"role": "user", "content": "A long story"}]}
+    with httpx.stream(
+        "POST", f"http://{agent.addresses['api'][0]}/v1/chat/completions", json=body, timeout=60, trust_env=False
+    ) as response:
+        counts = []
+        wait_until(lambda: counts.append(len(sent)) or counts[-3:] == [len(sent)] * 3, "the model to pause", interval_s=0.1)
+        assert len(sent) < total
+        events = response.read()
+    assert events.startswith(comment * total) and b"The end" in events and events.endswith(b"[DONE]\n\n")
 
 
 def test_half_an_emoji_is_no_bad_request(agent, model):
