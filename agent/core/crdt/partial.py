@@ -100,6 +100,20 @@ class PartialDocument(Document):
     def _range(self, path: FieldPath) -> EventRange:
         return self.selection.logs.get(path) or EventRange()
 
+    def covers(self, selection: Selection) -> bool:
+        """Whether it can stand in for a new load with this selection, even after it has been changed."""
+        if has_duplicates(self) or not selection.ids <= self.selection.ids:
+            return False
+        for path, wanted in selection.logs.items():
+            loaded = self._range(path)
+            if wanted.oldest or wanted.newest > loaded.newest or not wanted.keys <= loaded.keys:
+                return False
+            try:
+                self.latest_events(path, wanted.newest)
+            except IncompleteError:
+                return False
+        return True
+
     def entries_below(self, path: FieldPath) -> list[Entry]:
         if any(log[: len(path)] == path for log in self.hidden):
             raise IncompleteError

@@ -20,7 +20,7 @@ from agent.documents import damage
 from agent.documents.erasure import removal
 from agent.documents.keys import DocumentKey
 from agent.documents.partitions.snapshots import install
-from agent.documents.replica import ERASURES, Replica, decode_change, decode_entry, memory_size
+from agent.documents.replica import ERASURES, INDEX_BYTES_PER_ENTRY, Replica, decode_change, decode_entry, memory_size
 from agent.documents.storage.batches import Term, name_hash
 from agent.documents.storage.database import Database, FencedError, ReopenError, Row, StorageError
 
@@ -31,6 +31,8 @@ INBOX_BYTES_WANTED: Final = 512 * 1024
 LOST_AFTER_S: Final = 2.0
 RETRY_FAILED_S: Final = 60.0
 EVENTS_CACHED_MAX: Final = 64
+PARTIAL_ENTRIES_MAX: Final = 16
+"""The part of a long log that a write has used stays cached up to this size. A streamed reply reads and rewrites it many times."""
 UNREAD_WRITES_MAX: Final = 4
 """A long log stays cached only while something reads all of it. Otherwise appends are cheaper without it."""
 
@@ -46,6 +48,13 @@ class Loaded:
     document: Document
     version: dict[str, int]
     unread_writes: int = 0
+
+    def covers(self, selection: Selection | None) -> bool:
+        """Whether it has the selected events, or with None all."""
+        document = self.document
+        if not isinstance(document, PartialDocument):
+            return True
+        return selection is not None and document.covers(selection)
 
 
 def _current_index_states(position: Position, store: "PartitionedStore") -> dict[str, IndexState]:
@@ -171,9 +180,12 @@ class Partition(Replica):
     # -- documents
 
     def find(self, key: DocumentKey) -> Loaded | None:
+        """The batch's copy of a document, or else a whole one from the cache."""
         loaded = self.loaded.get(key)
         if loaded is None and key.collection != ERASURES:  # every partition has its own record under the same key
-            loaded = self._store.documents.get(key)
+            cached = self._store.documents.get(key)
+            if cached is not None and not isinstance(cached.document, PartialDocument):
+                return cached
         return loaded
 
     def keep(self, key: DocumentKey, loaded: Loaded) -> None:
@@ -256,7 +268,11 @@ class Partition(Replica):
         rows.add_entries(self.number, key, added)
         rows.remove_entries(self.number, key, removed)
         rows.set_document(self.number, key, document, self.revision, self._store.next_order(), conflicts, encode(heads))
-        self.keep(key, Loaded(document, heads, earlier.unread_writes + 1 if earlier else 0))
+        saved = Loaded(document, heads, earlier.unread_writes + 1 if earlier else 0)
+        self.keep(key, saved)
+        if isinstance(document, PartialDocument) and len(document.entries) <= PARTIAL_ENTRIES_MAX:
+            size = sum(entry.size() + INDEX_BYTES_PER_ENTRY for entry in document.entries.values())
+            self._store.documents.put(key, saved, size + INDEX_BYTES_PER_ENTRY)
         self.server.limit_memory()
 
     def forget(self, key: DocumentKey) -> None:

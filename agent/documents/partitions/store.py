@@ -205,7 +205,7 @@ class PartitionedStore(Store):
             fresh |= not all(self.owned[partition_of(need.key.id)].is_settled(need.key) for need in needs)
         has_lease = now < self.lease_until
         fresh |= writes and bool(needs)
-        if not fresh and all(has_lease and self.documents.get(need.key) is not None for need in needs):
+        if not fresh and (not needs or (has_lease and self._has_cached(needs))):
             return
         expected = [change for partition in waiting for change in islice(partition.expected_changes(), APPLY_BATCH)]
         # A change must name the other owners' commits as causes, on whichever server. A batch without needs is there to read them all.
@@ -221,6 +221,15 @@ class PartitionedStore(Store):
             self._poll.reset()
         self._poll_at = self.environment.monotonic() + self._poll.next_s()
         self.adopt()
+
+    def _has_cached(self, needs: Sequence[Need]) -> bool:
+        """Whether the cache has everything that these jobs read. If so, the batch now holds it."""
+        for key, selection, _ in needs:
+            cached = self.documents.get(key)
+            if cached is None or not cached.covers(selection):
+                return False
+        self._fetch(needs, positions=False)
+        return True
 
     def _waiting_partitions(self) -> list[Partition]:
         if self.database.is_read_only:
@@ -285,8 +294,9 @@ class PartitionedStore(Store):
                 merged.include(selection)
         found: dict[int, Position] = {}
         for _, server in self._working_servers():
-            if (positions and (of_every_server or server in used)) or selections[server] or requests[server]:
-                self._fetch_from(server, positions=positions, selections=selections[server], requests=list(requests[server]), found=found)
+            uncached = self._without_cached(selections[server])
+            if (positions and (of_every_server or server in used)) or uncached or requests[server]:
+                self._fetch_from(server, positions=positions, selections=uncached, requests=list(requests[server]), found=found)
         if any(number in self.owned for number in found):
             raise FencedError
         for position in found.values():
@@ -295,6 +305,17 @@ class PartitionedStore(Store):
                     f"this region uses at least {position.server + 1} database servers; list them all in documents.postgres"
                 )
         self._update_view(found)
+
+    def _without_cached(self, selections: dict[DocumentKey, Selection | None]) -> dict[DocumentKey, Selection | None]:
+        """Give the batch the cached parts of documents that have the selected events. Returns the other selections."""
+        uncached: dict[DocumentKey, Selection | None] = {}
+        for key, selection in selections.items():
+            cached = self.documents.get(key)
+            if cached is not None and cached.covers(selection):
+                self.owned[partition_of(key.id)].loaded[key] = cached
+            else:
+                uncached[key] = selection
+        return uncached
 
     def _fetch_from(
         self,

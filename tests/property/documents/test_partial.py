@@ -125,3 +125,48 @@ def test_concurrent_versions_need_no_whole_log(tmp_path, seed):
         eu.database.entries_read = 0
         assert eu.transact(read, Phase.READ, Need(KEY, Selection().add(log, newest=5))) == of_whole
         assert eu.database.entries_read < 100
+
+
+@pytest.mark.parametrize("seed", range(examples(10)))
+def test_the_cached_part_of_a_log_follows_every_change(tmp_path, seed):
+    random, log = Random(seed), ("log",)
+    values = dict.fromkeys(map(str, range(100)), b"0")
+
+    def put(editor, name, value):
+        if found := editor.document.find_event(log, name):
+            editor.replace_event(found[0], value, "")
+        else:
+            editor.stamp += 1
+            editor.append(log, value, name)
+
+    def drop(editor, name):
+        editor.drop(editor.document.find_event(log, name))
+
+    def need(name):
+        return Need(KEY, Selection().add(log, keys=[name], newest=1))
+
+    def write(name, edit):
+        node.transact(lambda: node.replica(KEY).write(KEY, Write(edit)), Phase.WRITE, need(name))
+
+    def read(name):
+        def view(document):
+            assert len(document.entries) < 20, "the whole log was loaded"
+            return [event.value for event in document.find_event(log, name)], document.latest_events(log, 1)[0].key
+
+        return node.transact(lambda: node.replica(KEY).inspect(KEY, view), Phase.READ, need(name))
+
+    with World(tmp_path, seed, format=PARTITIONED) as world:
+        node = world.start("eu/1")
+        node.write(KEY, lambda editor: [put(editor, name, 0) for name in values])
+        node.store.documents.clear()
+        for step in range(60):
+            name, other = random.choices(["50", "99", "new"], k=2)
+            if random.random() < 0.3:
+                write(name, partial(drop, name=name))
+                values.pop(name, None)
+            else:
+                write(name, partial(put, name=name, value=step))
+                values[name] = b"%d" % step
+                node.database.entries_read = 0
+                assert read(name)[0] == [values[name]] and node.database.entries_read == 0
+            assert read(other) == ([values[other]] if other in values else [], list(values)[-1])
