@@ -17,6 +17,8 @@ class Edit(Struct, frozen=True, array_like=True, gc=False):
     sequence: int
     added: list[Entry]
     removed_events: list[str]
+    replaced: int = 0
+    """How many entries the added events have replaced. An owner before version 0.6 does not say."""
 
 
 def edit_of(change: Change, document: Document, added: list[Entry], removed: list[EntryId]) -> Edit | None:
@@ -40,7 +42,7 @@ def edit_of(change: Change, document: Document, added: list[Entry], removed: lis
     deleted = [key for key in removed_events if key not in replaced]
     if any(_has_event(document, key) for key in deleted):
         return None  # a concurrent version survives
-    return Edit(change.origin, change.sequence, added, deleted)
+    return Edit(change.origin, change.sequence, added, deleted, len(removed_events) - len(deleted))
 
 
 def _stands_alone(entry: Entry, document: Document) -> bool:

@@ -11,9 +11,8 @@ from agent.chat.embeddings import vector_rows
 from agent.chat.embeddings.meaning import Model
 from agent.chat.memories.recall import import_scoring
 from agent.chat.personas import ids
-from agent.chat.search.scopes import ActiveScopes, Scope
-from agent.documents.interface.scans import Scanner
-from agent.documents.interface.service import Changed, DocumentService, NotOwnerError, State
+from agent.chat.search.scopes import Scope, ScopeCache
+from agent.documents.interface.service import NotOwnerError
 from agent.documents.keys import DocumentKey
 from agent.runtime.api.errors import ApiError
 
@@ -34,18 +33,7 @@ class _Entry:
     created_at: float = field(default_factory=time.monotonic)
 
 
-class VectorCache:
-    def __init__(self, service: DocumentService, scanner: Scanner, capacity: int) -> None:
-        self._service = service
-        self._scanner = scanner
-        self.entries: ActiveScopes[_Entry] = ActiveScopes(capacity)
-        self.tasks: set[asyncio.Task[None]] = set()
-        service.change_listeners.append(self._on_commit)
-
-    def _on_commit(self, changed: Changed | None, before: State) -> None:
-        if changed is None:
-            self.entries.clear()
-
+class VectorCache(ScopeCache[_Entry]):
     async def sets(self, scopes: Iterable[Scope], model: Model, wait_s: float) -> "list[VectorSet]":
         """Those that are still loading `wait_s` after their first use are incomplete, and so are those that are too large."""
         await import_scoring()
@@ -80,10 +68,8 @@ class VectorCache:
                     await asyncio.wait([self._start(scope, entry, is_new=False)])
 
     def _start(self, scope: Scope, entry: _Entry, *, is_new: bool) -> asyncio.Task[None]:
-        task = entry.task = asyncio.create_task(self._extend(scope, entry, is_new=is_new))
-        self.tasks.add(task)
-        task.add_done_callback(self.tasks.discard)
-        return task
+        entry.task = self._spawn(self._extend(scope, entry, is_new=is_new))
+        return entry.task
 
     async def _extend(self, scope: Scope, entry: _Entry, *, is_new: bool) -> None:
         try:
@@ -97,8 +83,7 @@ class VectorCache:
             entry.task = None
 
     async def _load(self, scope: Scope, entry: _Entry) -> None:
-        (keys,) = await self._scanner.run([scope.partition], scope.conversations)
-        names = sorted(map(vector_rows.messages_name, keys))
+        names = sorted(map(vector_rows.messages_name, await self._conversations(scope)))
         read = partial(vector_rows.message_page, model=entry.vectors.model, names=names)
         after = (names[0], b"") if names else None
         while after is not None and self.entries.peek(scope) is entry and entry.vectors.size <= self.entries.capacity:

@@ -1,28 +1,61 @@
 """Scans the index rows of memories for a recall by text or metadata: in the store, or in the `memory_cache` if a user has very many."""
 
 import asyncio
+import time
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Final
 
 from agent.chat.index import PersonaIndex
 from agent.chat.memories import memory_cache, memory_model
 from agent.chat.memories.memory_cache import CachedRows, MemoryCache, Scope
+from agent.chat.personas import ids
 from agent.chat.personas.layout import ChatRequests
 from agent.chat.personas.model import COLLECTION
 from agent.core.replication.partitions import partition_of
 from agent.documents.interface import terms
 from agent.documents.interface.jobs import Replica
 from agent.documents.interface.scans import Reader, Row, Scanner
+from agent.documents.interface.service import Changed, DocumentService, State
 
 if TYPE_CHECKING:
     from agent.chat.memories.text_search import MemoryScan
 
 PAGE_ROWS: Final = 2000
+EMPTY_USES_MAX: Final = 50_000
+"""`EmptyScopes` starts again after this many look-ups, which bounds its memory."""
 
 
 def _pages(reader: Reader, persona: str, user: str | None) -> Iterator[list[Row]]:
     prefix = b"" if user is None else memory_model.user_key(user)
     return terms.pages_with_prefix(reader, memory_model.words_name(persona), prefix, PAGE_ROWS)
+
+
+class EmptyScopes:
+    """Remembers which users have no memories, and which personas no lore. That is usual for chat clients, whose turns then need no scan."""
+
+    def __init__(self, service: DocumentService) -> None:
+        self._service = service
+        self._users: dict[tuple[int, str], set[str | None]] = {}
+        """By partition and persona."""
+        self._uses = 0
+        service.change_listeners.append(self._on_commit)
+
+    def users(self, partition: int, persona: str) -> set[str | None]:
+        """Get the set before a scan, and add to it afterwards. A write in between has discarded it."""
+        service = self._service
+        if not (service.state.has_partitions and service.serves(partition) and time.monotonic() < service.state.lease_until):
+            return set()
+        self._uses += 1
+        if self._uses % EMPTY_USES_MAX == 0:
+            self._users.clear()
+        return self._users.setdefault((partition, persona), set())
+
+    def _on_commit(self, changed: Changed | None, before: State) -> None:
+        if changed is None:
+            self._users.clear()
+        for key in changed or ():
+            if key.collection == COLLECTION and (parts := ids.parse(key.id)).section == ids.MEMORIES:
+                self._users.pop((key.partition, parts.persona), None)
 
 
 class IndexScans:

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from agent.chat.embeddings.meaning import Meaning, MeaningOf
 from agent.chat.memories import memory_model
 from agent.chat.memories.memory_model import Memory, StoredMemory, shared_key
-from agent.chat.memories.memory_scans import IndexScans
+from agent.chat.memories.memory_scans import EmptyScopes, IndexScans
 from agent.chat.memories.ranking import Ranking
 from agent.chat.memories.writes import read_stored
 from agent.chat.personas.layout import ChatRequests
@@ -78,6 +78,7 @@ class Candidates(NamedTuple):
     """By `_scan_name`."""
 
 
+_NO_MEMORIES: Final = Candidates([], {})
 _RECALL: Final = Operation("memories.recall", PartQuery, RecallPart)
 
 
@@ -115,6 +116,7 @@ class Recall:
         self._layout = requests.layout
         self._scanner = scanner
         self._index_scans = IndexScans(requests, scanner)
+        self._empty = EmptyScopes(requests.service)
         self._qdrant = qdrant
         requests.forwarder.handle(_RECALL, self._part)
 
@@ -147,7 +149,11 @@ class Recall:
 
     async def _part(self, query: PartQuery, peer: str) -> RecallPart:
         service = self._service
-        rankings = [Ranking(query.persona, user, query.now, self._config.half_life) for user in query.users]
+        empty_users = [self._empty.users(partition, query.persona) for partition in query.partitions]
+        users = [user for user in query.users if not (query.is_for_prompt and all(user in empty for empty in empty_users))]
+        if not users:
+            return RecallPart([], self._heads(query.partitions))
+        rankings = [Ranking(query.persona, user, query.now, self._config.half_life) for user in users]
         # The shared document is read first, so that a memory which is leaving it is found in at least one place.
         first = [shared_key(query.persona)] if partition_of(query.persona) in query.partitions else []
         shared = await service.inspect_each(first, read_stored)
@@ -162,6 +168,9 @@ class Recall:
                 candidates = await self._scan_candidates(ranking, query, covered_shared, is_indexed=is_indexed)
             else:
                 candidates = await self._candidates(ranking, query)
+            if candidates is _NO_MEMORIES and is_indexed:
+                for empty in empty_users:
+                    empty.add(ranking.user)
             names += candidates.documents
             text_scores |= candidates.text_scores
         keys = [DocumentKey(COLLECTION, name) for name in dict.fromkeys(names)]
@@ -212,7 +221,7 @@ class Recall:
         else:
             unindexed = shared + await self._read_all(ranking, query.partitions)
         if not unindexed and not any(scan.names for scan in by_server):
-            return Candidates([], {})
+            return _NO_MEMORIES
         similarities = await self._similarities(ranking, query)
 
         def choose() -> tuple[Candidates, set[str] | None]:

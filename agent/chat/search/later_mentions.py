@@ -4,6 +4,8 @@ People state a fact in the words of the question, and its change in others: "I h
 alone, the first would make the model confidently wrong.
 """
 
+from collections import Counter
+from itertools import islice
 from typing import Final, NamedTuple
 
 from agent.chat.search import relevance
@@ -48,7 +50,7 @@ def _weights(text: str, query: list[Word]) -> dict[int, float]:
 
 def statements(best_first: list[Passage], query: list[Word]) -> list[Statement]:
     found = (Statement(fingerprint(one.content), one.time, _weights(one.content, query)) for one in best_first[:PASSAGES_MAX])
-    return [one for one in found if one.weights][:STATEMENTS_MAX]
+    return list(islice((one for one in found if one.weights), STATEMENTS_MAX))
 
 
 def _are_later(corpus: Corpus, numbers: Array, statement: Statement) -> Array:
@@ -69,11 +71,11 @@ def _mentions(corpus: Corpus, statement: Statement, in_prompt: list[int]) -> lis
     is_wanted = _are_later(corpus, found.texts, statement)
     is_wanted[relevance.find(corpus.fingerprints[found.texts], in_prompt)] = False
     scores: dict[int, float] = {}
+    holders_by_term = Counter(found.terms.tolist())
     for term, weight in weights.items():
-        has_term = found.terms == term
-        holders = int(has_term.sum())
+        holders = holders_by_term[term]
         if holders > 1 and (weight == NAME_WEIGHT or holders <= rare_holders):
-            numbers = found.texts[has_term & is_wanted]
+            numbers = found.texts[(found.terms == term) & is_wanted]
             latest_first = numbers[numpy.lexsort((numbers, corpus.messages["time"][numbers]))][::-1]
             for rank, number in enumerate(latest_first[:MENTIONS_PER_STATEMENT].tolist(), 1):
                 scores[number] = scores.get(number, 0.0) + weight * relevance.rarity(holders, count) / rank

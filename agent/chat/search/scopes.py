@@ -1,15 +1,17 @@
 """Names the conversations that share an index in memory, and keeps the indexes of the active users."""
 
+import asyncio
 import time
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from typing import Final, Generic, NamedTuple, TypeVar
 
 from agent.chat.personas import ids
 from agent.chat.personas.model import COLLECTION
 from agent.chat.personas.routing import user_in
 from agent.documents.interface import terms
-from agent.documents.interface.scans import Reader, id_scans
+from agent.documents.interface.scans import Reader, Scanner, id_scans
+from agent.documents.interface.service import Changed, DocumentService, State
 from agent.documents.keys import PREFIXES, DocumentKey
 
 T = TypeVar("T")
@@ -104,3 +106,28 @@ class ActiveScopes(Generic[T]):
     def clear(self) -> None:
         self._kept.clear()
         self._size = 0
+
+
+class ScopeCache(Generic[T]):
+    """An index in memory for each active scope, with the tasks that load and update them."""
+
+    def __init__(self, service: DocumentService, scanner: Scanner, capacity: int) -> None:
+        self._service = service
+        self._scanner = scanner
+        self.entries: ActiveScopes[T] = ActiveScopes(capacity)
+        self.tasks: set[asyncio.Task[None]] = set()
+        service.change_listeners.append(self._on_commit)
+
+    def _on_commit(self, changed: Changed | None, before: State) -> None:
+        if changed is None:
+            self.entries.clear()
+
+    def _spawn(self, work: Coroutine[object, object, None]) -> asyncio.Task[None]:
+        task = asyncio.create_task(work)
+        self.tasks.add(task)
+        task.add_done_callback(self.tasks.discard)
+        return task
+
+    async def _conversations(self, scope: Scope) -> list[DocumentKey]:
+        (keys,) = await self._scanner.run([scope.partition], scope.conversations)
+        return keys

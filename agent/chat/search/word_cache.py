@@ -1,19 +1,27 @@
-"""Keeps each active user's `Corpus` in the owner's memory, so that a turn reads only the conversations that have changed."""
+"""Keeps each active user's `Corpus` in the owner's memory.
+
+Appended messages join it straight from their commits, and reach the stored index once a conversation has gathered some. After any other
+change, that conversation's stored index is brought up to date and read.
+"""
 
 import asyncio
 import time
-from collections.abc import Coroutine, Iterator
+from collections import Counter
+from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import groupby
 from typing import TYPE_CHECKING, Final
 
+from agent.chat.conversations.conversation_model import LEASE_FIELD, MESSAGES
 from agent.chat.memories.recall import import_scoring
 from agent.chat.personas import ids
 from agent.chat.search.message_search import MessageSearch
-from agent.chat.search.scopes import ActiveScopes, Scope
+from agent.chat.search.scopes import Scope, ScopeCache
+from agent.core.crdt.entries import Entry
 from agent.documents.interface.scans import Scanner
-from agent.documents.interface.service import Changed, DocumentService, NotOwnerError, State
+from agent.documents.interface.service import Changed, DocumentService, Edit, NotOwnerError, State
 from agent.documents.keys import DocumentKey
 
 if TYPE_CHECKING:
@@ -24,6 +32,10 @@ LOADING_WAIT_S: Final = 0.2
 """If a corpus takes longer to load, searches meanwhile read the pages of their own terms."""
 STEP_WORDS: Final = 100_000
 """Loading in steps bounds its memory, and lets other users' reads in between."""
+UNSTORED_MESSAGES_MAX: Final = 32
+"""The stored index of a conversation lags by at most this many. Whichever search reads it next catches up."""
+APPENDED_BYTES_MAX: Final = 16 * 1024
+"""Of one user's messages that wait in memory for the next update."""
 REPLACED_ROWS_MIN: Final = 8192
 """A corpus is loaded again when its replaced rows exceed this and its messages."""
 
@@ -34,8 +46,49 @@ class _Entry:
     corpus: "Corpus | None" = None
     """None until it is loaded, and if it is too large."""
     changed: set[DocumentKey] = field(default_factory=set)
+    appended: dict[DocumentKey, dict[str, Entry]] = field(default_factory=dict)
+    """The messages that the corpus lacks, by their IDs, of the conversations that have not `changed` otherwise."""
+    unstored: Counter[DocumentKey] = field(default_factory=Counter)
+    """How many messages the stored indexes lack."""
     updating: asyncio.Lock = field(default_factory=asyncio.Lock)
     created_at: float = field(default_factory=time.monotonic)
+
+    @property
+    def is_outdated(self) -> bool:
+        return bool(self.changed or self.appended)
+
+    def on_change(self, key: DocumentKey, edits: list[Edit] | None) -> None:
+        is_reading_storage = self.corpus is None or self.updating.locked()  # that read may or may not see the change
+        if edits is None or is_reading_storage or key in self.changed or not all(self._append(key, edit) for edit in edits):
+            self.changed.add(key)
+            self.appended.pop(key, None)
+
+    def _append(self, key: DocumentKey, edit: Edit) -> bool:
+        """Returns False if the stored index must follow, as when the edit has touched a message that the corpus has."""
+        appended = self.appended.setdefault(key, {})
+        rewritten = sum(entry.key in appended for entry in edit.added)
+        if edit.removed_events or edit.replaced != rewritten or any(entry.path != MESSAGES for entry in edit.added):
+            return False
+        appended.update((entry.key, entry) for entry in edit.added)
+        self.unstored[key] += len(edit.added) - rewritten
+        size = sum(len(entry.value) for messages in self.appended.values() for entry in messages.values())
+        return self.unstored[key] <= UNSTORED_MESSAGES_MAX and size <= APPENDED_BYTES_MAX
+
+
+def _ends_reply(edit: Edit) -> bool:
+    return edit.replaced > 0 and not any(LEASE_FIELD in entry.value for entry in edit.added)
+
+
+def _with_appended(corpus: "Corpus", appended: dict[DocumentKey, dict[str, Entry]]) -> "Corpus":
+    from agent.chat.search import postings
+
+    searched = []
+    for key, messages in appended.items():
+        in_order = sorted(messages.values(), key=lambda entry: entry.id)
+        for _, entries in groupby(in_order, lambda entry: entry.id[0]):
+            segment, rows = postings.build(key, list(entries), is_full=False)
+            searched.append(postings.Searched(key, segment, postings.select(segment, rows, postings.Wanted(None, []))))
+    return corpus.updated([], searched)
 
 
 def _steps(searched: "list[Searched]") -> "Iterator[list[Searched]]":
@@ -52,21 +105,24 @@ def _steps(searched: "list[Searched]") -> "Iterator[list[Searched]]":
         yield step
 
 
-class WordCache:
+class WordCache(ScopeCache[_Entry]):
     def __init__(self, service: DocumentService, scanner: Scanner, search: MessageSearch, capacity: int) -> None:
-        self._service = service
-        self._scanner = scanner
+        super().__init__(service, scanner, capacity)
         self._search = search
-        self.entries: ActiveScopes[_Entry] = ActiveScopes(capacity)
-        self.tasks: set[asyncio.Task[None]] = set()
-        service.change_listeners.append(self._on_commit)
 
     def _on_commit(self, changed: Changed | None, before: State) -> None:
-        if changed is None:
-            self.entries.clear()
-        for key in filter(ids.conversation_name, changed or ()):
-            if (entry := self.entries.peek(Scope.around(key)[-1])) is not None:
-                entry.changed.add(key)
+        super()._on_commit(changed, before)
+        for key, edits in (changed or {}).items():
+            if ids.conversation_name(key):
+                self._on_change(Scope.around(key)[-1], key, edits)
+
+    def _on_change(self, scope: Scope, key: DocumentKey, edits: list[Edit] | None) -> None:
+        """A reply is indexed when it ends, so that the next one's first token does not wait for that."""
+        entry = self.entries.peek(scope)
+        if entry is not None:
+            entry.on_change(key, edits)
+            if edits and _ends_reply(edits[-1]) and not entry.updating.locked():
+                self._spawn(self._update(scope, entry))
 
     async def corpus(self, scope: Scope, terms: list[int]) -> "Corpus":
         """It has every change that was committed before the call, and finds at least these terms."""
@@ -99,15 +155,9 @@ class WordCache:
         if entry.corpus is None:
             remaining_s = entry.created_at + LOADING_WAIT_S - time.monotonic()
             await asyncio.wait([entry.loading], timeout=max(remaining_s, 0.0))
-        if entry.corpus is not None and (entry.changed or entry.updating.locked()):
+        if entry.corpus is not None and (entry.is_outdated or entry.updating.locked()):
             await asyncio.shield(self._spawn(self._update(scope, entry)))
         return entry.corpus if self.entries.peek(scope) is entry else None
-
-    def _spawn(self, work: Coroutine[object, object, None]) -> asyncio.Task[None]:
-        task = asyncio.create_task(work)
-        self.tasks.add(task)
-        task.add_done_callback(self.tasks.discard)
-        return task
 
     def _new_entry(self, scope: Scope) -> _Entry:
         return _Entry(self._spawn(self._load(scope)))
@@ -150,20 +200,22 @@ class WordCache:
 
     async def _update(self, scope: Scope, entry: _Entry) -> None:
         async with entry.updating:
-            if not entry.changed or entry.corpus is None:
+            if not entry.is_outdated or entry.corpus is None:
                 return
             keys = sorted(entry.changed)
             entry.changed.clear()
+            appended, entry.appended = entry.appended, {}
+            for key in keys:
+                del entry.unstored[key]
             with self._dropping_on_failure(scope):
-                corpus = entry.corpus = await self._updated(entry.corpus, keys, None)
+                corpus = await self._updated(entry.corpus, keys, None) if keys else entry.corpus
+                if appended:
+                    corpus = await asyncio.to_thread(_with_appended, corpus, appended)
+                entry.corpus = corpus
                 self.entries.resize(scope, entry, corpus.size)
                 is_wasteful = corpus.replaced_rows > max(len(corpus.messages), REPLACED_ROWS_MIN)
                 if is_wasteful or corpus.size > self.entries.capacity:
                     self.entries.drop(scope)
-
-    async def _conversations(self, scope: Scope) -> list[DocumentKey]:
-        (keys,) = await self._scanner.run([scope.partition], scope.conversations)
-        return keys
 
     async def _updated(self, corpus: "Corpus", keys: list[DocumentKey], terms: list[int] | None) -> "Corpus":
         searched = await self._search.segments(keys, terms, [], corpus.segments_of(keys))

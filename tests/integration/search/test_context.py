@@ -7,6 +7,7 @@ from random import Random
 import pytest
 
 from agent.chat.config import ChatConfig
+from agent.chat.memories.memory_scans import IndexScans
 from agent.chat.memories.recall import Recall
 from agent.chat.search import corpus, message_indexer, passages, word_cache
 from agent.chat.search.context_api import ContextApi
@@ -131,7 +132,33 @@ def test_an_active_users_search_reads_no_index_row(ann, monkeypatch):
             monkeypatch.setattr(message_indexer, "load", lambda rows, keys, wanted: loads.extend(keys) or load(rows, keys, wanted))
             assert await user.quoted("lantern7") == first and not loads
             await user.chats.add("ann/3", "mira", "A wolf howls")
-            assert "A wolf howls" in await user.quoted("wolf") and len(loads) == 1
+            assert "A wolf howls" in await user.quoted("wolf") and not loads
+            for number in range(word_cache.UNSTORED_MESSAGES_MAX):
+                await user.chats.add("ann/3", "mira", f"Owl{number}", id=f"owl{number}")
+                assert f"Owl{number}" in await user.quoted(f"owl{number}")
+            assert len(loads) == 1, "the stored index catches up once"
+            await user.chats.add("ann/3", "mira", "A bear", id="owl0")
+            assert "A bear" in await user.quoted("bear") and len(loads) == 2
+            await user.chats.add("ann/3", "mira", "A fox barks")
+            assert "A fox barks" in await user.quoted("fox")
+            user.chats.searches.words.entries.clear()  # as after a change of owner
+            assert "A fox barks" in await user.quoted("fox")
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize(("kind", "owner"), [("memories", {"user": "ann"}), ("lore", {})])
+def test_absent_memories_are_sought_once_and_the_first_is_found(ann, monkeypatch, kind, owner):
+    async def scenario():
+        async with ann() as user:
+            await user.chat(["Hello"])
+            assert not (await user.context("wolf"))[kind]
+            with monkeypatch.context() as patch:
+                patch.delattr(IndexScans, "run")
+                assert not (await user.context("wolf"))[kind]
+            await user.chats.personas.remember(call("mira", content="Fears a wolf", **owner))
+            await user.context("ale")
+            assert [one.content for one in (await user.context("wolf"))[kind]] == ["Fears a wolf"]
 
     asyncio.run(scenario())
 
