@@ -1,17 +1,20 @@
 """``python -m loadtest.faults``: run the fault table, and print the seconds of disruption of each cell as Markdown. Needs root."""
 
 import argparse
+import os
 import re
 import sys
 import tempfile
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from loadtest.harness.builds import installed_release
 from loadtest.harness.page import replaced
+from loadtest.users.builds import RELEASE
 from tests.harness.agent import ROOT
 from tests.harness.faults.cell import Cell, Measurement
 from tests.harness.faults.isolated import run_isolated
-from tests.harness.faults.table import TABLE, UNDER_STRICT_MTLS
+from tests.harness.faults.table import BESIDE_RELEASE, OF_DOCUMENTS, TABLE, UNDER_STRICT_MTLS
 
 PAGE = ROOT / "docs" / "benchmarks" / "faults.md"
 ALL_RESULTS = ROOT / "loadtest" / "faults.md"
@@ -67,6 +70,14 @@ def measure(cell: Cell, folder: Path, *, verbose: bool) -> Measurement:
     return measurement
 
 
+def chosen_cells(options: argparse.Namespace) -> tuple[Cell, ...]:
+    if options.documents:
+        return OF_DOCUMENTS
+    if options.beside_release:
+        return BESIDE_RELEASE
+    return UNDER_STRICT_MTLS if options.strict_mtls else TABLE
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("cells", nargs="?", default="", help="run only the cells whose names match this regular expression")
@@ -74,10 +85,13 @@ def main() -> int:
     parser.add_argument("--logs", type=Path, help="keep the agents' logs in this new folder, and print each client's errors")
     variants = parser.add_mutually_exclusive_group()
     variants.add_argument("--strict-mtls", action="store_true", help="run the rows of documents and chat under strict mTLS")
+    variants.add_argument("--documents", action="store_true", help="run the rows of the document store, which holds the chats")
+    variants.add_argument("--beside-release", action="store_true", help=f"run those while one owner has release {RELEASE}")
     variants.add_argument("--docs", action="store_true", help=f"also update {ALL_RESULTS.relative_to(ROOT)} and {PAGE.relative_to(ROOT)}")
     options = parser.parse_args()
-    table_cells = UNDER_STRICT_MTLS if options.strict_mtls else TABLE
-    cells = [cell for cell in table_cells if re.search(options.cells, cell.name)]
+    if options.beside_release:
+        os.environ["COMPAT_RELEASES"] = str(installed_release(RELEASE))
+    cells = [cell for cell in chosen_cells(options) if re.search(options.cells, cell.name)]
     with tempfile.TemporaryDirectory(prefix="pilotfish-faults-") as temporary, ThreadPoolExecutor(options.parallel) as pool:
         folder = (options.logs or Path(temporary)).resolve()
         folder.mkdir(exist_ok=True)

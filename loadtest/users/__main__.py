@@ -9,11 +9,11 @@ import sys
 import time
 from math import ceil
 
-from loadtest.users.builds import current_build, release_build
+from loadtest.users.builds import RELEASE, THIS_BUILD, add_build_options, chosen_builds
 from loadtest.users.crowd import REPLY_TOKENS, TOKENS_PER_S
 from loadtest.users.deliveries import Delivered
 from loadtest.users.rig import OWNERS, Crowds, UserFleet, running
-from tests.compat.builds import CURRENT, Build
+from tests.compat.builds import Build
 
 SOCKETS_PER_AGENT = 13_000
 """A crowd also needs files for its rooms and requests."""
@@ -109,17 +109,15 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--users", type=int, default=100_000, help="connected users (default: 100,000)")
     parser.add_argument("--active", type=int, nargs="+", default=ACTIVE_STEPS, help="the numbers of active users to try, in rising order")
     parser.add_argument("--seconds", type=float, default=25, help="the length of each measurement (default: 25, one heartbeat)")
-    parser.add_argument("--release", action="store_true", help="then also measure release 0.4.0")
-    parser.add_argument("--interpreted", action="store_true", help="do not compile this checkout")
+    add_build_options(parser)
     options = parser.parse_args(arguments)
-    current = CURRENT if options.interpreted else current_build()
-    release = release_build() if options.release else None
+    builds = chosen_builds(options)
     print(f"load average {os.getloadavg()[0]:.1f} before the run")
-    held, is_complete = measure(current, options, kills_owner=True)
+    held, is_complete = measure(builds[THIS_BUILD], options, kills_owner=True)
     print(f"{held:,} active users at a p99 of {P99_MS_MAX:g} ms")
-    if release is not None:
-        held_before, _ = measure(release, options, kills_owner=False)
-        print(f"release 0.4.0: {held_before:,}")
+    if options.release:
+        held_before, _ = measure(builds[RELEASE], options, kills_owner=False)
+        print(f"release {RELEASE}: {held_before:,}")
     return 0 if is_complete else 1
 
 

@@ -31,7 +31,7 @@ def runs(request, tmp_path_factory):
     pool.shutdown(cancel_futures=True)
 
 
-@pytest.mark.parametrize("name", CELLS)
+@pytest.mark.parametrize("name", [name for name, cell in CELLS.items() if not cell.beside_release])
 def test_fault(runs, name):
     measurement = runs[name].result()
     assert not measurement.problems, "\n".join(measurement.problems)

@@ -60,15 +60,16 @@ def oldest_and_newest_release(since="0.1.0"):
 
 
 class Agent(AgentProcess):
-    def __init__(self, build, config, command="agent"):
-        super().__init__(config)
+    def __init__(self, build, config, command="agent", **options):
+        super().__init__(config, **options)
         self.build, self.command = build, command
 
     def _begin(self, arguments):
         build = self.build
         if build == CURRENT:
             return super()._begin(arguments)  # a fork, which starts sooner
-        return subprocess.Popen([build.python, "-m", *arguments], cwd=build.directory, env=build.environ, stderr=subprocess.PIPE, text=True)
+        command = [*self.wrapper, build.python, "-m", *arguments]
+        return subprocess.Popen(command, cwd=build.directory, env=build.environ, stderr=subprocess.PIPE, text=True)
 
     @property
     def api(self):

@@ -2,5 +2,5 @@
 
 import os
 
-NEED_RELEASES = ["test_upgrade.py", "test_global_log.py", "test_linking.py", "test_mixed_fleet.py", "test_stored_*.py"]
+NEED_RELEASES = ["test_upgrade.py", "test_global_log.py", "test_linking.py", "test_mixed_*.py", "test_stored_*.py"]
 collect_ignore_glob = [] if "COMPAT_RELEASES" in os.environ else NEED_RELEASES

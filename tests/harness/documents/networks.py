@@ -5,6 +5,7 @@ Agents reach each other directly in both, because the chart excludes those ports
 
 from contextlib import ExitStack
 
+from tests.compat.builds import Agent
 from tests.harness.agent import AgentProcess
 from tests.harness.kubernetes.mesh import Mesh
 from tests.harness.net.addresses import loopback_address
@@ -26,6 +27,18 @@ class PlainNetwork(ExitStack):
 
     def postgres_url(self, server, database="postgres"):
         return server.url(database).replace("127.0.0.1", self.serve("postgres", server.port))
+
+
+class BesideRelease(PlainNetwork):
+    """The agents named in `released` run an earlier build, as in the middle of an upgrade."""
+
+    def __init__(self, build, released):
+        super().__init__()
+        self._build = build
+        self._released = released
+
+    def agent(self, name, config, **options):
+        return Agent(self._build, config, **options) if name in self._released else super().agent(name, config, **options)
 
 
 class StrictMtls(PlainNetwork):

@@ -72,10 +72,14 @@ class Cell:
     hold_s: float = 10.0
     """The fault lasts at least this long, so that leases and caches expire."""
     strict_mtls: bool = False
+    beside_release: bool = False
+    """One owner runs the newest release in `COMPAT_RELEASES`."""
 
     @property
     def name(self) -> str:
         name = f"{self.dependency}-{self.inject.__name__}".lower().replace("_", "-")
+        if self.beside_release:
+            return f"{name}-beside-release"
         return f"{name}-strict-mtls" if self.strict_mtls else name
 
 

@@ -11,8 +11,9 @@ from typing import Any
 
 from agent.cli.monitoring.budget import Objective
 from agent.cli.monitoring.rules import rules
+from tests.compat.builds import release_builds
 from tests.harness.command import pilotfish
-from tests.harness.documents.networks import PlainNetwork, StrictMtls
+from tests.harness.documents.networks import BesideRelease, PlainNetwork, StrictMtls
 from tests.harness.faults.cell import KEYS, Cell, Deployment, Measurement, Report
 from tests.harness.faults.clients import Client, held
 from tests.harness.telemetry.prometheus import prometheus
@@ -123,9 +124,15 @@ def _impatient_alerts() -> dict[str, Any]:
     return document
 
 
+def _network_of(cell: Cell, folder: Path) -> PlainNetwork:
+    if cell.beside_release:
+        return BesideRelease(release_builds()[-1], released=("eu-3", "us"))
+    return StrictMtls(folder) if cell.strict_mtls else PlainNetwork()
+
+
 def run(cell: Cell, folder: Path) -> Measurement:
     """Leaves each agent's log in the folder."""
-    network = StrictMtls(folder) if cell.strict_mtls else PlainNetwork()
+    network = _network_of(cell, folder)
     with network, cell.deployment(folder, network) as deployment, ExitStack() as stack:
         deployment.start()
         stack.callback(_save_logs, deployment)

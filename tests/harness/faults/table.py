@@ -208,4 +208,7 @@ DISK = (
 TABLE = (*POSTGRESQL, *REDIS, *QDRANT, *PEER, *CONSENSUS, *COORDINATOR, *INJECTOR, *DNS, *DISK)
 UNDER_STRICT_MTLS = tuple(replace(one, strict_mtls=True) for one in TABLE if issubclass(one.deployment, Documents | Personas))
 """The rows of documents and chat again. Those of `Sidecars` always have strict mTLS."""
-CELLS = {one.name: one for one in (*TABLE, *UNDER_STRICT_MTLS)}
+OF_DOCUMENTS = tuple(one for one in TABLE if issubclass(one.deployment, Documents))
+BESIDE_RELEASE = tuple(replace(one, beside_release=True) for one in OF_DOCUMENTS)
+"""Only `loadtest.faults` runs these, because they need the release installed."""
+CELLS = {one.name: one for one in (*TABLE, *UNDER_STRICT_MTLS, *BESIDE_RELEASE)}

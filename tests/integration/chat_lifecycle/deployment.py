@@ -182,7 +182,7 @@ class Deployment(AsyncExitStack):
             client.documents.resume(other.documents.session)
         return client
 
-    async def sign_in(self, user, group_chats):
+    async def sign_in(self, user, group_chats, *, manage_memory):
         self._tokens[user] = await self.client().user_token(
             user,
             collections={"drafts": "write"},
@@ -191,7 +191,7 @@ class Deployment(AsyncExitStack):
             imports=True,
             export=True,
             erase=True,
-            manage_memory=True,
+            manage_memory=manage_memory,
         )
 
     def watch(self, chat, *, user, tokens):

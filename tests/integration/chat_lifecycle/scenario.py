@@ -17,11 +17,15 @@ TOPIC = "vessel"
 SYNONYM = "boat"
 """Some texts have the topic. No text has its synonym, so only their vectors can find them."""
 OPERATIONS = {}
+NEED_UPGRADE = set()
+"""The operations that release 0.5.0 lacks."""
 
 
-def operation(weight):
+def operation(weight, *, needs_upgrade=False):
     def register(method):
         OPERATIONS[method] = weight
+        if needs_upgrade:
+            NEED_UPGRADE.add(method)
         return method
 
     return register
@@ -32,7 +36,8 @@ def words_in(value):
 
 
 class Scenario:
-    def __init__(self, deployment, random):
+    def __init__(self, deployment, random, *, is_upgraded=True):
+        self.is_upgraded = is_upgraded
         self.deployment = deployment
         self.random = random
         self.numbers = count(100)
@@ -78,7 +83,7 @@ class Scenario:
 
     async def sign_in(self, user):
         groups = [f"{chat.persona}/{chat.name}" for chat in self.chats_of(user) if not chat.is_private]
-        await self.deployment.sign_in(user, groups)
+        await self.deployment.sign_in(user, groups, manage_memory=self.is_upgraded)
 
     async def any_message(self, chat, author=None):
         """A shown message, which is added if there is none."""
@@ -110,13 +115,15 @@ class Scenario:
                 await self.export(chat)
             await self.check(chat)
             await self.check_watchers(chat)
-        await self.check_vector_count()
+        if self.is_upgraded:
+            await self.check_vector_count()
         assert self.deployment.server_errors == []
 
     async def run_operations(self):
         """A round keeps to a few chats, so that their branches nest."""
         chats = [*self.random.sample(self.chats, 2), self.random.choice(self.story_chats[1:])]
         operations = [method for method, weight in OPERATIONS.items() for _ in range(weight)]
+        operations = [method for method in operations if self.is_upgraded or method not in NEED_UPGRADE]
         self.random.shuffle(operations)
         for method in operations:
             chat = self.random.choice(chats)
@@ -161,7 +168,7 @@ class Scenario:
         expected = [message.id for message in shown if set(words) & set(message.selected.text.split())]
         assert sorted(match.message.id for match in matches) == sorted(expected)
 
-    @operation(2)
+    @operation(2, needs_upgrade=True)
     async def search_by_meaning(self, chat):
         """A vector must follow its message through edits, branches and deletions."""
 
@@ -333,18 +340,18 @@ class Scenario:
         del self.characters[chat.persona, user]
         await self.check_character(chat.persona, user)
 
-    @operation(1)
+    @operation(1, needs_upgrade=True)
     async def share_character(self, chat):
         await self.set_character(chat, None)
         await self.complete(chat)
 
-    @operation(1)
+    @operation(1, needs_upgrade=True)
     async def own_character(self, chat):
         await self.set_character(chat, chat.user)
         await self.complete(chat)
         await self.complete(self.random.choice([one for one in self.chats if one.persona == chat.persona and one.user != chat.user]))
 
-    @operation(1)
+    @operation(1, needs_upgrade=True)
     async def delete_character(self, chat):
         user = self.random.choice([None, chat.user])
         await self.set_character(chat, user)
@@ -392,7 +399,7 @@ class Scenario:
             assert model.request["messages"][0]["content"] == character.prompt
             assert recallable & words_in(question) <= words_in(model.recalled) <= recallable
 
-    @operation(1)
+    @operation(1, needs_upgrade=True)
     async def recall_each_story(self, _):
         chat = self.story_chats[0]
         question = self.question(chat)
@@ -420,13 +427,13 @@ class Scenario:
         chats = [one for one in self.chats_of(chat.user) if one.persona == chat.persona and one.is_private and one.exists]
         await self.deployment.everywhere(read, (facts, {one.name: one.story for one in chats}))
 
-    @operation(1)
+    @operation(1, needs_upgrade=True)
     async def pin(self, chat):
         self.facts.append(Fact(chat.persona, chat.user, chat.story, self.new_text()))
         await self.change_memory(chat, "pin", {"content": self.facts[-1].text, "story": chat.story})
         await self.check_memory_page(chat)
 
-    @operation(1)
+    @operation(1, needs_upgrade=True)
     async def forget_story(self, _):
         for chat in self.story_chats[1:]:
             await self.pin(chat)
@@ -464,13 +471,14 @@ class Scenario:
 
     @operation(1)
     async def erase(self, chat):
-        await self.pin(chat)
-        await self.set_character(chat, chat.user)
+        if self.is_upgraded:
+            await self.pin(chat)
+            await self.set_character(chat, chat.user)
         erasure = await self.deployment.client(chat.user).documents.erase(chat.user, wait_s=TIMEOUT_S)
         assert erasure.complete
         await self.sign_in(chat.user)
         self.facts = [fact for fact in self.facts if fact.user != chat.user]
-        for persona in PERSONAS:
+        for persona in PERSONAS if self.is_upgraded else ():
             self.characters.pop((persona, chat.user), None)
             await self.check_character(persona, chat.user)
         for erased in self.chats_of(chat.user):
@@ -482,8 +490,9 @@ class Scenario:
         await self.ask(chat)
         self.facts.append(Fact(chat.persona, chat.user, "", self.new_text()))
         await self.backend(chat).remember(self.facts[-1].text, user=chat.user)
-        await self.check_memory_page(chat)
-        await self.complete(chat)
+        if self.is_upgraded:
+            await self.check_memory_page(chat)
+            await self.complete(chat)
 
     # -- upkeep
 

@@ -1,0 +1,30 @@
+"""The stateful chat test, while some owners run the previous release."""
+
+import asyncio
+import os
+from random import Random
+
+import pytest
+
+from tests.compat.builds import each_release
+from tests.harness.documents.networks import BesideRelease
+from tests.harness.postgres.server import PostgresServer
+from tests.integration.chat_lifecycle.deployment import ChatRegions, Deployment
+from tests.integration.chat_lifecycle.scenario import Scenario
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.mark.parametrize("agents", [("eu", "eu-2", "eu-client"), ("eu", "us")], ids=["one_region", "two_regions"])
+@each_release("0.5.0")
+def test_chats_agree_with_the_model_beside_a_released_owner(release, agents, tmp_path):
+    random = Random(int(os.environ.get("CHAT_SEED", 4)))
+    network = BesideRelease(release, released=[agents[1]])
+
+    async def drive(regions):
+        async with Deployment(regions, None, random) as deployment:
+            await Scenario(deployment, random, is_upgraded=False).run(int(os.environ.get("CHAT_ROUNDS", 1)))
+
+    sections = {"api": {"timeout": "60s"}}
+    with PostgresServer() as server, ChatRegions(tmp_path, *agents, network=network, server=server, sections=sections) as regions:
+        asyncio.run(drive(regions))
