@@ -1,7 +1,7 @@
 """Measures the delay that the endpoint adds to a model's first token: `python -m loadtest.completions.first_token`.
 
 One user with a long history holds a new chat. Each request also goes straight to the model, and the difference is reported. The agent's
-CPU time covers whole turns, including the storing and indexing that the first token does not wait for.
+CPU time covers whole turns, including the work that the first token does not wait for.
 """
 
 import argparse
@@ -10,31 +10,19 @@ import tempfile
 import time
 from collections.abc import Iterator
 from http.client import HTTPConnection
-from itertools import accumulate
-from random import Random
 from statistics import quantiles
-from string import ascii_lowercase
 
 import psutil
 
-from loadtest.users.builds import current_build
+from loadtest.completions.texts import Texts
+from loadtest.users.builds import add_build_options, chosen_builds
 from pilotfish import Sidecar
-from tests.compat.builds import CURRENT, Agent
+from tests.compat.builds import Agent, Build
 from tests.harness.completions import ScriptedModel
 
-VOCABULARY = 8000
 RESENT_MESSAGES = 40
 WARM_UP_TURNS = 5
 PAUSE_S = 0.1
-
-
-def sentences() -> Iterator[str]:
-    """Of 15 words with Zipf's distribution, without the 50 most common, which would be stop words."""
-    random = Random(1)
-    words = ["".join(random.choices(ascii_lowercase, k=random.randint(4, 9))) for _ in range(VOCABULARY)]
-    weights = list(accumulate(1 / (rank + 50) for rank in range(VOCABULARY)))
-    while True:
-        yield f"I was at the {' '.join(random.choices(words, cum_weights=weights, k=15))}."
 
 
 def delayed(text: str, delay_s: float) -> Iterator[str]:
@@ -77,13 +65,19 @@ def main() -> None:
     parser.add_argument("--chats", type=int, nargs="+", default=[1, 20, 200], help="how many chats hold them; 0 for a new user")
     parser.add_argument("--turns", type=int, default=200)
     parser.add_argument("--prefill-ms", type=float, default=20.0, help="the model's own delay")
-    parser.add_argument("--interpreted", action="store_true", help="do not compile this checkout")
+    add_build_options(parser)
     args = parser.parse_args()
-    texts = sentences()
+    for name, build in chosen_builds(args).items():
+        print(name)
+        measure(build, args)
+
+
+def measure(build: Build, args: argparse.Namespace) -> None:
+    texts = iter(Texts().sentence, None)
     with (
         tempfile.TemporaryDirectory() as folder,
         ScriptedModel() as model,
-        Agent(CURRENT if args.interpreted else current_build(), {**model.sections(), "documents": {"data": folder}}) as agent,
+        Agent(build, {**model.sections(), "documents": {"data": folder}}) as agent,
         Sidecar(agent.addresses["api"][0], timeout_s=60) as sidecar,
     ):
         process = psutil.Process(agent.pid)

@@ -81,9 +81,7 @@ class Meter:
 async def idle_cores(system: System, seconds: float) -> dict[str, float]:
     await system.deliveries.take()
     await asyncio.sleep(seconds / 2)
-    before = system.cpu_s()
-    await asyncio.sleep(seconds)
-    cores = {kind: (total_s - before[kind]) / seconds for kind, total_s in system.cpu_s().items()}
+    cores = await system.cores(seconds)
     print(f"Idle cores of {system.name}: " + ", ".join(f"{kind} {share:.3f}" for kind, share in cores.items()))
     return cores
 
@@ -130,7 +128,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m loadtest.cost", description=__doc__)
     parser.add_argument("--only", nargs="+", choices=list(LOADS), default=list(LOADS), help="the loads to run (default: all)")
     parser.add_argument("--users", type=int, default=2000, help="connected users, at least 150 (default: 2,000)")
-    parser.add_argument("--seconds", type=float, default=5, help="the length of each turn (default: 5)")
+    parser.add_argument("--seconds", type=float, default=5, help="the length of each measurement (default: 5)")
     parser.add_argument("--interpreted", action="store_true", help="do not compile this checkout")
     parser.add_argument("--beside", type=Path, metavar="FOLDER", help="also measure the agent of another checkout or build")
     options = parser.parse_args()

@@ -1,6 +1,8 @@
 """The two sides of the comparison. Each has two servers that users and backends connect to, and its own PostgreSQL."""
 
+import asyncio
 import json
+import secrets
 import shutil
 import subprocess
 import sys
@@ -12,17 +14,23 @@ from typing import Any, NamedTuple
 
 import jwt
 
+from agent.documents.storage.postgres import NAMESPACE
+from loadtest.completions.chat_client import ChatClient, Generate
 from loadtest.cost import chat_server
 from loadtest.documents.fleet import Client, database_server
 from loadtest.harness.builds import ROOT
 from loadtest.harness.processes import Process, cpu_s, free_port, get, until
+from loadtest.users.crowd import PERSONAS
 from loadtest.users.deliveries import Deliveries
 from loadtest.users.readers import LiveReader, Participant, Reader
 from loadtest.users.rig import BROWSER_PORT, OWNERS, UserFleet
 from pilotfish import AsyncSidecar
 from tests.compat.builds import Build
+from tests.harness.postgres.server import PostgresServer
 from tests.harness.redis.servers import RedisServer
 
+CONTEXT_BYTES = 8000
+"""The default of the SDKs and the completions endpoint."""
 NODE_PACKAGES = ("@hocuspocus/server@3.4.4", "pg@8.23.1", "yjs@13.6.33")
 
 
@@ -39,6 +47,8 @@ class Chat(NamedTuple):
 
 
 class System(ABC):
+    database: PostgresServer
+
     def __init__(self, name: str, pids: dict[str, list[int]], apis: list[str]) -> None:
         self.name = name
         self.deliveries = Deliveries()
@@ -48,6 +58,27 @@ class System(ABC):
     def cpu_s(self) -> dict[str, float]:
         """By kind of process."""
         return {kind: sum(map(cpu_s, pids)) for kind, pids in self._pids.items()}
+
+    async def cores(self, seconds: float) -> dict[str, float]:
+        """What each kind of process uses while the caller waits."""
+        before = self.cpu_s()
+        await asyncio.sleep(seconds)
+        return {kind: (total_s - before[kind]) / seconds for kind, total_s in self.cpu_s().items()}
+
+    async def import_chat(self, chat: Chat, name: str, messages: list[dict[str, Any]]) -> None:
+        path = f"personas/{chat.persona}/import?conversation={name}&timeout=30s"
+        await self._apis[0].call("POST", path, {"messages": messages, "user": chat.user})
+
+    async def recall(self, server: int, chat: Chat, question: str) -> None:
+        query = {"user": chat.user, "query": question, "bytes": CONTEXT_BYTES}
+        context = await self._apis[server].call("POST", f"personas/{chat.persona}/context?timeout=30s", query)
+        if not json.loads(context)["passages"]:
+            raise RuntimeError("nothing was recalled")
+
+    async def turn(self, server: int, chat: Chat, question: str, generate: Generate) -> None:
+        """The question is stored during the recall, and the reply is opened while the model reads the prompt."""
+        await asyncio.gather(self.recall(server, chat, question), self.post(server, chat, secrets.token_hex(8), question))
+        await self.reply(server, chat, secrets.token_hex(8), generate())
 
     async def post(self, server: int, chat: Chat, id: str, content: str) -> None:
         await self._apis[server].call("POST", f"personas/{chat.persona}/messages?timeout=30s", chat.message(id, content=content))
@@ -66,7 +97,7 @@ class System(ABC):
         """The content of a chat or a room, in any format."""
 
 
-class _Fleet(UserFleet):
+class OneRegion(UserFleet):
     def config(self, name: str) -> dict[str, Any]:
         config = super().config(name)
         config["cluster"].pop("wan", None)
@@ -74,17 +105,23 @@ class _Fleet(UserFleet):
 
 
 class Pilotfish(System):
-    """Two client agents and two owners. Every room has participants at both client agents."""
+    """Two client agents and their owners. Every room has participants at both client agents."""
 
-    def __init__(self, name: str, stack: AsyncExitStack, folder: Path, build: Build) -> None:
-        server = stack.enter_context(database_server())
-        fleet = _Fleet(folder, *OWNERS, "eu-0-client", "eu-1-client", postgres={"eu": server.create_database("eu")}, relayed=False)
+    has_turns = True
+    """False for release 0.5.0, which needs a request for each part of a turn."""
+    follows_tokens = True
+
+    def __init__(self, name: str, stack: AsyncExitStack, folder: Path, build: Build, *, owners: int = 2, history_s: float = 3600.0) -> None:
+        server = self.database = stack.enter_context(database_server())
+        names = *OWNERS[:owners], "eu-0-client", "eu-1-client"
+        sections = {"documents": {"history": f"{history_s}s"}, **self._sections()}
+        fleet = self._fleet = OneRegion(folder, *names, postgres={"eu": server.url()}, relayed=False, **sections)
         fleet.build = build
         stack.enter_context(fleet)
         clients = fleet.client_names
         pids = {
             "client agents": [fleet.agents[client].pid for client in clients],
-            "owners": [fleet.agents[owner].pid for owner in OWNERS],
+            "owners": [fleet.agents[owner].pid for owner in OWNERS[:owners]],
             "PostgreSQL": [server.process.pid],
         }
         super().__init__(name, pids, [fleet.api(client) for client in clients])
@@ -94,9 +131,26 @@ class Pilotfish(System):
         for sidecar in self._sidecars:
             stack.push_async_exit(sidecar)
 
+    def _sections(self) -> dict[str, Any]:
+        return {}
+
+    def has_trimmed(self) -> bool:
+        """Whether some partition's log has lost its first change."""
+        return bool(self.database.query(f"SELECT part FROM {NAMESPACE}.partition_changes GROUP BY part HAVING min(revision) > 1"))
+
+    async def turn(self, server: int, chat: Chat, question: str, generate: Generate) -> None:
+        if not self.has_turns:
+            await super().turn(server, chat, question, generate)
+            return
+        async with self._sidecars[server].persona(chat.persona).turn(chat.user, question, conversation=chat.name) as turn:
+            if not turn.context.passages:
+                raise RuntimeError("nothing was recalled")
+            async for text in generate():
+                turn.reply.write(text)
+
     async def watch(self, server: int, chat: Chat) -> Reader:
         token = await self._sidecars[server].user_token(chat.user, conversations={chat.persona: "read"})
-        reader = LiveReader(self.deliveries, chat.persona, chat.name, token)
+        reader = LiveReader(self.deliveries, chat.persona, chat.name, token, follows_tokens=self.follows_tokens)
         await reader.connect(self._listeners[server], "/v1/live?push=1")
         return reader
 
@@ -119,10 +173,36 @@ class Pilotfish(System):
         return await self._owner.call("GET", f"room-content/{place}")
 
 
+class ThroughEndpoint(Pilotfish):
+    """Users have unmodified chat clients, which get the tokens in their own responses. Their live connections get only the messages."""
+
+    follows_tokens = False
+
+    def __init__(self, name: str, stack: AsyncExitStack, folder: Path, build: Build, client: ChatClient, *, history_s: float) -> None:
+        self._client = client
+        self._readers: dict[Chat, Reader] = {}
+        super().__init__(name, stack, folder, build, owners=1, history_s=history_s)
+
+    def _sections(self) -> dict[str, Any]:
+        return self._client.sections([f"persona-{number}" for number in range(PERSONAS)])
+
+    async def import_chat(self, chat: Chat, name: str, messages: list[dict[str, Any]]) -> None:
+        await super().import_chat(chat, name, messages)
+        self._client.open_chat(chat.user, messages)
+
+    async def watch(self, server: int, chat: Chat) -> Reader:
+        self._readers[chat] = await super().watch(server, chat)
+        return self._readers[chat]
+
+    async def turn(self, server: int, chat: Chat, question: str, generate: Generate) -> None:
+        api = self._fleet.api(self._fleet.client_names[server])
+        await self._client.turn(api, chat.persona, chat.user, question, generate, self._readers[chat].report_marks)
+
+
 class HandBuilt(System):
     """Two of `chat_server.py` with Redis, and two Hocuspocus servers. All participants of a room use the same one."""
 
-    def __init__(self, stack: AsyncExitStack, folder: Path) -> None:
+    def __init__(self, stack: AsyncExitStack, folder: Path, *, searches: bool = False) -> None:
         def start(command: list[str], *arguments: str) -> str:
             port = free_port()
             process = Process([*command, str(port), *arguments], None, folder / f"{port}.log", ROOT)
@@ -131,11 +211,13 @@ class HandBuilt(System):
             pids["servers"].append(process.pid)
             return f"127.0.0.1:{port}"
 
-        self._database = stack.enter_context(database_server())
-        self._database.query(chat_server.SCHEMA + "CREATE TABLE room (name text PRIMARY KEY, content bytea)")
-        url = self._database.url("postgres")
+        self.database = stack.enter_context(database_server())
+        self.database.query(chat_server.SCHEMA + "CREATE TABLE room (name text PRIMARY KEY, content bytea)")
+        if searches:
+            self.database.query(chat_server.SEARCH_SCHEMA)
+        url = self.database.url("postgres")
         redis = stack.enter_context(RedisServer())
-        pids: dict[str, list[int]] = {"servers": [], "Redis": [redis.pid], "PostgreSQL": [self._database.process.pid]}
+        pids: dict[str, list[int]] = {"servers": [], "Redis": [redis.pid], "PostgreSQL": [self.database.process.pid]}
         self._chats = [start([sys.executable, "-m", chat_server.__name__], url, f"redis://{redis.host}:{redis.port}") for _ in range(2)]
         self._rooms = [start(["node", str(_installed_rooms_server())], url) for _ in range(2)]
         super().__init__("hand-built", pids, self._chats)
@@ -158,8 +240,8 @@ class HandBuilt(System):
 
     async def stored(self, place: Chat | int) -> bytes:
         if isinstance(place, Chat):
-            return repr(self._database.query("SELECT json FROM message WHERE chat = %s", [place.name])).encode()
-        return b"".join(content for (content,) in self._database.query("SELECT content FROM room WHERE name = %s", [str(place)]))
+            return repr(self.database.query("SELECT json FROM message WHERE chat = %s", [place.name])).encode()
+        return b"".join(content for (content,) in self.database.query("SELECT content FROM room WHERE name = %s", [str(place)]))
 
 
 def _installed_rooms_server() -> Path:

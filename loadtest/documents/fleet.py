@@ -22,10 +22,10 @@ def versions(release: str = "0.2.0") -> dict[str, Build]:
     return {release: Build(folder / ".venv/bin/python", folder), "this checkout": CURRENT}
 
 
-def database_server() -> PostgresServer:
+def database_server(**more: str) -> PostgresServer:
     """A server that has run for a while reuses its WAL files. A new one would stall commits to fill each with zeros."""
     settings = {"fsync": "on", "autovacuum": "on", "wal_level": "replica", "shared_buffers": "256MB", "min_wal_size": "512MB"}
-    return PostgresServer(wal_init_zero="off", **settings)
+    return PostgresServer(wal_init_zero="off", **settings, **more)
 
 
 class Fleet(DocumentRegions):

@@ -65,6 +65,7 @@ class Deliveries:
                     await asyncio.sleep(0.1)
         missing = Counter(kind for kind, _ in self._due.values())
         results = {kind: Delivered(self._delays_s.get(kind, []), missing[kind], []) for kind in kinds}
+        self.problems += [f"{count} {kind} missing" for kind, count in missing.items() if kind not in kinds]
         results[kinds[0]].problems.extend(self.problems)
         self._delays_s = {}
         self._due.clear()

@@ -61,6 +61,9 @@ class Reader(asyncio.Protocol):
         pass
 
     def on_frame(self, payload: bytes) -> None:
+        self.report_marks(payload)
+
+    def report_marks(self, payload: bytes) -> None:
         for mark in MARK.findall(payload):
             self.deliveries.on_arrival((self, mark.decode()), time.monotonic())
 
@@ -68,8 +71,9 @@ class Reader(asyncio.Protocol):
 class LiveReader(Reader):
     """Watches a conversation and the tokens of its replies, as the SDKs do."""
 
-    def __init__(self, deliveries: Deliveries, persona: str, conversation: str, token: str) -> None:
+    def __init__(self, deliveries: Deliveries, persona: str, conversation: str, token: str, *, follows_tokens: bool = True) -> None:
         super().__init__(deliveries)
+        self._follows_tokens = follows_tokens
         self._token = token
         self._targets = [f"/v1/personas/{persona}/changes?conversation={conversation}"]
         """By watch ID."""
@@ -91,7 +95,7 @@ class LiveReader(Reader):
             self.deliveries.problems.append(f"watch: {page['error']}")
             return
         for message in page.get("messages", ()):
-            if message.get("status") == "streaming":
+            if self._follows_tokens and message.get("status") == "streaming":
                 self._follow(message["id"], len(message["content"]))
         if not frame.get("continues") and page.get("status", "streaming") == "streaming":
             self._request(frame["id"], page)
