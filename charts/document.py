@@ -89,6 +89,7 @@ def copy_constraints(schema: dict[str, Any]) -> None:
         "grants": {"type": "object", "additionalProperties": {"type": "array", "items": strip_metadata(definitions["AccessGrant"])}},
         "anonymous": strip_metadata(definitions["AccessConfig"]["properties"]["anonymous"]),
         "audit": strip_metadata(definitions["AccessAudit"]),
+        "members": strip_metadata(definitions["AccessMembers"]),
     }
     schema["properties"]["access"].update(properties=access, additionalProperties=False)
     gateway = schema["properties"]["gateway"]["properties"]

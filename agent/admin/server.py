@@ -18,7 +18,7 @@ from agent.admin.objectives import on_objectives
 from agent.core.former_names import ADMIN_FIELDS
 from agent.core.host_port import host_and_port
 from agent.framework.context import AgentContext, ReloadStatus
-from agent.framework.exposure import exposures
+from agent.framework.exposure import exposures, member_exposures
 from agent.framework.feature import FeatureSet
 from agent.framework.spec import FeatureSpec, resolve
 from agent.proxy.telemetry.counters import CLASSES, LATENCY_BOUNDS_S, OUTCOMES
@@ -222,7 +222,8 @@ class AdminServer:
             },
             "services": {name: _totals(counters) for name, counters in sorted(agent.path.counters.items())},
         }
-        if exposed := [f"{path}: {message}" for path, message in exposures(agent.settings, agent.specs)]:
+        warnings = (*exposures(agent.settings, agent.specs), *member_exposures(agent.settings))
+        if exposed := [f"{path}: {message}" for path, message in warnings]:
             status["exposures"] = exposed
         if agent.memory.high:
             status["memory_pressure"] = agent.memory.usage()

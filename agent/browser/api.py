@@ -2,7 +2,7 @@
 
 import math
 import time
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from typing import Annotated, Final
 
 from msgspec import Meta, Struct
@@ -36,7 +36,16 @@ class UserToken(Struct, frozen=True):
     expires_at: int
 
 
-async def _issue(secret: str, call: Call, request: UserTokenRequest) -> UserToken:
+Signer = Callable[[UserTokenRequest, float], Awaitable[UserToken]]
+"""Takes a request and its timeout."""
+
+
+async def _issue(signer: Signer, call: Call, request: UserTokenRequest) -> UserToken:
+    return await signer(request, call.plan.timeout_s)
+
+
+async def sign(secret: str, request: UserTokenRequest, timeout_s: float) -> UserToken:
+    """With its secret, which is empty without a browser listener, this is the agent's own `Signer`."""
     if not secret:
         raise ApiError(400, "bad_request", "user tokens need `rooms.browser` in the agent's configuration", NO)
     ttl_max_s = API_KEY_TTL_MAX_S if request.api_key else TTL_MAX_S
@@ -77,4 +86,4 @@ API: Final = typed_api(
         operation_id="issue_user_token",
     ),
 )
-"""Its owner is the signing secret, which is empty without a browser listener."""
+"""Its owner is a `Signer`."""

@@ -3,11 +3,11 @@
 import asyncio
 import time
 from collections import Counter
-from collections.abc import Callable, Sequence, Set
+from collections.abc import Sequence, Set
 from contextlib import suppress
 from functools import lru_cache, partial
 from hashlib import blake2b
-from typing import Final, cast
+from typing import Final
 
 from agent.browser.limits import IN_FLIGHT_MAX, UserLimits
 from agent.browser.revoked_watches import RevokedWatches
@@ -19,8 +19,8 @@ from agent.core.http.head import RequestHead
 from agent.documents.subjects.erased_users import ErasedUsers
 from agent.runtime.api import live, wire
 from agent.runtime.api.call import Call
-from agent.runtime.api.connection import ApiConnection
 from agent.runtime.api.errors import NO, ApiError
+from agent.runtime.api.guard import UserAudit, peer_of
 from agent.runtime.api.plan import TIMEOUT_S_MAX, CallPlan, Route
 from agent.runtime.api.router import ALL, ONE, Router
 from agent.runtime.api.server import ApiServer
@@ -70,8 +70,7 @@ class UserGateway:
         self._secrets = secrets
         self._verify = lru_cache(RECENT_TOKENS)(partial(verify, secrets=secrets))
         self._log = log
-        self.on_allowed: Callable[[str, Call], None] | None = None
-        """Called with the user and the request, for the audit trail."""
+        self.audit: UserAudit | None = None
         self._audited: dict[Call, str] = {}
         """Exports and erasures in flight, with the client's address."""
         self._expiries: dict[Call, asyncio.TimerHandle] = {}
@@ -132,8 +131,18 @@ class UserGateway:
         elif head.get(b"authorization") is None:
             raise ApiError(404, "not_found", "this listener serves only rooms and the routes for user tokens", NO)
         else:
-            self.outcomes["forbidden"] += 1
-            raise forbidden("this route is not available to user tokens")
+            error = forbidden("this route is not available to user tokens")
+            self._note_refusal(call, error)
+            raise error
+
+    def _note_refusal(self, call: Call, error: ApiError) -> None:
+        self.outcomes[error.code] += 1
+        if self.audit is None or error.status not in (401, 403):
+            return
+        user = ""
+        with suppress(ApiError):
+            user = self._authenticate(call.plan.sender.head).grant.user
+        self.audit.user_denied(user, call, error)
 
     def _authenticate(self, head: RequestHead) -> VerifiedToken:
         self._check_origin(head)
@@ -152,13 +161,15 @@ class UserGateway:
                 self._authenticate(head)
             except ApiError as error:
                 self.outcomes[error.code] += 1
+                if self.audit is not None:
+                    self.audit.head_denied(head, error)
                 raise
 
     def _serve(self, opened: OpenRoute, call: Call) -> None:
         try:
             token = self._confine(opened, call)
         except ApiError as error:
-            self.outcomes[error.code] += 1
+            self._note_refusal(call, error)
             raise
         self.outcomes["allowed"] += 1
         if self._revoked.may_concern(token) and _is_watch(call.plan):
@@ -222,9 +233,8 @@ class UserGateway:
         call.plan = CallPlan(sender, plan.method, route, plan.name, request.parameters, plan.timeout_s)
         if opened.fields is not None:
             call.body = wire.to_json(request.fields)
-        if self.on_allowed is not None:
-            self.on_allowed(user, call)
+        if self.audit is not None:
+            self.audit.user_allowed(user, call)
         if endpoint.is_audited:
-            address = cast(ApiConnection, call.connection).transport.get_extra_info("peername")
-            self._audited[call] = str(address[0]) if isinstance(address, tuple) else ""
+            self._audited[call] = peer_of(call)
         return token

@@ -31,10 +31,23 @@ class AccessTls(CoordinatorTls, frozen=True, kw_only=True, forbid_unknown_fields
 
 
 class AccessAudit(Destination, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Sends the audit trail to a webhook, Kafka, RabbitMQ or Elasticsearch."""
+    """Sends the audit trail to a webhook, Kafka, RabbitMQ or Elasticsearch, keeps it on disk, or both."""
 
+    url: str = ""
+    """The destination, as for a webhook. Empty: records are only kept in `directory`."""
+    directory: str = ""
+    """Keeps this agent's newest 256 MiB of records, for ``pilotfish audit user`` and for delivery after a restart."""
     requests: Literal["admin", "writes", "all"] = "writes"
     """`admin`: what the log has, including denials. `writes`: also application API requests other than GET and HEAD. `all`: those too."""
+
+
+class AccessMembers(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Makes the agents that store documents check the other members' certificates and grants. Set it on every agent with `documents`."""
+
+    data_agents: tuple[str, ...] = ()
+    """The SPIFFE IDs or paths of the agents that store documents in any region, such as ``/ns/pilotfish/sa/pilotfish-data``."""
+    mode: Literal["permissive", "strict"] = "strict"
+    """``permissive`` only logs the requests that ``strict`` would refuse, and works with agents that lack this section."""
 
 
 class AccessConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -51,3 +64,5 @@ class AccessConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True
     """Absent: callers authenticate with tokens only."""
     audit: AccessAudit | None = None
     """Absent: only the log has audit records, and none of ordinary reads and writes."""
+    members: AccessMembers | None = None
+    """Absent: any agent with the cluster's keys can read and change all documents."""

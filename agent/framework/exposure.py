@@ -29,6 +29,28 @@ def _intercepted_peer_ports(settings: Settings, specs: Iterable[FeatureSpec]) ->
             yield port.setting, f"UNREACHABLE: mTLS refuses other agents on port {number}; use a port in pilotfish.io/exclude-inbound-ports"
 
 
+def has_certificate(settings: Settings) -> bool:
+    return settings.identity is not None or (settings.cluster is not None and settings.cluster.tls is not None)
+
+
+def member_exposures(settings: Settings) -> Iterator[tuple[str, str]]:
+    """Yield (config path, warning) for what other members can do with documents. Only `doctor` reports these: most are defaults."""
+    if settings.documents is None or settings.cluster is None:
+        return
+    access = settings.access
+    everything = "any agent with the cluster's keys can read and change all documents and chats, and obtain user tokens"
+    if access is None or access.members is None:
+        yield "access.members", f"not set, so {everything}"
+    elif not has_certificate(settings):
+        yield "access.members", "this agent has no certificate, so strict data agents refuse it; configure `identity`"
+    elif access.members.mode == "permissive":
+        yield "access.members.mode", f"permissive, so {everything}"
+    elif access.anonymous == "admin" or any(grant.resource in ("documents", "rooms") for grant in access.grants.get("anonymous", ())):
+        yield "access.members", "every member has the anonymous role and grants, which cover documents or rooms"
+    elif settings.documents.role == "client" and settings.rooms is not None and settings.rooms.browser is not None:
+        yield "rooms.browser.secrets", "this agent is not a data agent, but can sign a token for any user"
+
+
 def exposures(settings: Settings, specs: Iterable[FeatureSpec]) -> Iterator[tuple[str, str]]:
     """Yield (config path, warning)."""
     specs = tuple(specs)

@@ -185,8 +185,9 @@ class InjectorConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     alone_config: str = ""
     """Replaces ``agent_config`` for agents outside ``secret_namespaces``."""
     secret_files: dict[str, SecretSource] = {}
-    """Needs `api`. The injector maintains the Secret named in ``defaults``, with these keys, in ``secret_namespaces`` and in every
-    namespace that is labelled for injection."""
+    """Needs `api`. The injector maintains the Secret named in ``defaults``, with these keys, in ``secret_namespaces``."""
+    secret_by_label: bool = True
+    """It also maintains that Secret in every namespace that is labelled for injection."""
     api: InjectorApi | None = None
     """Absent: the injector reads nothing from the cluster, and so cannot fit sidecars to LimitRanges."""
     discovery: InjectorDiscovery | None = None

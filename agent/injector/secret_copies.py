@@ -81,7 +81,8 @@ class SecretCopies:
             data[file] = secret.data[source.key]
         complete = True
         for metadata in [one.metadata for one in self._namespaces.items.values()]:
-            wanted = metadata.labels.get(INJECT) in ENABLED or metadata.name in self._config.secret_namespaces
+            is_by_label = self._config.secret_by_label and metadata.labels.get(INJECT) in ENABLED
+            wanted = is_by_label or metadata.name in self._config.secret_namespaces
             if wanted and self._written.get((metadata.name, metadata.uid)) != data:
                 try:
                     await self._write(metadata.name, data)

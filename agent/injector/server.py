@@ -152,7 +152,9 @@ class Webhook:
         """Whether the pod's namespace has the default Secret."""
         if not self._config.secret_namespaces or namespace in self._config.secret_namespaces:
             return True
-        return self.copies is not None and bool(namespace) and await self.copies.is_labelled(namespace)
+        if self.copies is None or not self._config.secret_by_label:
+            return False
+        return bool(namespace) and await self.copies.is_labelled(namespace)
 
     def _inject_into(self, pod: Any, namespace: str, has_secret: bool, user: int | None) -> Injected:
         if self.stats.issuer is not None and self._config.issuer is not None:

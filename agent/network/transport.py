@@ -4,19 +4,16 @@ import socket
 from collections.abc import Callable
 from contextlib import suppress
 from random import Random
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from agent.core.identity.policy import identity_matches
 from agent.runtime.log import Logger
 from agent.runtime.peers.link import Link
 from agent.runtime.peers.transport import PeerTransport
-from agent.runtime.peers.wire import Frame, PeerError
+from agent.runtime.peers.wire import TLS_HANDSHAKE, Frame, PeerError
 
 if TYPE_CHECKING:
     from agent.runtime.transport.tls import MutualTls
-
-TLS_HANDSHAKE: Final = b"\x16"
-"""The first byte of a TLS connection. That of a keyed one is 0, the top of a short record's length."""
 
 
 class Credentials(NamedTuple):

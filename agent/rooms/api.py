@@ -73,17 +73,18 @@ def _connect(hub: RoomHub, call: Call) -> None:
     call.become(RoomConnection(call, hub, partial(Grant, requested_room(call))))
 
 
-def _issue_token(hub: RoomHub, call: Call) -> None:
-    if hub.config.browser is None:
+def sign(secret: str, request: TokenRequest) -> RoomToken:
+    """`secret` is empty without a browser listener. Raises ApiError."""
+    if not secret:
         raise ApiError(400, "bad_request", "room tokens need `rooms.browser` in the agent's configuration", "no")
-    request = call.read_body(_TOKEN_REQUEST)
     expires_at = math.ceil(time.time() + duration("ttl", request.ttl, TOKEN_TTL_MAX_S))
     user = "" if request.user is None else checked_name(request.user, "user")
-    token = issue(
-        Grant(checked_room(request.room), request.access, expires_at, user, min(request.issued_at, time.time())),
-        hub.config.browser.secrets[0],
-    )
-    call.answer(RoomToken(token=token, expires_at=expires_at))
+    grant = Grant(checked_room(request.room), request.access, expires_at, user, min(request.issued_at, time.time()))
+    return RoomToken(token=issue(grant, secret), expires_at=expires_at)
+
+
+def _issue_token(hub: RoomHub, call: Call) -> None:
+    call.answer(sign(hub.config.signing_secret, call.read_body(_TOKEN_REQUEST)))
 
 
 def _join_access(call: Call) -> Iterator[RequiredGrant]:

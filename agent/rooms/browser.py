@@ -14,6 +14,8 @@ from agent.rooms.interfaces import CloseCode, RoomError
 from agent.rooms.tokens import Grant, verify
 from agent.runtime.api.call import Call
 from agent.runtime.api.config import ApiConfig
+from agent.runtime.api.errors import ApiError
+from agent.runtime.api.guard import UserAudit, peer_of
 from agent.runtime.api.router import ONE, Router
 from agent.runtime.api.server import ApiServer
 
@@ -39,6 +41,7 @@ class BrowserListener(ApiServer):
             )
         )
         self._check_head = check_head
+        self.audit: UserAudit | None = None
         self._hub = hub
         self._erased = erased
         erased.listeners.append(self._on_erased)
@@ -53,15 +56,26 @@ class BrowserListener(ApiServer):
 
     def _connect(self, call: Call) -> None:
         origin, token = call.plan.sender.head.get(b"origin"), call.plan.parameters.get("token", b"")
-        connection = RoomConnection(call, self._hub, partial(self._authorize, requested_room(call), origin, token))
+        peer = "" if self.audit is None else peer_of(call)
+        connection = RoomConnection(call, self._hub, partial(self._authorize, peer, requested_room(call), origin, token))
         call.plan = self.no_plan  # a browser's headers would otherwise stay in memory as long as the connection
         call.become(connection)
 
-    def _authorize(self, room: str, origin: bytes | None, token: bytes) -> Grant:
-        if origin is not None and origin.lower() not in self._origins:
-            raise RoomError(CloseCode.FORBIDDEN, "the page's origin is not in rooms.browser.origins")
-        grant = verify(token, room, self._secrets)
-        self._refuse_erased_user(grant)
+    def _authorize(self, peer: str, room: str, origin: bytes | None, token: bytes) -> Grant:
+        user = ""
+        try:
+            if origin is not None and origin.lower() not in self._origins:
+                raise RoomError(CloseCode.FORBIDDEN, "the page's origin is not in rooms.browser.origins")
+            grant = verify(token, room, self._secrets)
+            user = grant.user or ""
+            self._refuse_erased_user(grant)
+        except RoomError as error:
+            if self.audit is not None:
+                status = 401 if error.code == CloseCode.UNAUTHORIZED else 403
+                self.audit.room_joined(user, peer, room, ApiError(status, "forbidden", error.reason))
+            raise
+        if self.audit is not None:
+            self.audit.room_joined(user, peer, room)
         return grant
 
     def _on_erased(self, user: str) -> None:

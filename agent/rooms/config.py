@@ -31,3 +31,7 @@ class RoomsConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True)
     """How long a room stays in memory after its last client leaves."""
     browser: RoomsBrowserConfig | None = None
     """The listener for browsers; off by default."""
+
+    @property
+    def signing_secret(self) -> str:
+        return self.browser.secrets[0] if self.browser else ""

@@ -30,7 +30,7 @@ SNAPSHOT_FACTOR: Final = 1.5
 SNAPSHOT_BYTES_MIN: Final = 16_384
 UNCONFIRMED_S: Final = 3.0
 """After this long, an agent saves another's relayed edit itself."""
-_PRESENCE_QUERY: Final = b""
+PRESENCE_QUERY: Final = b""
 
 
 class Room:
@@ -216,7 +216,7 @@ class Room:
             return
         await self._apply_inbox()
         self.loaded = True
-        self._store.publish_presence(self.name, _PRESENCE_QUERY)
+        self._store.publish_presence(self.name, PRESENCE_QUERY)
         for client in tuple(self.clients):
             client.on_loaded()
 
@@ -273,7 +273,7 @@ class Room:
             client.on_admission()
 
     def on_presence(self, payload: bytes) -> None:
-        if payload != _PRESENCE_QUERY:
+        if payload != PRESENCE_QUERY:
             with suppress(MalformedError):
                 self.broadcaster.send_presence(self.awareness.apply(decode_states(payload), None, self._loop.time()))
         elif states := self.awareness.present(local_only=True):

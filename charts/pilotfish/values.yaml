@@ -104,7 +104,7 @@ nodePlugin:
   # Container resource requests and limits.
   resources: {"requests": {"cpu": "10m", "memory": "32Mi"}, "limits": {"cpu": "1", "memory": "128Mi"}}
 # [Access control](../../docs/guides/access-control.md) for sidecars and coordinator pods: `tokens` (hashes only),
-# `grants` (by token or ServiceAccount) and `anonymous`.
+# `grants` (by token or ServiceAccount), `anonymous`, `audit` and `members`.
 access: {}
 # [Sharded PostgreSQL](../../docs/guides/postgresql.md), served on each injected pod's loopback.
 database:

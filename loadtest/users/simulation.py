@@ -115,6 +115,9 @@ class SimulatedNetwork:
     def send(self, peer: str, format: int, message: bytes) -> None:
         """The leader's state, which says nothing while there is only one region."""
 
+    def guard_for(self, peer: str) -> None:
+        return
+
     def leaders(self) -> set[str]:
         return set()
 

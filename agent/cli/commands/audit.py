@@ -1,6 +1,7 @@
-"""`pilotfish audit`: show, export and verify the audit log."""
+"""`pilotfish audit`: show, export and verify the coordinator's audit log, and search agents' audit trails."""
 
 import argparse
+import heapq
 import json
 import sys
 from collections.abc import Iterator
@@ -24,7 +25,7 @@ SHOWN_MAX: Final = 60
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     common = argparse.ArgumentParser(add_help=False)
     coordinator_client.add_arguments(common)
-    commands = parser.add_subparsers(dest="command", required=True, metavar="show|export|verify")
+    commands = parser.add_subparsers(dest="command", required=True, metavar="show|export|verify|user")
     show = commands.add_parser("show", parents=[common], help="show the latest records")
     show.add_argument("--limit", type=int, default=20, help="maximum number of records")
     show.add_argument("--after", type=int, help="show records after this sequence number instead of the latest")
@@ -36,6 +37,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     check.add_argument("files", nargs="*", type=Path, help="archives or exports to verify (default: the coordinator's records)")
     check.add_argument("--live", action="store_true", help="after the files, also verify the coordinator's records")
     check.add_argument("--head", default="", help="hash printed by an earlier `verify`; fail if that record no longer exists")
+    user = commands.add_parser("user", help="print the records of who read, changed or acted as a user, as JSON lines")
+    user.add_argument("user", help="the user's ID")
+    user.add_argument("directories", nargs="+", type=Path, metavar="DIR", help="an agent's `access.audit.directory`; it may be in use")
 
 
 def run(args: argparse.Namespace) -> int:
@@ -71,6 +75,15 @@ def _export(args: argparse.Namespace) -> int:
     _, records = _live(coordinator_client.client(args), args.after)
     for record in records:
         print(msgspec.json.encode(record).decode())
+    return 0
+
+
+def _user(args: argparse.Namespace) -> int:
+    from agent.features.access.journal import records_about
+
+    trails = [records_about(args.user, directory) for directory in args.directories]
+    for record in heapq.merge(*trails, key=lambda record: record["timestamp"]):
+        print(json.dumps(record))
     return 0
 
 
@@ -145,4 +158,4 @@ def _merge_files(files: list[Path]) -> list[Record]:
     return found
 
 
-_COMMANDS: Final = {"show": _show, "export": _export, "verify": _verify}
+_COMMANDS: Final = {"show": _show, "export": _export, "verify": _verify, "user": _user}

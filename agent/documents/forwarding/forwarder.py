@@ -308,13 +308,19 @@ class Forwarder:
             raise ApiError(status, code, detail, applied, **more)
         return operation.decode_result(outcome.result)
 
+    def _authorize(self, peer: str, operation: str, query: object) -> None:
+        """Raises ApiError if `access.members` does not let the peer run the operation."""
+        if self._network is not None and (guard := self._network.guard_for(peer)):
+            guard.check(peer, operation, query)
+
     async def _serve(self, peer: str, name: str, payload: bytes) -> bytes:
         if name == relay.OPERATION and self._relay is not None:
             return await self._relay.serve(peer, payload)
-        if name == relay.RELAYED:
-            peer, name, payload = relay.unwrap(peer, payload)
         service = self._service
         try:
+            if name == relay.RELAYED:
+                self._authorize(peer, name, None)
+                peer, name, payload = relay.unwrap(peer, payload)
             if service is None or service.is_leaving:
                 raise NotOwnerError
             if name not in self._handlers:
@@ -322,7 +328,9 @@ class Forwarder:
                     raise NotOwnerError  # the caller retries
                 raise ApiError(501, "not_implemented", f"the partition's owner does not support {name}; upgrade it", NO)
             operation, handler = self._handlers[name]
-            run = partial(handler, operation.decode_query(payload), peer)
+            query = operation.decode_query(payload)
+            self._authorize(peer, name, query)
+            run = partial(handler, query, peer)
             try:
                 result = await self._run_here(run)
             except NotOwnerError:

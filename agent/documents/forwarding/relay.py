@@ -11,13 +11,14 @@ from msgspec.msgpack import Decoder, encode
 
 from agent.documents.forwarding.rpc import PeerLostError, Rpc
 from agent.documents.partitions.leases import LEASE_S
+from agent.documents.replication.members import is_member
 from agent.documents.replication.network import CONGESTED_BYTES, Network
 from agent.documents.replication.streams import region_of
 from agent.runtime.sockets import retransmissions, unanswered_probes
 
 OPERATION: Final = "relay"
 RELAYED: Final = "relayed"
-"""From a relay to the owner: a request whose sender also receives notifications through that relay."""
+"""From a relay to the owner: a request that names its sender, so that the owner can notify it or check its grants."""
 _NOTIFY: Final = "relay.notify"
 _VIA: Final = " via "
 RELAY_AFTER_S: Final = LEASE_S + 0.5
@@ -144,6 +145,7 @@ class Relay:
         if self._working.get(owner) in connected:
             return self._working[owner]
         neighbours = [name for name in connected if name != owner and region_of(name) == region_of(owner)]
+        neighbours = [name for name in neighbours if not is_member(name)]  # a relay sees all that it carries
         if not neighbours:
             raise PeerLostError
         return choice(neighbours)
@@ -152,7 +154,7 @@ class Relay:
         """Pass another agent's request on, over a direct connection only."""
         request = _decode_request(payload)
         operation, content = request.operation, request.payload
-        if request.subscribes:
+        if request.subscribes or is_member(sender):
             operation, content = RELAYED, encode(_Request(sender, operation, content))
         try:
             return encode(_Response(await self._rpc.call(request.peer, operation, content)))

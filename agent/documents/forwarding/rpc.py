@@ -122,7 +122,7 @@ class Rpc:
             if future is not None and not future.done():
                 future.set_result(data)
         elif part.operation in self.listeners:
-            self.listeners[part.operation](data)
+            self._on_notification(peer, part.operation, data)
         elif part.operation:
             serving = self._serving.setdefault(peer, {})
             serving[part.id] = self._loop.create_task(self._respond(peer, part, data, serving))
@@ -130,6 +130,12 @@ class Rpc:
             task.cancel()
         else:
             self._pieces.get(peer, {}).pop((False, part.id), None)
+
+    def _on_notification(self, peer: str, operation: str, data: bytes) -> None:
+        if guard := self._network.guard_for(peer):
+            guard.record_refusal(peer, operation)
+        else:
+            self.listeners[operation](data)
 
     async def _respond(self, peer: str, part: Part, data: bytes, serving: dict[int, "asyncio.Task[None]"]) -> None:
         try:

@@ -14,8 +14,10 @@ from agent.core.replication.roster import RegionState
 from agent.core.swim.messages import Place
 from agent.documents.config import DocumentsConfig
 from agent.documents.replication import legacy_wire
+from agent.documents.replication.members import MemberGuard, MemberTransport, is_member
 from agent.documents.replication.streams import peer_name, region_of
 from agent.documents.storage.formats import has_partitions, has_single_log
+from agent.runtime.api.errors import ApiError
 from agent.runtime.log import Logger
 from agent.runtime.peers.transport import PeerTransport
 from agent.runtime.peers.wire import RECORD_BYTES_MAX, REPLICA, SERVICE, Frame, PeerError
@@ -96,7 +98,9 @@ class Network:
         log: Logger,
         keys: Callable[[], tuple[bytes, ...]],
         tls: "MutualTls | None",
+        guard: MemberGuard | None = None,
     ) -> None:
+        self._guard = guard
         self.name = name
         self.format = 0
         self.on_message: Callable[[str, int, Any], None] = lambda peer, format, message: None
@@ -113,7 +117,10 @@ class Network:
         self.place: Place = ("", 0)
         """The advertised address."""
         self._config = config
-        self.transport = PeerTransport(f"{cluster}.documents", name, self._on_frames, self._on_unreachable, log, Random(), keys, tls)
+        kind = PeerTransport if guard is None else MemberTransport
+        self.transport = kind(f"{cluster}.documents", name, self._on_frames, self._on_unreachable, log, Random(), keys, tls)
+        if guard is not None and isinstance(self.transport, MemberTransport):
+            self.transport.guard_with(guard)
         self.transport.incoming_max = INCOMING_MAX
         self.transport.on_connected = self.connected.add
         self.transport.relays = lambda peer: config.relays(region_of(name), region_of(peer))
@@ -123,6 +130,10 @@ class Network:
         self._reporters: set[str] = set()
         self._compress = zstandard.ZstdCompressor(level=1).compress
         self._decompress = zstandard.ZstdDecompressor().decompress
+
+    def guard_for(self, peer: str) -> MemberGuard | None:
+        """None if the peer is trusted."""
+        return self._guard if is_member(peer) else None
 
     def connect(self, endpoints: Mapping[str, Mapping[str, RegionEndpoint]]) -> None:
         """Choose links from the gossiped endpoints, by region and agent. `leads` marks the leaders of replicas.
@@ -169,10 +180,11 @@ class Network:
             return self.connected & {*self._chosen, *self._reporters}
         home = region_of(self.name)
         passive = {name for name, agent in self.agents.items() if not agent.leads and region_of(name) == home}
-        return self.connected - passive
+        return {peer for peer in self.connected - passive if not is_member(peer)}
 
     def send(self, peer: str, format: int, message: bytes) -> None:
-        self.transport.send(peer, Frame(_protocol_of(format), REPLICA, 0, 0, self._compress(message)))
+        if not is_member(peer):
+            self.transport.send(peer, Frame(_protocol_of(format), REPLICA, 0, 0, self._compress(message)))
 
     def forward(self, peer: str, payload: bytes) -> bool:
         """False if there is no connection."""
@@ -182,6 +194,9 @@ class Network:
         """Best effort. Every version understands this frame."""
         frame = Frame(legacy_wire.PROTOCOL, SERVICE, 0, 0, msgspec.msgpack.encode(broadcast))
         for peer in peers & self.connected:
+            guard = self.guard_for(peer)
+            if guard is not None and not guard.may_read(peer, broadcast.collection, broadcast.topic):
+                continue
             if self._config.allows(broadcast.collection, region_of(peer)) and self.transport.waiting_bytes(peer) < CONGESTED_BYTES:
                 self.transport.send(peer, frame)
 
@@ -198,15 +213,25 @@ class Network:
         except (ValueError, msgspec.MsgspecError, zstandard.ZstdError) as error:
             raise PeerError("malformed", f"document replication: {error}") from None
 
+    def _on_broadcast(self, peer: str, broadcast: Broadcast) -> None:
+        if guard := self.guard_for(peer):
+            try:
+                guard.check(peer, "broadcast", broadcast)
+            except ApiError:
+                return
+        self.on_broadcast(peer, broadcast)
+
     def _on_frame(self, peer: str, frame: Frame) -> None:
         if frame.group not in _DECODERS:
             raise ValueError(f"the peer speaks {frame.group!r}, not {' or '.join(_DECODERS)}")
         if frame.channel == SERVICE:
-            self.on_broadcast(peer, _decode_broadcast(frame.payload))
+            self._on_broadcast(peer, _decode_broadcast(frame.payload))
         elif frame.channel == FORWARDING:
             if region_of(peer) != region_of(self.name):
                 raise ValueError("only agents of this region may forward requests")
             self.on_forwarded(peer, frame.payload)
+        elif guard := self.guard_for(peer):
+            guard.record_refusal(peer, "replicate")
         elif self.format and frame.group == _protocol_of(self.format):
             if not 0 <= zstandard.frame_content_size(frame.payload) <= RECORD_BYTES_MAX:
                 raise ValueError("the message is too large")

@@ -7,14 +7,16 @@ from typing import Any, Final, cast
 from agent.coordinator.access_control import ANONYMOUS, Caller
 from agent.core.access import RequiredGrant
 from agent.core.machine.outcome import Outcome
-from agent.features.access.audit import AuditLog, peer_of, target_of
+from agent.features.access.audit import AuditLog
 from agent.features.access.lease_rules import leases_in, look_up, require_lease
 from agent.features.access.policy import Policy
 from agent.features.access.system_guard import SystemGuard
+from agent.features.access.targets import target_of
 from agent.runtime.api.call import Call
 from agent.runtime.api.connection import ApiConnection
 from agent.runtime.api.declaration import Endpoint, operation_of
 from agent.runtime.api.errors import NO, ApiError
+from agent.runtime.api.guard import peer_of
 from agent.state.context import StateContext
 from agent.state.errors import of_outcome, of_reason
 from agent.state.lease_owners import LeaseInfo
@@ -24,7 +26,7 @@ COORDINATOR: Final = "\0coordinator"
 _ADMIN_ROLE: Final = RequiredGrant(None)
 
 
-def _needs(call: Call) -> Iterator[RequiredGrant]:
+def needs_of(call: Call) -> Iterator[RequiredGrant]:
     """A generator, so that credentials are checked before the request is parsed."""
     endpoint: Endpoint[Any] | None = call.plan.route.endpoint
     if endpoint is None or endpoint.access is None:
@@ -41,7 +43,7 @@ class ApiGuard(SystemGuard):
     def admit(self, call: Call) -> bool:
         if self._is_coordinator(call):
             return True
-        caller, state = self._check(call, _needs(call)), call.plan.route.owner
+        caller, state = self._check(call, needs_of(call)), call.plan.route.owner
         if isinstance(state, StateContext) and (unknown := {lease for lease in leases_in(call) if state.owners.get(lease) != caller.name}):
             look_up(state, unknown, call.plan.timeout_s, partial(self._resume, state, call, caller))
             return False
@@ -50,7 +52,7 @@ class ApiGuard(SystemGuard):
 
     def check_again(self, call: Call) -> None:
         if not self._is_coordinator(call):
-            self._check(call, _needs(call))
+            self._check(call, needs_of(call))
 
     def owner(self, call: Call) -> str:
         return COORDINATOR if self._is_coordinator(call) else self._identify(call).name
@@ -83,7 +85,7 @@ class ApiGuard(SystemGuard):
                 if info.owner:
                     state.owners.remember(lease, info.owner)
                 self._check_lease(call, caller, lease, info)
-            self._check(call, _needs(call))  # the policy may have changed meanwhile
+            self._check(call, needs_of(call))  # the policy may have changed meanwhile
             self._audit_allowed(call, caller)
             assert call.plan.route.handler is not None
             call.plan.route.handler(state, call)

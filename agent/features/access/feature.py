@@ -7,21 +7,19 @@ from datetime import date
 from functools import partial
 from typing import TYPE_CHECKING, cast
 
-from agent.coordinator.access_control import Caller
 from agent.coordinator.config import UNAUTHENTICATED_STORE_TOKEN
 from agent.coordinator.tls import ApiTls
 from agent.core.host_port import host_and_port
 from agent.features.access.admin_guard import AdminGuard
-from agent.features.access.audit import AuditLog, peer_of
+from agent.features.access.audit import AuditLog
 from agent.features.access.metrics import AUDIT
 from agent.features.access.policy import Policy
-from agent.features.access.spec import SYSTEM_TOKEN, USER_AUDIT
+from agent.features.access.spec import MEMBER_GUARD, SYSTEM_TOKEN, USER_AUDIT
 from agent.features.api.spec import API
 from agent.framework.access_config import AccessTls
 from agent.framework.config import Settings
 from agent.framework.feature import Feature
 from agent.framework.metrics import Families
-from agent.runtime.api.call import Call
 from agent.runtime.api.connection import ApiConnection
 from agent.runtime.api.errors import ApiError
 from agent.runtime.api.guard import Guard
@@ -29,6 +27,7 @@ from agent.runtime.api.live import LiveConnection
 from agent.state import system_keys
 
 if TYPE_CHECKING:
+    from agent.features.access.member_guard import GrantGuard
     from agent.features.access.trail import AuditTrail
 
 
@@ -42,34 +41,59 @@ def _extra_system_prefixes(settings: Settings) -> list[str]:
 
 class AccessFeature(Feature):
     _policy: Policy
+    _members: "GrantGuard | None" = None
+    _rights: object = None
+    """What members were last granted."""
 
     def setup(self, settings: Settings) -> None:
         system_keys.reserve(_extra_system_prefixes(settings))
-        self._audit = AuditLog(self.agent.log, self._make_trail(settings))
+        default_user = "" if settings.completions is None else settings.completions.default_user
+        self._audit = AuditLog(self.agent.log, self._make_trail(settings), default_user)
         self._admin_guard = AdminGuard(lambda: self._policy, self._audit)
         self._token = self.agent.provide(SYSTEM_TOKEN, secrets.token_urlsafe(32))
         self._listener: asyncio.Server | None = None
         self._checked_on: date | None = None
         if settings.access is not None:
             self.agent.admin_middlewares.append(self._admin_guard.middleware)
+            if self._audit.trail is not None:
+                self.agent.provide(USER_AUDIT, self._audit)
+            if settings.access.members is not None and settings.documents is not None and settings.cluster is not None:
+                self._guard_members(settings)
 
     def _make_trail(self, settings: Settings) -> "AuditTrail | None":
         if settings.access is None or settings.access.audit is None:
             return None
         from agent.features.access.trail import AuditTrail
 
-        self.agent.provide(USER_AUDIT, self._audit_user)
         return AuditTrail(settings.access.audit, self.agent.agent_id, self.agent.log)
 
-    def _audit_user(self, user: str, call: Call) -> None:
-        """The browser listener writes its own log lines."""
-        if self._audit.covers(call):
-            self._audit.follow(Caller(f"user {user}", ""), peer_of(call), call, may_log=False)
+    def _guard_members(self, settings: Settings) -> None:
+        from agent.features.access.member_guard import GrantGuard
+
+        agent = self.agent
+        self._members = GrantGuard(
+            settings,
+            self._audit,
+            policy=lambda: self._policy,
+            router=lambda: agent.require(API).router,
+            workload=lambda: agent.path.connector.workload,
+        )
+        agent.provide(MEMBER_GUARD, self._members)
 
     def reconfigure(self, settings: Settings) -> None:
-        if settings.access is not None:
-            self._policy = Policy(settings.access, self._own_identity)
-            self._close_revoked_streams()
+        if settings.access is None:
+            return
+        self._policy = Policy(settings.access, self._own_identity)
+        self._close_revoked_streams()
+        rights = (settings.access.grants, settings.access.anonymous)
+        if self._members is not None and rights != self._rights:
+            self._members.on_grants_changed()
+        self._rights = rights
+
+    def not_ready(self) -> str:
+        if self._members is not None and self._members.is_strict and self._members.is_unlisted_store():
+            return f"this agent stores documents, but {self._own_identity()} is not in access.members.data_agents"
+        return ""
 
     def _own_identity(self) -> str:
         workload = self.agent.path.connector.workload

@@ -2,8 +2,8 @@
 
 import asyncio
 import time
-from collections.abc import Callable, Iterable
-from itertools import chain
+from collections.abc import Callable
+from functools import lru_cache
 from typing import Final
 
 from agent.coordinator.access_control import ANONYMOUS, AccessControl, Caller, may
@@ -16,6 +16,9 @@ from agent.framework.exposure import is_loopback
 from agent.runtime.api.errors import NO, ApiError
 
 SERVICE_ACCOUNT: Final = "service account"
+MEMBER: Final = "member"
+CALLERS_MAX: Final = 1024
+"""Whose grants are cached."""
 
 
 def _covers(grant: AccessGrant, need: RequiredGrant) -> bool:
@@ -42,6 +45,7 @@ class Policy:
         self._grants = config.grants
         self._own_identity = own_identity
         self._accounts = {name: grants for name, grants in config.grants.items() if name.startswith("/ns/")}
+        self._grants_of = lru_cache(CALLERS_MAX)(self._find_grants)
         self._anonymous = Caller(ANONYMOUS.name, config.anonymous)
         self._identities = AccessControl(CoordinatorConfig(tokens=config.tokens, tls=config.tls), time.monotonic, time.time)
 
@@ -58,16 +62,22 @@ class Policy:
             return Caller(identity, self._anonymous.role, SERVICE_ACCOUNT)
         return self._anonymous
 
-    def _grants_of(self, caller: Caller) -> Iterable[AccessGrant]:
-        if caller.by != SERVICE_ACCOUNT:
-            return self._grants.get(caller.name, ())
-        domain = caller.name.split("/")[2]
-        own = (grant for pattern, grants in self._accounts.items() if identity_matches(pattern, caller.name, domain) for grant in grants)
-        return chain(self._grants.get(ANONYMOUS.name, ()), own)
+    def workload(self, identity: str) -> Caller:
+        """Another member, by the SPIFFE ID in its certificate."""
+        return Caller(identity, self._anonymous.role, MEMBER)
+
+    def _find_grants(self, name: str, by: str) -> tuple[AccessGrant, ...]:
+        if by not in (SERVICE_ACCOUNT, MEMBER):
+            return self._grants.get(name, ())
+        domain = name.split("/")[2]
+        holders = [ANONYMOUS.name, *(pattern for pattern in self._accounts if identity_matches(pattern, name, domain))]
+        if by == MEMBER:
+            holders.append(name)
+        return tuple(grant for holder in holders for grant in self._grants.get(holder, ()))
 
     def allows(self, caller: Caller, need: RequiredGrant) -> bool:
         """No role covers the system's keys: changing them would bypass the coordinator's audit log."""
-        if any(_covers(grant, need) for grant in self._grants_of(caller)):
+        if any(_covers(grant, need) for grant in self._grants_of(caller.name, caller.by)):
             return True
         return need.resource != "system" and may(caller.role, need.role)
 

@@ -1,17 +1,19 @@
 """Registers the `access` feature."""
 
-from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from agent.framework.spec import FeatureSpec, ServiceKey, StopPhase
 
 if TYPE_CHECKING:
-    from agent.runtime.api.call import Call
+    from agent.documents.replication.members import MemberGuard
+    from agent.runtime.api.guard import UserAudit
 
 SYSTEM_TOKEN: ServiceKey[str] = ServiceKey("system token")
 """A random token that admits this process to the system's keys through its own API. Published in `setup`."""
-USER_AUDIT: "ServiceKey[Callable[[str, Call], None]]" = ServiceKey("user audit")
-"""Adds a user's allowed request on the browser listener to the audit trail. Published in `setup`, with `access.audit`."""
+USER_AUDIT: "ServiceKey[UserAudit]" = ServiceKey("user audit")
+"""Adds requests on the browser listener to the audit trail. Published in `setup`, with `access.audit`."""
+MEMBER_GUARD: "ServiceKey[MemberGuard]" = ServiceKey("member guard")
+"""Published in `setup`, with `access.members` and `documents`."""
 
 SPEC = FeatureSpec(
     name="access",

@@ -5,9 +5,11 @@ from collections.abc import Iterable
 
 from agent.coordinator.access_control import ANONYMOUS, Caller
 from agent.core.access import RequiredGrant
-from agent.features.access.audit import AuditLog, peer_of, target_of
+from agent.features.access.audit import AuditLog
 from agent.features.access.policy import reserved
+from agent.features.access.targets import target_of
 from agent.runtime.api.call import Call
+from agent.runtime.api.guard import peer_of
 from agent.state import system_keys
 from agent.state.declaration import StateEndpoint
 from agent.state.rules import named_key, range_need

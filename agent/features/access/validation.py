@@ -2,8 +2,21 @@
 
 from datetime import date
 
+from agent.core.identity.policy import pattern_problem
+from agent.framework.access_config import AccessMembers
 from agent.framework.config import Settings
+from agent.framework.exposure import has_certificate
 from agent.runtime.destinations.config import destination_problems
+
+
+def _member_problems(config: AccessMembers, settings: Settings) -> list[tuple[str, str]]:
+    found = [("members.data_agents", problem) for pattern in config.data_agents if (problem := pattern_problem(pattern))]
+    if not config.data_agents:
+        found.append(("members.data_agents", "found none, expected the identities of the agents that store documents"))
+    is_shared_store = settings.documents is not None and settings.documents.role != "client" and settings.cluster is not None
+    if is_shared_store and not has_certificate(settings):
+        found.append(("members", "needs a certificate: configure `identity` or `cluster.tls`"))
+    return found
 
 
 def validate(settings: Settings) -> list[tuple[str, str]]:
@@ -31,6 +44,8 @@ def validate(settings: Settings) -> list[tuple[str, str]]:
                 found.append((f"tls.{name}", f"found {address!r}, expected host:port"))
         if (tls.roles or tls.authorities) and not (tls.authorities and tls.trust_domain):
             found.append(("tls", "client certificates need both authorities and trust_domain"))
-    if config.audit is not None:
+    if config.members is not None:
+        found += _member_problems(config.members, settings)
+    if config.audit is not None and (config.audit.url or not config.audit.directory):
         found += destination_problems(config.audit, "audit")
     return [(f"access.{path}", message) for path, message in found]

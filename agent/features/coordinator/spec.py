@@ -30,7 +30,7 @@ SPEC = FeatureSpec(
         "fleet": ("agent.cli.commands.fleet", "inspect the coordinator and its agents: status, agents, events, resign"),
         "scaling": ("agent.cli.commands.scaling", "manage autoscaling: show, plan, set, history"),
         "rollout": ("agent.cli.commands.rollout", "roll a new version out or back; restart agents in order"),
-        "audit": ("agent.cli.commands.audit", "read the audit log: show, export, verify"),
+        "audit": ("agent.cli.commands.audit", "read the audit log: show, export, verify, user"),
     },
 )
 

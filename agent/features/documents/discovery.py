@@ -12,6 +12,7 @@ from agent.core.gossip.facts import RegionEndpoint
 from agent.core.security import StreamSecurity
 from agent.core.swim.members import place_of
 from agent.documents.config import DocumentsConfig
+from agent.documents.replication.members import MemberGuard
 from agent.documents.replication.network import Advertisement, Network
 from agent.documents.replication.streams import peer_name
 from agent.framework.stream_security import secured
@@ -29,12 +30,12 @@ SETTLE_MAX_S: Final = 10.0
 
 
 class ReplicaDiscovery:
-    def __init__(self, config: DocumentsConfig, cluster: ClusterNode) -> None:
+    def __init__(self, config: DocumentsConfig, cluster: ClusterNode, guard: MemberGuard | None = None) -> None:
         self._config = config
         self._cluster = cluster
         self._directory = GossipDirectory(cluster)
         name = peer_name(cluster.region, cluster.name)
-        self.network = Network(config, cluster.config.name, name, cluster.log, *secured(StreamSecurity(), cluster))
+        self.network = Network(config, cluster.config.name, name, cluster.log, *secured(StreamSecurity(), cluster), guard)
 
     async def listen(self) -> None:
         """Raises OSError."""

@@ -25,6 +25,7 @@ from agent.documents.status import Status, client_status
 from agent.documents.storage.database import Database
 from agent.documents.store import JOINING, NotOwnerError
 from agent.events import endpoints as events
+from agent.features.access.spec import MEMBER_GUARD
 from agent.features.api.spec import API
 from agent.features.cluster.spec import CLUSTER
 from agent.features.consensus.spec import GLOBAL_STATE, HIERARCHY, STATE
@@ -64,7 +65,7 @@ class DocumentsFeature(Feature):
         if cluster := agent.get(CLUSTER):
             from agent.features.documents.discovery import ReplicaDiscovery
 
-            discovery = ReplicaDiscovery(config, cluster)
+            discovery = ReplicaDiscovery(config, cluster, agent.get(MEMBER_GUARD))
             await discovery.listen()
             self.network = discovery.network
         if databases:

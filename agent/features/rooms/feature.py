@@ -1,15 +1,17 @@
 """Serves rooms on the application API and, if configured, rooms and users' own data on the browser listener."""
 
 import asyncio
+from functools import partial
 
 from agent.browser import api as user_tokens
 from agent.browser.gateway import UserGateway
+from agent.browser.issuing import RemoteIssuer, serve_orders
 from agent.core.control.components import RoomsReport
 from agent.documents.subjects.erased_users import ErasedUsers
-from agent.features.access.spec import USER_AUDIT
+from agent.features.access.spec import MEMBER_GUARD, USER_AUDIT
 from agent.features.api.spec import API
 from agent.features.control.spec import CONTROL
-from agent.features.documents.spec import DOCUMENT_FORWARDER, YJS_DOCUMENTS
+from agent.features.documents.spec import DOCUMENT_FORWARDER, DOCUMENTS, YJS_DOCUMENTS
 from agent.features.rooms import metrics
 from agent.features.rooms.store import DocumentRoomRecords, DocumentRoomStore
 from agent.framework.feature import Feature
@@ -33,11 +35,9 @@ class RoomsFeature(Feature):
         config = agent.settings.rooms or RoomsConfig()
         api = agent.require(API)
         self.hub = RoomHub(config, DocumentRoomStore(agent.require(YJS_DOCUMENTS)), api.wheel, agent.log)
-        api.mount(rooms_api.API, self.hub)
+        self._mount_with_issuer(config.signing_secret)
         if (control := agent.get(CONTROL)) is not None:
             control.report("rooms", self._report)
-        signing_secret = config.browser.secrets[0] if config.browser else ""
-        TypedRoutes(api, user_tokens.API, signing_secret, agent.log)
         records = DocumentRoomRecords(agent.require(YJS_DOCUMENTS))
         self._routes = TypedRoutes(api, management.API, management.RoomManagement(self.hub, records), agent.log)
         if config.browser is not None:
@@ -45,8 +45,8 @@ class RoomsFeature(Feature):
             token_life_s = max(user_tokens.TTL_MAX_S, rooms_api.TOKEN_TTL_MAX_S)
             erased = ErasedUsers(agent.require(DOCUMENT_FORWARDER), token_life_s, agent.log)
             self.gateway = UserGateway(api.router, origins, secrets, config.browser.requests_per_second, erased, agent.log)
-            self.gateway.on_allowed = agent.get(USER_AUDIT)
             self.browser = BrowserListener(config.browser, self.hub, self.gateway.check_head, erased)
+            self.gateway.audit = self.browser.audit = agent.get(USER_AUDIT)
             self.gateway.mount(self.browser)
             try:
                 await self.browser.start()
@@ -54,6 +54,20 @@ class RoomsFeature(Feature):
                 raise OSError(f"rooms.browser.listen: cannot listen on {config.browser.listen}: {error.__cause__}") from None
             agent.addresses["rooms"] = [self.browser.address]
             self._following_erasures = asyncio.create_task(erased.run())
+
+    def _mount_with_issuer(self, secret: str) -> None:
+        """Serve rooms and tokens. Under `access.members`, a client without a secret leaves the signing to the data agents."""
+        agent = self.agent
+        api = agent.require(API)
+        forwarder = agent.require(DOCUMENT_FORWARDER)
+        if not secret and agent.get(DOCUMENTS) is None and agent.get(MEMBER_GUARD) is not None:
+            issuer = RemoteIssuer(forwarder, self.hub, agent.log)
+            api.mount_through(rooms_api.API, issuer.serve_rooms)
+            TypedRoutes(api, user_tokens.API, issuer.sign, agent.log)
+        else:
+            api.mount(rooms_api.API, self.hub)
+            TypedRoutes(api, user_tokens.API, partial(user_tokens.sign, secret), agent.log)
+            serve_orders(forwarder, secret)
 
     def _report(self) -> RoomsReport:
         rooms = self.hub.rooms.values()

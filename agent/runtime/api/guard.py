@@ -1,8 +1,16 @@
 """The API server's hook for access control."""
 
-from typing import Protocol
+from typing import Any, Protocol, cast
 
+from agent.core.http.head import RequestHead
 from agent.runtime.api.call import Call
+from agent.runtime.api.errors import ApiError
+
+
+def peer_of(call: Call) -> str:
+    """The client's IP address, or an empty string on a Unix socket."""
+    address = cast(Any, call.connection).transport.get_extra_info("peername")
+    return str(address[0]) if isinstance(address, tuple) else ""
 
 
 class Guard(Protocol):
@@ -19,3 +27,16 @@ class Guard(Protocol):
 
     def owner(self, call: Call) -> str:
         """The owner of a lease that this request creates. Empty if leases have no owners."""
+
+
+class UserAudit(Protocol):
+    """Records requests to the browser listener. `user` is empty unless a valid token names one."""
+
+    def user_allowed(self, user: str, call: Call) -> None: ...
+
+    def user_denied(self, user: str, call: Call, error: ApiError) -> None: ...
+
+    def head_denied(self, head: RequestHead, error: ApiError) -> None:
+        """A request was refused before its body was read."""
+
+    def room_joined(self, user: str, peer: str, room: str, refusal: ApiError | None = None) -> None: ...

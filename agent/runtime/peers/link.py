@@ -64,6 +64,7 @@ class Link(asyncio.Protocol):
         self._dials = dials or bool(expected)
         self._handshake_s = handshake_s
         self.tls = owner.tls
+        self.needs_key_with_tls = False
         self.authorize: Callable[[Link], None] = lambda link: None
         """Raises PeerError to refuse an authenticated peer."""
         self.name = ""
@@ -100,7 +101,7 @@ class Link(asyncio.Protocol):
         try:
             if self.tls is not None:
                 self.identity = self.tls.check(transport.get_extra_info("peercert"))
-            keys = owner.keys() if self.tls is None else ()
+            keys = owner.keys() if self.tls is None or self.needs_key_with_tls else ()
             self._handshake = Handshake(owner.cluster, owner.name, keys, initiator=self._dials)
             for body in self._handshake.start():
                 self._write(record(body))

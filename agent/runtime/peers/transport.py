@@ -66,6 +66,8 @@ class PeerTransport:
         self.name = name
         self.keys = keys
         self.tls = tls
+        self.needs_key_with_tls = False
+        """A certificate does not stand in for the keys."""
         self.log = log
         self.counters = PeerCounters()
         self.place: Place = ("", 0)
@@ -254,6 +256,7 @@ class PeerTransport:
     def _new_link(self, expected: str, tls: "MutualTls | None") -> Link:
         link = Link(self, self._loop, expected)
         link.tls, link.authorize = tls, self.authorize
+        link.needs_key_with_tls = self.needs_key_with_tls
         self._links.add(link)
         link.ended.add_done_callback(lambda _: self._links.discard(link))
         return link

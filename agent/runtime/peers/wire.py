@@ -23,6 +23,8 @@ HELLO_BYTES_MAX: Final = 4096
 FRAMES_MAX: Final = 65_536
 """Maximum frames per record."""
 FRAME_OVERHEAD_BYTES: Final = 64
+TLS_HANDSHAKE: Final = b"\x16"
+"""The first byte of a TLS connection. That of a keyed one is 0, the top of a short record's length."""
 
 REPLICA: Final = 0
 """For the consensus core of the group's member `to`."""

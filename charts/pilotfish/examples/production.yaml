@@ -15,7 +15,7 @@ database:
 gateway: { enabled: true, replicas: 2 }
 access:
   anonymous: viewer
-  grants:
-    /ns/games/sa/game: [{ resource: state, allow: write }, { resource: objects, allow: write }, { resource: documents, allow: write }, { resource: rooms, allow: write }]
+  members: { mode: strict } # in a running region, start with permissive: docs/guides/access-control.md
+  grants: { /ns/games/sa/game: [{ resource: state, allow: write }, { resource: objects, allow: write }, { resource: documents, allow: write }, { resource: rooms, allow: write }] }
 backup: { enabled: true, existingClaim: pilotfish-backups, tokenSecret: pilotfish-backup }
 monitoring: { monitors: true, rules: true, dashboards: true }

@@ -61,7 +61,7 @@
 {{- $_ := set $config "cluster" (include "pilotfish.cluster" (merge (dict "keyring" "/etc/pilotfish/keys/keyring.json") .) | fromYaml) }}
 {{- $_ := set $config "control" dict }}
 {{- end }}
-{{- with .Values.access }}{{ $_ := set $config "access" (deepCopy .) }}{{ end }}
+{{- with .Values.access }}{{ $_ := set $config "access" (omit (include "pilotfish.access" $ | fromJson) "members") }}{{ end }}
 {{- $mtls := include "pilotfish.mtls" . }}
 {{- if $mtls }}{{ $config = merge $config (include "pilotfish.identityConfig" (list . (ternary $ports list $exposed)) | fromYaml) }}{{ end }}
 apiVersion: v1

@@ -21,6 +21,20 @@
 {{- fail "coordinator.store.endpoints: expected the URLs of an etcd with coordinator.store.kind: etcd" }}
 {{- end }}
 {{- end }}
+{{- with (.Values.access).audit }}
+{{- if not (or .url .directory ($.Values.platform).enabled) }}
+{{- fail "access.audit: needs url, or platform.enabled" }}
+{{- end }}
+{{- end }}
+{{- if include "pilotfish.membersMode" . }}
+{{- if not (or (.Values.platform).enabled .Values.access.members.data_agents) }}
+{{- fail "access.members: needs platform.enabled, or data_agents" }}
+{{- end }}
+{{- $browser := ((.Values.injector.agentConfig).rooms).browser }}
+{{- if and $browser (not ($browser).secrets) }}
+{{- fail "injector.agentConfig.rooms.browser: with access.members, sidecars get no room secret; send browsers to the data pods" }}
+{{- end }}
+{{- end }}
 {{- if (.Values.platform).enabled }}
 {{- range (.Values.platform.rooms).origins }}
 {{- $valid := and (regexMatch `(?i)^[a-z][a-z0-9+.-]*://[a-z0-9._:\[\]-]+$` .) (not (regexMatch `(?i)^(http://.*:80|https://.*:443)$` .)) }}

@@ -7,12 +7,15 @@ import httpx
 import pytest
 import uvloop
 from standardwebhooks import Webhook
+from websockets.sync.client import connect
 
-from agent.features.access import trail
+from agent.cli.main import main
+from agent.features.access import journal, trail
 from agent.framework.access_config import AccessAudit
 from agent.runtime.log import Logger
 from tests.harness.access import sdk, send, token
 from tests.harness.agent import AgentProcess
+from tests.harness.completions import ScriptedModel
 from tests.harness.proxy.upstream import Upstream, response
 from tests.harness.wait import BOUND_S, until, wait_until
 
@@ -104,3 +107,73 @@ def test_full_queue_drops_new_records_and_leaves_a_gap(monkeypatch):
         kept = uvloop.run(scenario())
     assert 10 < kept < 50
     assert [int(record["id"].rpartition("-")[2]) for record in collector.records] == [*range(1, kept + 1), 51]
+
+
+def test_waiting_records_outlast_a_kill_and_delivered_ones_are_not_repeated(tmp_path):
+    def names():
+        return [record["target"]["name"] for record in collector.records]
+
+    with Collector() as collector:
+        settings = {**collector.settings, "directory": str(tmp_path / "audit")}
+        collector.status = 503
+        with audited_agent(tmp_path / "data", **settings) as agent:
+            send(agent, "game", "PUT /v1/documents/notes/ada", {})
+            wait_until(lambda: list(journal.records_about("ada", tmp_path / "audit")), "the journal")
+            agent.kill()
+        collector.status = 200
+        for name, expected in (("bob", ["notes/ada", "notes/bob"]), ("cat", ["notes/cat"])):
+            with audited_agent(tmp_path / "data", **settings) as agent:
+                send(agent, "game", f"PUT /v1/documents/notes/{name}", {})
+                wait_until(lambda name=name: f"notes/{name}" in names(), "the record")
+            assert names() == expected
+            collector.records.clear()
+
+
+def test_the_journal_keeps_the_newest_records_within_its_bound(tmp_path, monkeypatch):
+    monkeypatch.setattr(journal, "BYTES_MAX", 100_000)
+    kept = journal.Journal(tmp_path)
+    for position in range(1, 1001):
+        kept.write([(position, b"x" * 300)], 0)
+    positions = [position for position, _ in kept.undelivered()]
+    kept.close()
+    assert len(positions) > 100 and positions == list(range(positions[0], 1001))
+    assert (tmp_path / journal.FILE_NAME).stat().st_size < 110_000
+
+
+def test_a_damaged_journal_stops_neither_requests_nor_delivery(tmp_path):
+    (tmp_path / journal.FILE_NAME).write_bytes(b"x" * 4096)
+    with Collector() as collector, audited_agent(tmp_path / "data", **collector.settings, directory=str(tmp_path)) as agent:
+        assert send(agent, "game", "PUT /v1/documents/notes/ada", {})[0] == 200
+        wait_until(lambda: collector.records and agent.event("audit_journal_failed"), "the record and the error")
+
+
+def test_one_command_lists_who_read_or_acted_as_a_user(tmp_path, capsys):
+    access = {"tokens": [token("game", "admin")], "audit": {"directory": str(tmp_path / "audit"), "requests": "all"}}
+    config = {"documents": {"data": str(tmp_path / "data")}, "access": access}
+    completion = {"model": "mira", "user": "ada", "messages": [{"role": "user", "content": "a private thought"}]}
+    with ScriptedModel() as model, AgentProcess(model.sections() | config) as agent, sdk(agent, "game") as sidecar:
+        browser = agent.addresses["rooms"][0]
+        sidecar.persona("mira").add_message("ada/inn", "mira", "a private thought")
+        sidecar.persona("mira").add_message("nada/inn", "nada", "another user's")
+        assert send(agent, "game", "POST /v1/chat/completions", completion)[0] == 200
+        for secret in (*(sidecar.user_token(user, conversations={"mira": "read"}) for user in ("ada", "eve")), "wrong"):
+            url = f"http://{browser}/v1/personas/mira/messages?conversation=ada/inn"
+            httpx.get(url, headers={"Authorization": f"Bearer {secret}"}, trust_env=False, timeout=BOUND_S)
+        issued = json.loads(send(agent, "game", "POST /v1/room-tokens", {"room": "hall", "access": "write", "user": "ada"})[1])
+        for room in ("hall", "ada/diary"):
+            with connect(f"ws://{browser}/v1/rooms/{room}?token={issued['token']}", proxy=None):
+                pass
+    assert main(["audit", "user", "ada", str(tmp_path / "audit")]) == 0
+    output = capsys.readouterr().out
+    assert "private thought" not in output
+    assert sorted((record["caller"], record["action"], record["decision"]) for record in map(json.loads, output.splitlines())) == [
+        ("anonymous", "GET /v1/personas/{name}/messages", "denied"),
+        ("anonymous", "GET /v1/rooms/{name}", "denied"),
+        ("game", "POST /v1/chat/completions", "allowed"),
+        ("game", "POST /v1/personas/{name}/messages", "allowed"),
+        ("game", "POST /v1/room-tokens", "allowed"),
+        ("game", "POST /v1/user-tokens", "allowed"),
+        ("user ada", "GET /v1/personas/{name}/messages", "allowed"),
+        ("user ada", "GET /v1/rooms/{name}", "allowed"),
+        ("user eve", "GET /v1/personas/{name}/messages", "denied"),
+    ]

@@ -427,7 +427,7 @@ def test_sidecars_are_clients_without_database_credentials() -> None:
     settings = parse(files["agent.yaml"], POD_VARIABLES)
     assert settings.documents is not None and settings.consensus is not None
     assert (settings.documents.role, settings.consensus.role, settings.database) == ("client", "client", None)
-    assert set(yaml.safe_load(files["injector.yaml"])["injector"]["secret_files"]) == {"keyring.json", "REDIS_L2_URL", "ROOM_SECRET"}
+    assert set(yaml.safe_load(files["injector.yaml"])["injector"]["secret_files"]) == {"keyring.json", "REDIS_L2_URL"}
 
 
 @pytest.mark.parametrize(("values", "bind"), [("a linked trial platform", "0.0.0.0:7949"), ("production", None)])

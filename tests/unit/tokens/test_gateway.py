@@ -380,10 +380,10 @@ def test_a_server_error_keeps_only_what_a_client_acts_on(agent, more):
 
 
 def test_only_allowed_requests_are_reported(agent):
-    agent.gateway.on_allowed = Mock()
+    agent.gateway.audit = Mock()
     agent.request("GET documents/notes/bob", agent.token())
     agent.request(READ, agent.token())
-    agent.gateway.on_allowed.assert_called_once_with("ann", agent.calls[0])
+    agent.gateway.audit.user_allowed.assert_called_once_with("ann", agent.calls[0])
     assert not agent.audited()
 
 

@@ -65,7 +65,7 @@
 {{- $founders := gt (len $regions) 1 | ternary $regions list }}
 {{- $_ := set $own.consensus "hierarchy" (dict "adopt_groups" true "regions" $founders "bind" (include "pilotfish.bind" (list . "global"))) }}
 {{- end }}
-{{- with .Values.access }}{{ $_ := set $own "access" (deepCopy .) }}{{ end }}
+{{- with .Values.access }}{{ $_ := set $own "access" (omit (include "pilotfish.access" $ | fromJson) "members") }}{{ end }}
 {{- with .Values.region }}{{ $_ := set $own "agent" (dict "region" .) }}{{ end }}
 apiVersion: v1
 kind: ConfigMap

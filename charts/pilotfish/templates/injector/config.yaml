@@ -9,7 +9,7 @@
 {{- $defaults = merge $defaults (dict "redirect" "node") }}
 {{- end }}
 {{- with and (not (.Values.database).shared) (.Values.database).config }}{{ $agent = merge $agent (dict "database" (deepCopy .)) }}{{ end }}
-{{- with .Values.access }}{{ $agent = merge $agent (dict "access" (deepCopy .)) }}{{ end }}
+{{- with .Values.access }}{{ $agent = merge $agent (dict "access" (include "pilotfish.access" $ | fromJson)) }}{{ end }}
 {{- $alone := "" }}
 {{- if .Values.coordinator.enabled }}
 {{- if or (.Values.platform).enabled (not .Values.fleet.existingSecret) }}
@@ -56,7 +56,12 @@ data:
       region: {{ .Values.region | quote }}
       agent_config: agent.yaml
       {{- if $alone }}
+      {{- if and (.Values.platform).enabled (eq (include "pilotfish.membersMode" .) "strict") }}
+      secret_namespaces: {{ include "pilotfish.namedNamespaces" . }}
+      secret_by_label: false
+      {{- else }}
       secret_namespaces: {{ include "pilotfish.fleetNamespaces" . }}
+      {{- end }}
       alone_config: alone.yaml
       {{- end }}
       {{- if (.Values.platform).enabled }}

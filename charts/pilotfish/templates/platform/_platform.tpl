@@ -6,11 +6,38 @@
 {{- toJson $ports }}
 {{- end }}
 
+{{- /* The mode of `access.members`, or nothing without it. */}}
+{{- define "pilotfish.membersMode" -}}
+{{- if hasKey (.Values.access | default dict) "members" }}{{ (.Values.access.members).mode | default "strict" }}{{ end -}}
+{{- end }}
+
+{{- /* The `access` section, as JSON. Only the data pods keep an audit trail that has no destination. */}}
+{{- define "pilotfish.access" -}}
+{{- $access := deepCopy .Values.access }}
+{{- if and (include "pilotfish.membersMode" .) (.Values.platform).enabled }}
+{{- $own := printf "/ns/%s/sa/%s-data" .Release.Namespace (include "pilotfish.name" .) }}
+{{- $_ := set $access.members "data_agents" (append ($access.members.data_agents | default list) $own | uniq) }}
+{{- end }}
+{{- if not (or ($access.audit).url ($access.audit).directory) }}{{ $_ := unset $access "audit" }}{{ end }}
+{{- toJson $access }}
+{{- end }}
+
+{{- /* The namespaces that the values name, as JSON. They need not exist yet. */}}
+{{- define "pilotfish.namedNamespaces" -}}
+{{- $named := prepend (.Values.fleet.namespaces | default list) .Release.Namespace }}
+{{- range $holder, $_ := .Values.access.grants }}
+{{- with regexFind "^(spiffe://[^/]+)?/ns/[a-z0-9-]+" $holder }}{{ $named = append $named (base .) }}{{ end }}
+{{- end }}
+{{- uniq $named | toJson }}
+{{- end }}
+
 {{- /* The keys of the Secret that the injector copies to sidecars, as `injector.secret_files`. */}}
 {{- define "pilotfish.sidecarFiles" -}}
 {{- $p := .Values.platform -}}
 keyring.json: { secret: {{ .Release.Namespace }}/{{ include "pilotfish.keysSecret" . }}, key: keyring.json }
-{{- range $file, $source := dict "REDIS_L2_URL" (list $p.redisSecret "url") "REDIS_L3_URL" (list $p.redisL3Secret "url") "ROOM_SECRET" (list ($p.rooms).secret "secret") }}
+{{- /* While permissive, sidecars that have not been recreated yet still need the room secret to restart. */}}
+{{- $rooms := eq (include "pilotfish.membersMode" .) "strict" | ternary "" ($p.rooms).secret }}
+{{- range $file, $source := dict "REDIS_L2_URL" (list $p.redisSecret "url") "REDIS_L3_URL" (list $p.redisL3Secret "url") "ROOM_SECRET" (list $rooms "secret") }}
 {{- with first $source }}
 {{ $file }}: { secret: {{ $.Release.Namespace }}/{{ . }}, key: {{ last $source }} }
 {{- end }}
@@ -35,7 +62,7 @@ documents:
   bind: {{ include "pilotfish.bind" (list . "documents") | quote }}
   collections: {{ (($p.config).documents).collections | default dict | toJson }}
 {{- end }}
-{{- if ($p.rooms).secret }}
+{{- if and ($p.rooms).secret (not (include "pilotfish.membersMode" .)) }}
 {{- /* So that applications can issue tokens for the data pods' listener. */}}
 rooms: { browser: { listen: "127.0.0.1:15031", secrets: ["${ROOM_SECRET}"] } }
 {{- end }}

@@ -32,7 +32,8 @@
 {{- if (.Values.database).shared }}{{ $_ := set $config "database" (omit .Values.database.config "listen") }}{{ end }}
 {{- $overrides := $p.config | default dict }}
 {{- if not $overrides.documents }}{{ $overrides = omit $overrides "documents" }}{{ end }}
-{{- with .Values.access }}{{ $_ := set $config "access" (deepCopy .) }}{{ end }}
+{{- with .Values.access }}{{ $_ := set $config "access" (include "pilotfish.access" $ | fromJson) }}{{ end }}
+{{- with (.Values.access).audit }}{{ $_ := set $config.access "audit" (merge (deepCopy .) (dict "directory" "/var/lib/pilotfish/audit")) }}{{ end }}
 {{- with .Values.region }}{{ $_ := set $config "agent" (dict "region" .) }}{{ end }}
 apiVersion: v1
 kind: ConfigMap

@@ -95,7 +95,8 @@ spec:
             - { name: keys, mountPath: /etc/pilotfish/keys, readOnly: true }
             {{- if $p.postgresSecret }}
             - { name: documents, mountPath: /etc/pilotfish/documents, readOnly: true }
-            {{- else }}
+            {{- end }}
+            {{- if or (not $p.postgresSecret) (.Values.access).audit }}
             - { name: data, mountPath: /var/lib/pilotfish }
             {{- end }}
             {{- if $p.secretName }}
@@ -110,6 +111,10 @@ spec:
         {{- with $p.postgresSecret }}
         - name: documents
           secret: { secretName: {{ quote . }}, items: [{ key: url, path: url }], defaultMode: 0440 }
+        {{- end }}
+        {{- if and $p.postgresSecret (.Values.access).audit }}
+        - name: data
+          emptyDir: {}
         {{- end }}
         {{- with $p.secretName }}
         - name: secret

@@ -1,0 +1,76 @@
+"""Keeps the newest audit records in SQLite, so that they outlast a restart and can be searched. All calls block."""
+
+import sqlite3
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import Any, Final
+
+from msgspec.json import decode, encode
+
+FILE_NAME: Final = "audit.sqlite"
+BYTES_MAX: Final = 256 * 1024 * 1024
+TRIMMED_RECORDS: Final = 100
+USER_FIELDS: Final = ("user", "author", "subject")
+"""The fields of a record's target that name a user."""
+_SCHEMA: Final = """
+    PRAGMA journal_mode = WAL;
+    PRAGMA synchronous = NORMAL;
+    PRAGMA journal_size_limit = 4194304;
+    CREATE TABLE IF NOT EXISTS records (position INTEGER PRIMARY KEY, record BLOB NOT NULL);
+    CREATE TABLE IF NOT EXISTS delivered AS SELECT 0 AS position;
+"""
+_USED_BYTES: Final = "SELECT (page_count - freelist_count) * page_size FROM pragma_page_count, pragma_freelist_count, pragma_page_size"
+
+
+class Journal:
+    """Records have rising positions, also across restarts. Methods raise OSError, and must not run concurrently."""
+
+    def __init__(self, directory: Path) -> None:
+        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        path = directory / FILE_NAME
+        path.touch(0o600)
+        with _as_os_error(path):
+            self._database = sqlite3.connect(path, check_same_thread=False)
+            self._database.executescript(_SCHEMA)
+            ((delivered,),) = self._database.execute("SELECT position FROM delivered")
+            ((last,),) = self._database.execute("SELECT coalesce(max(position), 0) FROM records")
+        self._path = path
+        self.end: int = max(delivered, last)
+        """The last position of earlier runs."""
+
+    def undelivered(self) -> Iterator[tuple[int, bytes]]:
+        with _as_os_error(self._path):
+            select = "SELECT position, record FROM records WHERE position > (SELECT position FROM delivered) ORDER BY position"
+            yield from self._database.execute(select)
+
+    def write(self, records: Sequence[tuple[int, bytes]], delivered: int) -> None:
+        """Add records, note the last position that the destination has, and delete the oldest beyond `BYTES_MAX`."""
+        with _as_os_error(self._path), self._database as database:
+            database.executemany("INSERT INTO records VALUES (?, ?)", records)
+            database.execute("UPDATE delivered SET position = max(position, ?)", (delivered,))
+            while database.execute(_USED_BYTES).fetchone()[0] > BYTES_MAX:
+                database.execute("DELETE FROM records WHERE position < (SELECT min(position) FROM records) + ?", (TRIMMED_RECORDS,))
+
+    def close(self) -> None:
+        self._database.close()
+
+
+@contextmanager
+def _as_os_error(path: Path) -> Iterator[None]:
+    try:
+        yield
+    except sqlite3.Error as error:
+        raise OSError(f"{path}: {error}") from None
+
+
+def records_about(user: str, directory: Path) -> Iterator[dict[str, Any]]:
+    """The records of what the user did, and of what others did with the user's data, oldest first. The agent may be running."""
+    path = directory.resolve() / FILE_NAME
+    ending = encode(user)[1:]  # of a JSON string, which spares decoding most records
+    with _as_os_error(path), closing(sqlite3.connect(f"{path.as_uri()}?mode=ro", uri=True)) as database:
+        for (encoded,) in database.execute("SELECT record FROM records WHERE instr(record, ?) ORDER BY position", (ending,)):
+            record = decode(encoded)
+            named = [record.get("owner"), *map(record["target"].get, USER_FIELDS)]
+            if user in named or record["caller"] == f"user {user}":
+                yield record

@@ -1,0 +1,93 @@
+"""Describes what a request is about, for its audit record: names, and the user whose data it concerns. Never a stored value."""
+
+from typing import Any, Final
+from urllib.parse import unquote_to_bytes
+
+from msgspec import MsgspecError, Struct
+from msgspec.json import Decoder
+from msgspec.structs import asdict
+
+from agent.runtime.api.call import Call
+from agent.runtime.api.declaration import Endpoint
+
+PARAMETERS: Final = ("prefix", "start", "end", "scope", "conversation", "id", "user", "subject")
+BYTES_MAX: Final = 512
+_NAMES_IN_BODY: Final = frozenset({"personas", "scenes", "chat", "user-tokens", "room-tokens"})
+"""The resources whose bodies have the API's own fields. Other bodies are the application's values."""
+_NAMED_FOR_USERS: Final = frozenset({"users", "subjects", "api-keys", "rooms", "room-content", "room-versions", "room-participants"})
+
+
+class _Names(Struct):
+    """Any type decodes, so that one odd field cannot hide the others."""
+
+    user: Any = None
+    conversation: Any = None
+    author: Any = None
+    room: Any = None
+
+
+_decode_names = Decoder(_Names).decode
+
+
+def _text(value: bytes) -> str:
+    return value[:BYTES_MAX].decode(errors="backslashreplace")
+
+
+def _first_segment(name: str) -> str:
+    return name.partition("/")[0]
+
+
+def _names_in(body: bytes) -> dict[str, str]:
+    try:
+        names = _decode_names(body)
+    except (MsgspecError, ValueError, RecursionError):
+        return {}
+    return {field: value[:BYTES_MAX] for field, value in asdict(names).items() if value and isinstance(value, str)}
+
+
+def _owner_of_document(label: str) -> str:
+    """The subject that `COLLECTION/ID` is named for. A persona's documents are `NAME/SECTION/USER/…`."""
+    collection, _, name = label.partition("/")
+    if collection == "personas":
+        section, _, name = name.partition("/")[2].partition("/")
+        return "" if section == "memories" else _first_segment(name)
+    return _first_segment(name)
+
+
+def _owner_of(resource: str, target: dict[str, str]) -> str:
+    """The user for whom the data is named."""
+    name = target.get("name", "")
+    if resource == "documents":
+        within = "" if "/" in name else "/" + (target.get("id") or target.get("prefix", ""))
+        return _owner_of_document(name + within)
+    if resource in _NAMED_FOR_USERS:
+        return _first_segment(name)
+    if resource == "personas" and "/" in (conversation := target.get("conversation") or target.get("prefix", "")):
+        return _first_segment(conversation)
+    return ""
+
+
+def _with_owner(target: dict[str, str], owner: str) -> dict[str, str]:
+    return {**target, "owner": owner} if owner else target
+
+
+def target_of(call: Call) -> dict[str, str]:
+    """The name in the path, the parameters and fields that select data, and the `owner` that those names imply."""
+    plan = call.plan
+    endpoint: Endpoint[Any] | None = plan.route.endpoint
+    resource = "" if endpoint is None else _first_segment(endpoint.path)
+    target = {"name": _text(plan.name)} if plan.name else {}
+    parameters = {name: _text(value) for name, value in plan.parameters.items() if name in PARAMETERS}
+    target |= parameters
+    if endpoint is not None and endpoint.body is not None and resource in _NAMES_IN_BODY:
+        target |= _names_in(call.body)
+        target |= {name: value for name, value in parameters.items() if name in endpoint.query_names}  # the handler reads these
+    head = plan.sender.head
+    if resource == "chat" and (user := head.get(b"pilotfish-user") or head.get(b"x-openwebui-user-id")):
+        target["user"] = _text(unquote_to_bytes(user))
+    return _with_owner(target, _owner_of(resource, target))
+
+
+def target_of_document(label: bytes) -> dict[str, str]:
+    name = _text(label)
+    return _with_owner({"name": name}, _owner_of_document(name)) if name else {}
