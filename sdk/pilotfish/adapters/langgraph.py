@@ -2,24 +2,26 @@
 
 import asyncio
 import json
-import operator
 import time
 from collections.abc import Callable, Iterable, Mapping
-from datetime import UTC, datetime
+from dataclasses import asdict, is_dataclass
+from datetime import UTC, date, datetime
+from datetime import time as time_of_day
+from enum import Enum
 from itertools import takewhile
-from typing import Any, Final
+from typing import Any
+from uuid import UUID
 
 from langgraph.store.base import BaseStore, GetOp, Item, ListNamespacesOp, MatchCondition, Op, PutOp, Result, SearchItem, SearchOp
 
 from pilotfish.adapters.graph_cache import ItemCache
+from pilotfish.adapters.graph_filters import matches
 from pilotfish.adapters.graph_ids import document_id, id_prefix
 from pilotfish.adapters.graph_ranking import rank
 from pilotfish.sync import Sidecar
 from pilotfish.update import Update
 
 Namespace = tuple[str, ...]
-_EQUALITIES: Final = {"$eq": operator.eq, "$ne": operator.ne}
-_ORDERINGS: Final = {"$gt": operator.gt, "$gte": operator.ge, "$lt": operator.lt, "$lte": operator.le}
 
 
 class PilotfishStore(BaseStore):
@@ -41,8 +43,8 @@ class PilotfishStore(BaseStore):
         operations = list(ops)
         writes = {(op.namespace, op.key): _encode(op) for op in operations if isinstance(op, PutOp)}
         results = list(map(self._read, operations))
-        for (namespace, key), value in writes.items():
-            self._write(namespace, key, value)
+        for name in sorted(writes, key=lambda name: writes[name] is None):  # deletions last, so that a refused move keeps its item
+            self._write(*name, writes[name])
         return results
 
     async def abatch(self, ops: Iterable[Op]) -> list[Result]:
@@ -77,9 +79,8 @@ class PilotfishStore(BaseStore):
 
     def _search(self, op: SearchOp) -> list[SearchItem]:
         """The best matches of `query` come first. Without one, the last written do, as in LangGraph's durable stores."""
-        conditions = (op.filter or {}).items()
         items = self._cache.items(id_prefix(op.namespace_prefix))
-        found = [item for item in items if all(_satisfies(item.value.get(name), wanted) for name, wanted in conditions)]
+        found = [item for item in items if matches(item.value, op.filter or {})]
         found.sort(key=lambda item: (-item.fields["updated_at"], item.namespace, item.fields["key"]))
         page = slice(op.offset, op.offset + op.limit)
         if not op.query:
@@ -102,7 +103,22 @@ def _encode(op: PutOp) -> str | None:
     if op.value is None:
         return None
     _require_text_keys(op.value)
-    return json.dumps(dict(op.value), ensure_ascii=False, allow_nan=False)
+    return json.dumps(dict(op.value), ensure_ascii=False, allow_nan=False, default=_as_json)
+
+
+def _as_json(value: object) -> object:
+    """Converts the types that LangGraph's durable stores accept beside JSON's own."""
+    if isinstance(value, date | time_of_day):
+        return value.isoformat()
+    if isinstance(value, UUID):
+        return str(value)
+    if isinstance(value, Enum):
+        return value.value
+    if is_dataclass(value) and not isinstance(value, type):
+        fields = asdict(value)
+        _require_text_keys(fields)
+        return fields
+    raise TypeError(f"a value cannot hold a {type(value).__name__}")
 
 
 def _require_text_keys(value: object) -> None:
@@ -125,22 +141,3 @@ def _fits(namespace: Namespace, condition: MatchCondition) -> bool:
     spare = len(namespace) - len(condition.path)
     labels = namespace if condition.match_type == "prefix" else namespace[spare:]
     return spare >= 0 and all(wanted in ("*", label) for wanted, label in zip(condition.path, labels, strict=False))
-
-
-def _satisfies(found: Any, wanted: Any) -> bool:
-    match wanted:
-        case dict() if any(name.startswith("$") for name in wanted):
-            return all(_compare(found, name, operand) for name, operand in wanted.items())
-        case dict():
-            return isinstance(found, dict) and all(_satisfies(found.get(name), part) for name, part in wanted.items())
-        case list() | tuple():
-            return isinstance(found, list) and len(found) == len(wanted) and all(map(_satisfies, found, wanted))
-    return bool(found == wanted)
-
-
-def _compare(found: Any, name: str, operand: Any) -> bool:
-    if name in _EQUALITIES:
-        return bool(_EQUALITIES[name](found, operand))
-    if name not in _ORDERINGS:
-        raise ValueError(f"filter: found {name}, expected one of {', '.join(_EQUALITIES | _ORDERINGS)}")
-    return found is not None and bool(_ORDERINGS[name](float(found), float(operand)))

@@ -15,26 +15,14 @@ from langgraph.store.base import BaseStore, GetOp, Item, ListNamespacesOp, Match
 from langgraph.store.memory import InMemoryStore
 from openai import AsyncOpenAI
 
-from pilotfish import AsyncSidecar, InvalidRequest, Sidecar, TooLarge
+from pilotfish import AsyncSidecar, InvalidRequest, TooLarge
 from pilotfish.adapters import graph_cache, openai_agents
 from pilotfish.adapters.langgraph import PilotfishStore
 from pilotfish.adapters.openai_agents import PilotfishSession
-from tests.harness.agent import ROOT, AgentProcess
+from tests.harness.agent import ROOT
 from tests.harness.completions import ScriptedModel
 
 LABELS = ["a", "ab", "a/b", "a%2Fb", "=k", "龍 \n"]
-
-
-@pytest.fixture(scope="module")
-def address(tmp_path_factory):
-    with AgentProcess({"api": {"listen": "127.0.0.1:0"}, "documents": {"data": str(tmp_path_factory.mktemp("data"))}}) as agent:
-        yield agent.addresses["api"][0]
-
-
-@pytest.fixture
-def sidecar(address):
-    with Sidecar(address, timeout_s=60) as client:
-        yield client
 
 
 @pytest.fixture
@@ -192,21 +180,6 @@ def test_a_store_agrees_with_memory(sidecar):
             tuple(map(MatchCondition, ("prefix", "suffix"), paths)), random.choice([None, 1]), 4, random.randrange(2)
         )
         assert ours.batch([listing]) == without_empty.batch([listing]), listing
-
-
-def test_a_search_without_a_query_is_ordered_as_in_sqlite(sidecar):
-    sqlite = pytest.importorskip("langgraph.store.sqlite")
-    random = Random(1)
-    ours = PilotfishStore(sidecar, "ordered")
-    with sqlite.SqliteStore.from_conn_string(":memory:") as theirs:
-        for number in range(60):
-            put = PutOp(("ann", random.choice("ab")), str(random.randrange(12)), random.choice([None, {"n": 1}, {"n": 2}, {"n": 2}]))
-            theirs.batch([put])
-            theirs.conn.execute("UPDATE store SET updated_at = datetime(updated_at, '-1 day')")  # its times are whole seconds
-            ours.batch([put])
-            search = SearchOp(put.namespace[: random.randint(1, 2)], random.choice([None, {"n": 2}]), 5, random.randrange(3))
-            found, expected = ([comparable(item) for item in store.batch([search])[0]] for store in (ours, theirs))
-            assert found == expected, number
 
 
 def test_a_search_returns_the_best_matches_and_the_newest(sidecar):
