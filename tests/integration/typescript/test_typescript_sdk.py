@@ -66,7 +66,7 @@ def script(code):
     return "--input-type=module", "--eval", IMPORTS + code
 
 
-@pytest.mark.parametrize("name", ["ai", "state", "documents"])
+@pytest.mark.parametrize("name", ["ai", "ai_generated", "state", "documents"])
 def test_suite(application, agent, name):
     addresses = {"PILOTFISH_API": agent.addresses["api"][0], "BROWSER_LISTENER": agent.addresses["rooms"][0]}
     output = node(application, "--test-reporter=tap", f"{name}.js", **addresses)

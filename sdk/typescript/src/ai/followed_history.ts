@@ -3,6 +3,7 @@
 import type { UIMessage } from "ai";
 import type { ConversationChange, Message, Persona } from "../personas.js";
 import { answersIn, toUIMessage } from "./messages.js";
+import type { Outbox } from "./outbox.js";
 
 interface Known {
   stored: Message;
@@ -20,7 +21,10 @@ export class FollowedHistory {
   readonly #storedIds = new Set<string>();
   readonly #deletedIds = new Set<string>();
 
-  constructor(private readonly persona: Persona) {}
+  constructor(
+    private readonly persona: Persona,
+    private readonly outbox: Outbox,
+  ) {}
 
   get last(): Message | undefined {
     return this.#latest.at(-1)?.stored;
@@ -28,6 +32,7 @@ export class FollowedHistory {
 
   async apply({ reset, more, messages, deleted, cursor }: ConversationChange): Promise<void> {
     const changed = await Promise.all(messages.map(async (stored) => ({ stored, converted: await toUIMessage(this.persona, stored) })));
+    this.outbox.settle(changed.map(({ converted }) => converted));
     if (reset) [this.#latest, this.#hasOlder] = [[], more];
     const start = this.#hasOlder ? (this.#latest[0]?.stored.position ?? "") : "";
     const latest = new Map(this.#latest.map((known) => [known.stored.id, known]));
@@ -47,14 +52,15 @@ export class FollowedHistory {
     this.cursor = cursor;
   }
 
-  /** What a page should show instead of `shown`. It keeps its older pages, and the approvals and outputs that it has not sent yet. */
+  /** What a page should show instead of `shown`. It keeps its older pages, and the messages, approvals and outputs that it has not sent yet. */
   merge(shown: UIMessage[]): UIMessage[] {
     const copies = new Map(shown.map((message) => [message.id, message]));
     const latest = this.#latest.map(({ converted }) => {
       const copy = copies.get(converted.id);
       return copy && answersIn(copy, converted).length ? copy : converted;
     });
-    return [...this.#before(shown.filter(({ id }) => !this.#deletedIds.has(id))), ...latest];
+    const older = this.#before(shown.filter(({ id }) => !this.#deletedIds.has(id)));
+    return this.outbox.keepFailed(shown, [...older.filter((message) => !this.outbox.hasFailed(message)), ...latest]);
   }
 
   #before(shown: UIMessage[]): UIMessage[] {

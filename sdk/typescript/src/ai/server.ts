@@ -1,6 +1,6 @@
 /** Answers the requests of `PilotfishChatTransport` in a backend. */
 
-import { type UIMessage, type UIMessageChunk, createUIMessageStreamResponse, safeValidateUIMessages } from "ai";
+import { type UIMessage, type UIMessageChunk, createUIMessageStreamResponse, isToolUIPart, safeValidateUIMessages } from "ai";
 import { Conflict, InvalidRequest, NotFound, SidecarError } from "../errors.js";
 import { codePoints } from "../parts.js";
 import type { Message, Persona } from "../personas.js";
@@ -34,6 +34,8 @@ interface ChatRequest {
   message?: UIMessage;
   /** The reply to regenerate, if the page has named it. */
   replyId?: string;
+  /** Other questions whose requests failed, and other replies with only their answered tool calls. */
+  unsent?: UIMessage[];
 }
 
 interface Turn {
@@ -43,14 +45,24 @@ interface Turn {
 
 const REGENERATE = "regenerate-message";
 
+const outdated = () => new Conflict("the reply has changed on another device", "conflict", 409);
+
+/** All that `answersIn` relies on. A stricter check would let one odd tool call fail the messages after it. */
+function isReply(message: UIMessage | null): boolean {
+  if (message?.role !== "assistant" || typeof message.id !== "string") return false;
+  return Array.isArray(message.parts) && message.parts.every((part) => typeof part?.type === "string");
+}
+
 async function readRequest(request: Request, user: string): Promise<ChatRequest> {
   const body = (await request.json().catch(() => null)) as ChatRequest | null;
   if (typeof body?.id !== "string" || user.includes("/") || !body.id.startsWith(`${user}/`)) {
     throw new InvalidRequest(`id: expected a chat whose name starts with ${user}/`, "forbidden", 403);
   }
-  if (body.trigger === REGENERATE && body.message === undefined) return body;
-  const checked = await safeValidateUIMessages({ messages: [body.message] });
-  if (!checked.success || body.message?.role === "system") throw new InvalidRequest("message: expected a UI message", "bad_request", 400);
+  if (body.trigger === REGENERATE && body.message === undefined) return { ...body, unsent: [] };
+  const { message, unsent = [] } = body;
+  if (!Array.isArray(unsent)) throw new InvalidRequest("unsent: expected a list of UI messages", "bad_request", 400);
+  const checked = await safeValidateUIMessages({ messages: [message, ...unsent.filter((one) => !isReply(one))] });
+  if (!checked.success || checked.data.some(({ role }) => role === "system")) throw new InvalidRequest("message: expected a UI message", "bad_request", 400);
   return body;
 }
 
@@ -73,20 +85,43 @@ async function historyUpTo({ persona, limit = 100 }: RespondOptions, chat: strin
   return [limit > 1 ? await persona.history(chat, { before: id, limit: limit - 1 }) : [], last];
 }
 
-/** A new question is appended, an edited one starts a branch, and a question that has a reply gets an alternative to it. */
+/** A new question is appended, and an edited one starts a branch. */
+async function storeQuestion(route: Route, chat: string, message: UIMessage): Promise<void> {
+  const { persona, user } = route;
+  const payload = await storableMessage(message, route);
+  if (await persona.message(chat, message.id)) await persona.addAlternative(chat, message.id, user, null, { payload, branch: true });
+  else await persona.addMessage(chat, user, null, { id: message.id, payload });
+}
+
+/** Store the approvals and tool outputs of a reply that the page has not continued. */
+async function storeAnswers({ persona }: Route, chat: string, copy: UIMessage): Promise<void> {
+  const reply = await persona.message(chat, copy.id);
+  if (!reply || reply.status !== undefined) return; // a stopped reply's open calls may be the server's
+  const answers = answersIn(copy, await toUIMessage(persona, reply));
+  if (!answers.length) return;
+  const writer = await reopen(persona, chat, reply);
+  for (const answer of answers) writer.writePart(answer);
+  await writer.finish();
+}
+
+/** Of two devices that answer the same tool call, only the first can reopen the reply. */
+async function reopen(persona: Persona, chat: string, reply: Message): Promise<ReplyWriter> {
+  const writer = await persona.continueMessage(chat, reply.id);
+  if (writer.parts.length === (reply.parts?.length ?? 0)) return writer;
+  await writer.finish();
+  throw outdated();
+}
+
+/** A question that has a reply gets an alternative to it. One that another question follows starts a branch, as if it had been edited. */
 async function startAnswer(options: Route, { id: chat, trigger }: ChatRequest, message: UIMessage): Promise<Turn> {
   const { persona, user } = options;
   const { id } = message;
-  const exists = Boolean(await persona.message(chat, id));
-  const isWritten = !exists || trigger === "submit-message";
-  if (isWritten) {
-    const payload = await storableMessage(message, options);
-    if (exists) await persona.addAlternative(chat, id, user, null, { payload, branch: true });
-    else await persona.addMessage(chat, user, null, { id, payload });
-  }
+  const repeated = trigger === "submit-message" ? undefined : await persona.message(chat, id);
+  const [next] = repeated ? await persona.history(chat, { after: repeated.position, limit: 1 }) : [];
+  const isWritten = !repeated || next?.author === user;
+  if (isWritten) await storeQuestion(options, chat, message);
   const [earlier, stored] = await historyUpTo(options, chat, id);
   const question = isWritten && !options.storeFile ? { ...stored, payload: { ...message } } : stored; // with the files that were left out
-  const [next] = await persona.history(chat, { after: id, limit: 1 });
   const place = next?.author === persona.name ? { alternative_to: next.id, branch: true } : { reply_to: id, reply_to_version: question.selected ?? id };
   return { history: [...earlier, question], writer: await persona.streamMessage(chat, persona.name, { ...place, user }) };
 }
@@ -100,28 +135,29 @@ async function startRegeneration(options: Route, { id: chat, message, replyId }:
   return { history, writer: await persona.streamMessage(chat, persona.name, { alternative_to: id, branch: true, user }) };
 }
 
-/** Of two devices that approve the same tool call, only the first continues the reply. */
+/** The AI SDK runs an approved tool only if its reply ends the prompt. Otherwise the prompt also has the messages after the reply. */
 async function startContinuation(options: Route, chat: string, message: UIMessage): Promise<Turn> {
-  const { persona } = options;
+  const { persona, limit = 100 } = options;
   const [earlier, reply] = await historyUpTo(options, chat, message.id);
   const stored = await toUIMessage(persona, reply);
-  const outdated = new Conflict("the reply has changed on another device", "conflict", 409);
-  if (stored.role !== "assistant" || stored.parts.length > message.parts.length) throw outdated;
-  const writer = await persona.continueMessage(chat, reply.id);
-  if (writer.parts.length !== (reply.parts?.length ?? 0)) {
-    await writer.finish();
-    throw outdated;
-  }
+  if (stored.role !== "assistant" || stored.parts.length > message.parts.length) throw outdated();
+  const hasApproval = message.parts.filter(isToolUIPart).some(({ state }) => state === "approval-responded");
+  const later = hasApproval || limit < 2 ? [] : await persona.history(chat, { after: reply.id, limit: limit - 1 });
+  const writer = await reopen(persona, chat, reply);
   const answers = reply.status === undefined ? answersIn(message, stored) : []; // a stopped reply's open calls may be the server's
   for (const answer of answers) writer.writePart(answer);
   const at = codePoints(reply.content);
   const parts = [...(reply.parts ?? []), ...answers.map((answer) => ({ ...answer, at }))];
-  return { history: [...earlier, { ...reply, parts }], writer };
+  return { history: [...earlier, { ...reply, parts }, ...later].slice(-limit), writer };
 }
 
 async function startTurn(route: Route, request: ChatRequest): Promise<Turn> {
   const { id: chat, trigger, message } = request;
   await storeInitialMessages(route, chat);
+  for (const other of request.unsent ?? []) {
+    if (other.role === "user") await storeQuestion(route, chat, other);
+    else await storeAnswers(route, chat, other);
+  }
   if (message?.role === "user") return startAnswer(route, request, message);
   return message && trigger !== REGENERATE ? startContinuation(route, chat, message) : startRegeneration(route, request);
 }
@@ -135,10 +171,11 @@ async function run(route: Route, turn: Turn, send: (chunk: UIMessageChunk) => vo
   const { persona, generate, onError } = route;
   const { history, writer } = turn;
   const recorder = new Recorder(writer);
+  let failure: UIMessageChunk | undefined; // sent last, since the page may retry at once, and the reply must be stored by then
   function fail(error: unknown) {
     const chunk = { type: "error", errorText: "The reply failed." } as const;
     recorder.add(chunk);
-    send(chunk);
+    failure ??= chunk;
     onError(error);
   }
   send({ type: "start", messageId: writer.id });
@@ -148,12 +185,14 @@ async function run(route: Route, turn: Turn, send: (chunk: UIMessageChunk) => vo
     for (let next = await reader.read(); !next.done; next = await reader.read()) {
       const chunk = next.value.type === "start" ? { ...next.value, messageId: writer.id } : next.value;
       for (const storable of await storableChunks(chunk, writer, route)) recorder.add(storable);
-      send(chunk);
+      if (chunk.type === "error") failure ??= chunk;
+      else send(chunk);
     }
   } catch (error) {
     if (writer.status !== "stopped") fail(error);
   }
   await recorder.end().catch(fail);
+  if (failure) send(failure);
 }
 
 /** Store the page's message, and stream the reply to the page and into the chat. The reply goes on if the page leaves. */

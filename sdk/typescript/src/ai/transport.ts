@@ -5,6 +5,7 @@ import type { ConversationChange, Message, Persona } from "../personas.js";
 import { sleep } from "../transport.js";
 import { FollowedHistory } from "./followed_history.js";
 import { Replay, streamOf } from "./messages.js";
+import { Outbox } from "./outbox.js";
 
 export interface TransportOptions extends Pick<HttpChatTransportInitOptions<UIMessage>, "api" | "headers" | "body" | "credentials" | "fetch"> {
   /** Of a `UserClient`. */
@@ -23,6 +24,7 @@ export interface FollowedChat<M> {
 }
 
 type Chunks = ReadableStream<UIMessageChunk>;
+type Sending<M extends UIMessage> = Parameters<ChatTransport<M>["sendMessages"]>[0];
 
 /** A stream that a chat is reading. */
 interface Reading {
@@ -35,6 +37,9 @@ interface Reading {
 
 /** How long a message waits for the stop before it. */
 const STOP_PATIENCE_S = 10;
+
+/** Whether the same request could succeed later. */
+const isTemporary = (status: number) => status >= 500 || [401, 408, 409, 429].includes(status);
 
 async function waitForStop(earlier: Reading | undefined): Promise<void> {
   if (!earlier?.signal?.aborted) return;
@@ -55,7 +60,8 @@ export class PilotfishChatTransport<M extends UIMessage = UIMessage> implements 
   readonly #persona: Persona;
   readonly #limit: number | undefined;
   readonly #onError: (error: unknown) => void;
-  readonly #http: DefaultChatTransport<M>;
+  readonly #http: HttpChatTransportInitOptions<M>;
+  readonly #outbox = new Outbox();
   /** By chat. */
   readonly #reading = new Map<string, Reading>();
   /** Has an event, named like the chat, when such a stream ends. */
@@ -65,21 +71,43 @@ export class PilotfishChatTransport<M extends UIMessage = UIMessage> implements 
     this.#persona = persona;
     this.#limit = limit;
     this.#onError = onError;
-    this.#http = new DefaultChatTransport<M>({
-      ...http,
-      prepareSendMessagesRequest: ({ id, trigger, messages, messageId, body }) => {
-        const message = messages.find((one) => one.id === messageId) ?? messages.at(-1);
-        return { body: { ...body, id, trigger, message, replyId: messageId } };
-      },
-    });
+    this.#http = http;
   }
 
   /** The request itself is never aborted, since its response names the reply to stop. It follows an earlier stop, so its prompt has the stopped reply. */
-  async sendMessages(options: Parameters<ChatTransport<M>["sendMessages"]>[0]): Promise<Chunks> {
+  async sendMessages(options: Sending<M>): Promise<Chunks> {
     const earlier = this.#reading.get(options.chatId);
     const request = { ...options, messages: [...options.messages], abortSignal: undefined };
-    const open = () => waitForStop(earlier).then(() => this.#http.sendMessages(request));
+    const open = () => waitForStop(earlier).then(() => this.#post(request));
     return (await this.#read(options.chatId, open, options.abortSignal))!;
+  }
+
+  /** Send the message that the request is about, and whatever the backend lacks of the others. */
+  async #post(request: Sending<M>): Promise<Chunks> {
+    const { messages, messageId: replyId } = request;
+    const message = messages.find(({ id }) => id === replyId) ?? messages.at(-1);
+    const others = messages.filter((other) => other !== message);
+    const trigger = message && this.#outbox.hasFailed(message) ? "submit-message" : request.trigger; // `regenerate()` also retries an edit
+    const question = message?.role === "user" && trigger === "submit-message" ? message : undefined;
+    const unsent = this.#outbox.unsent(others);
+    let status = 503; // unless a response arrives
+    const http = new DefaultChatTransport<M>({
+      ...this.#http,
+      prepareSendMessagesRequest: ({ id, body }) => ({ body: { ...body, id, trigger, message, replyId, unsent: unsent.length ? unsent : undefined } }),
+      fetch: async (url, init) => {
+        const response = await (this.#http.fetch ?? fetch)(url, init);
+        status = response.status;
+        return response;
+      },
+    });
+    try {
+      return await http.sendMessages(request);
+    } finally {
+      if (status < 300) this.#outbox.settle(others);
+      else if (!isTemporary(status)) this.#outbox.suspect(others);
+      if (question && isTemporary(status)) this.#outbox.fail(question);
+      else if (question) this.#outbox.settle([question]);
+    }
   }
 
   reconnectToStream({ chatId, abortSignal }: { chatId: string; abortSignal?: AbortSignal }): Promise<Chunks | null> {
@@ -106,7 +134,7 @@ export class PilotfishChatTransport<M extends UIMessage = UIMessage> implements 
 
   /** When the page's own stream ends, the watch may lag behind it. So the watch starts again, after a request that catches up. */
   async #follow(chat: FollowedChat<M>, ending: AbortSignal): Promise<void> {
-    const history = new FollowedHistory(this.#persona);
+    const history = new FollowedHistory(this.#persona, this.#outbox);
     let round = new AbortController();
     let resumed: Message | undefined;
     const show = async (change: ConversationChange) => {

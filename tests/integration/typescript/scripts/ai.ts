@@ -2,13 +2,13 @@ import assert from "node:assert/strict";
 import { after, test } from "node:test";
 import { setTimeout } from "node:timers/promises";
 
-import type { ChatState, ChatTransport, UIMessage, UIMessageChunk } from "ai";
-import { AbstractChat, DefaultChatTransport, convertToModelMessages, createUIMessageStreamResponse } from "ai";
-import { isToolUIPart, jsonSchema, simulateReadableStream, streamText, tool } from "ai";
+import type { UIMessage, UIMessageChunk } from "ai";
+import { convertToModelMessages, isToolUIPart, jsonSchema, simulateReadableStream, streamText, tool } from "ai";
 import { MockLanguageModelV3 } from "ai/test";
 import { Sidecar } from "pilotfish-sdk";
 import { PilotfishChatTransport, type RespondOptions, respond, toUIMessage } from "pilotfish-sdk/ai";
 import { UserClient } from "pilotfish-sdk/browser";
+import { Page } from "./ai_page.js";
 
 const sidecar = new Sidecar({ timeout_s: 60 });
 const persona = sidecar.persona("sage");
@@ -69,28 +69,14 @@ function sending(chunks: object[], options: Partial<RespondOptions> = {}): typeo
 
 const plain = (value: unknown) => JSON.parse(JSON.stringify(value));
 
-/** The class behind `useChat`, with plain state. */
-class Device extends AbstractChat<UIMessage> {
+class Device extends Page {
   leave = () => {};
 
-  constructor(id: string, { follows = true, backend = route(), limit = 100, initial = [] as UIMessage[], reference = undefined as ChatTransport<UIMessage> | undefined } = {}) {
+  constructor(id: string, { follows = true, backend = route(), limit = 100, initial = [] as UIMessage[] } = {}) {
     const transport = new PilotfishChatTransport({ api: "http://localhost/chat", fetch: backend, persona: page, limit });
-    const state: ChatState<UIMessage> = {
-      status: "ready",
-      error: undefined,
-      messages: [...initial],
-      pushMessage: (message) => void state.messages.push(message),
-      popMessage: () => void state.messages.pop(),
-      replaceMessage: (index, message) => void (state.messages[index] = message),
-      snapshot: (thing) => structuredClone(thing),
-    };
-    super({ id, transport: reference ?? transport, state });
+    super({ id, transport, messages: initial });
     if (follows) this.leave = transport.follow(this);
     devices.push(this);
-  }
-
-  setMessages(update: (shown: UIMessage[]) => UIMessage[]) {
-    this.messages = update(this.messages);
   }
 
   get texts(): string {
@@ -289,40 +275,32 @@ test("a greeting survives, reaches the model and can be regenerated", async () =
   await unstored.shows("Welcome|From afar");
 });
 
-test("generated actions without a pause give the prompts and messages of the default transport", async () => {
-  const withoutIds = (messages: UIMessage[]) => plain(messages.map(({ role, parts, metadata }) => ({ role, parts, metadata })));
-  function recording(prompts: unknown[]) {
-    return ({ messages }: { messages: UIMessage[] }) => {
-      const number = prompts.push(withoutIds(messages));
-      const notes = [1, 2].map((step) => ({ type: "data-note", id: "n", data: [number, step] }));
-      const chunks = [{ type: "start", messageMetadata: { number } }, { type: "start-step" }, ...notes, ...says(`Reply ${number}`), { type: "finish-step" }];
-      return simulateReadableStream({ chunks: chunks as UIMessageChunk[], initialDelayInMs: null, chunkDelayInMs: null });
-    };
-  }
-  const [found, expected]: unknown[][] = [[], []];
-  const answer = async (_: unknown, init?: RequestInit) => createUIMessageStreamResponse({ stream: recording(expected)(JSON.parse(String(init?.body))) });
-  const reference = new Device("reference", { follows: false, reference: new DefaultChatTransport({ fetch: answer }) });
-  const phone = new Device("una/generated", { backend: route({ generate: recording(found) }) });
-  const laptop = new Device("una/generated");
-  let seed = 1;
-  const below = (limit: number) => (seed = (seed * 48271) % 2147483647) % limit;
-  const steps = process.env.PILOTFISH_TEST_SUITE === "full" ? 40 : 8;
-  for (let step = 0; step < steps; step++) {
-    const turns = reference.messages.length / 2;
-    const [action, question] = turns ? [below(6), 2 * below(turns)] : [0, 0];
-    for (const device of [reference, phone]) {
-      const text = `Message ${step}`;
-      if (action < 3) await device.sendMessage({ text });
-      else if (action === 3) await device.regenerate();
-      else if (action === 4) await device.regenerate({ messageId: device.messages[question + (step % 2)].id });
-      else await device.sendMessage({ text, messageId: device.messages[question].id });
-    }
-  }
-  assert.deepEqual(found, expected);
-  for (const device of [phone, laptop]) {
-    await device.shows(reference.texts);
-    assert.deepEqual(withoutIds(device.messages), withoutIds(reference.messages));
-  }
+test("a failed message or edit is delivered later, unless the backend has refused it", async () => {
+  const statuses = [503, 422];
+  const backend: typeof fetch = async (url, init) => (statuses.length ? new Response("No", { status: statuses.shift() }) : sending(says("Yes"))(url, init));
+  const phone = new Device("una/tunnel", { backend });
+  await phone.sendMessage({ text: "Delayed" });
+  await persona.addMessage("una/tunnel", "una", "From afar");
+  await phone.shows("From afar|Delayed", "error");
+  await phone.sendMessage({ text: "Rude" });
+  await phone.sendMessage({ text: "There?" });
+  await phone.shows("From afar|Delayed|There?|Yes");
+  statuses.push(503);
+  await phone.sendMessage({ text: "Edited", messageId: phone.messages[1].id });
+  await phone.regenerate();
+  await new Device("una/tunnel").shows("From afar|Edited|Yes");
+});
+
+test("a delayed message that the backend keeps refusing does not block the chat", async () => {
+  const statuses = [503];
+  const backend: typeof fetch = async (url, init) => {
+    return String(init?.body).includes("Huge") ? new Response("No", { status: statuses.shift() ?? 413 }) : sending(says("Yes"))(url, init);
+  };
+  const phone = new Device("una/blocked", { backend, follows: false });
+  for (const text of ["Huge", "Small"]) await phone.sendMessage({ text });
+  await phone.regenerate();
+  await phone.regenerate();
+  await new Device("una/blocked").shows("Small|Yes");
 });
 
 test("other writers' replies are shown", async () => {
@@ -336,9 +314,12 @@ test("other writers' replies are shown", async () => {
 });
 
 test("another user's chat and a system message are refused", async () => {
-  async function status(id: string, role: string) {
-    const body = JSON.stringify({ id, message: { id: "m", role, parts: [{ type: "text", text: "Hi" }] } });
+  const message = (role: string) => ({ id: "m", role, parts: [{ type: "text", text: "Hi" }] });
+  async function status(id: string, role: string, unsent?: unknown) {
+    const body = JSON.stringify({ id, message: message(role), unsent });
     return (await route()("http://localhost/chat", { method: "POST", body })).status;
   }
   assert.deepEqual([await status("unas/1", "user"), await status("una/1", "system"), await status("una/1", "assistant")], [403, 400, 404]);
+  for (const unsent of [null, {}, [null], [message("system")]]) assert.equal(await status("una/1", "user", unsent), 400);
+  assert.deepEqual(await persona.history("una/1"), []);
 });
