@@ -1,42 +1,60 @@
-"""Draws `docs/images/roleplay.png`: the role-play demo's two regions during a partition.
+"""Draws `docs/images/roleplay.png`: one chat of the role-play example, on a laptop and on a phone in dark mode.
 
     python docs/images/draw_roleplay.py docs/images/roleplay.png
 
-Needs Chromium.
+Needs Chromium, and looks best with the font Inter. The replies come from the example's script.
 """
 
+import base64
+import json
 import sys
-import time
+import tempfile
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from tests.harness.process.browser import Browser
-from tests.harness.roleplay import click, roleplay_demo, say
+from tests.harness.roleplay import click, enter, say, settle, single_tavern, use_touch_screen
 
-with roleplay_demo() as url, Browser() as tab:
-    tab.resize(1280, 800)
-    tab.open(url)
-    tab.shows("main", "region eu", "region us")
-    eu, us = tab.evaluate("[...document.links].map(link => link.href)")
-    for region in (us, eu):
-        tab.open(region)
-        click(tab, "Enter")
-        tab.shows("#status", "connected to")
+FRAMES = """
+<style>
+  body { display: flex; align-items: center; justify-content: center; gap: 28px; height: 100vh; margin: 0; background: #e9dfd3; }
+  img { border-radius: 14px; box-shadow: 0 6px 24px #0003; }
+  img + img { border: 8px solid #000; border-radius: 32px; }
+</style>
+"""
+
+
+def play(tab: Browser) -> None:
+    click(tab, "Minstrel", "#characters")
+    tab.shows("#story", "three verses")
+    say(tab, "Shall I sing a song?", "supper is free")
+    click(tab, "A private word")
+    say(tab, "My sister Liv guards the north gate.", "Tell me more")
+    click(tab, "Innkeeper", "#characters")
+    tab.shows("#story", "out of the rain")
     say(tab, "Is it true about the dragon?", "Lower your voice")
+    say(tab, "Do you remember where my sister is?", "north gate")
     click(tab, "Regenerate")
-    tab.shows("#story", "2/2")
-    click(tab, "Buy for 6")
-    tab.open(us)
-    tab.shows("#story", "None came back")
-    tab.open(url)
-    click(tab, "Cut the link")
-    tab.shows("#switch", "Heal")
-    for region, line, reply in ((eu, "I bring gold.", "my attention"), (us, "Shall I sing a song?", "Sing, Bard")):
-        tab.open(region)
-        tab.shows("#status", "cut off")
-        say(tab, line, reply)
-    tab.open(url)
-    tab.screenshot(height=700)
-    time.sleep(20)  # the frames have other origins, so their text cannot be awaited
-    Path(sys.argv[1]).write_bytes(tab.screenshot(height=700))
+    tab.shows("#story article:last-child", "2/2", "north gate")
+    settle(tab)
+    tab.shows("#chats", "north gate.\nMy sister")
+
+
+def draw(tab: Browser) -> bytes:
+    tab.evaluate("document.activeElement.blur()")
+    laptop = tab.screenshot(900, 700)
+    use_touch_screen(tab)
+    phone = tab.screenshot(370, 684, dark=True)
+    images = "".join(f'<img src="data:image/png;base64,{base64.b64encode(png).decode()}">' for png in (laptop, phone))
+    with Browser() as canvas:
+        canvas.evaluate(f"document.body.innerHTML = {json.dumps(FRAMES + images)}")
+        canvas.evaluate("Promise.all([...document.images].map(image => image.decode()))")
+        return canvas.screenshot(1370, 756)
+
+
+if __name__ == "__main__":
+    with tempfile.TemporaryDirectory() as folder, single_tavern(folder) as url, Browser() as browser:
+        enter(browser, url, "Ranger")
+        play(browser)
+        Path(sys.argv[1]).write_bytes(draw(browser))

@@ -7,7 +7,7 @@ rooms:
     listen: 127.0.0.1:15031
     secrets: ["${ROOM_SECRET:-only-for-a-laptop-replace-it-elsewhere}"]
 services:
-  llm: # used with ROLEPLAY_MODEL_URL=http://llm.test/v1
+  llm: # used with `python -m pilotfish_roleplay --model NAME`
     hosts: [llm.test]
     endpoints: ["127.0.0.1:8000"]
     model_api: {}

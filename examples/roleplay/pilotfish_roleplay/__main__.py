@@ -6,6 +6,7 @@ import os
 
 from aiohttp import web
 
+from .models import MODEL_URL
 from .server import create_app
 
 
@@ -19,6 +20,9 @@ def default_port() -> str:
 parser = argparse.ArgumentParser(description=__doc__)
 parser.add_argument("--host", default=os.environ.get("ROLEPLAY_HOST", "127.0.0.1"), help="default: $ROLEPLAY_HOST, then 127.0.0.1")
 parser.add_argument("--port", type=int, default=default_port(), help="default: $ROLEPLAY_PORT, then 8080")
+parser.add_argument("--model", default=os.environ.get("ROLEPLAY_MODEL", ""), help="default: $ROLEPLAY_MODEL, then a script")
+parser.add_argument("--model-url", default=os.environ.get("ROLEPLAY_MODEL_URL", ""), help=f"default: $ROLEPLAY_MODEL_URL, then {MODEL_URL}")
 args = parser.parse_args()
+settings = {**os.environ, "ROLEPLAY_MODEL": args.model, "ROLEPLAY_MODEL_URL": args.model_url}
 logging.basicConfig(level=logging.WARNING)
-web.run_app(create_app(os.environ), host=args.host, port=args.port, shutdown_timeout=0.2)
+web.run_app(create_app(settings), host=args.host, port=args.port, shutdown_timeout=0.2)

@@ -78,6 +78,7 @@ async def issue_user_token(request: web.Request) -> web.Response:
         token = await services.sidecar.user_token(
             account.id,
             name=account.name,
+            collections={"activity": "write"},  # see ui/activity.js
             conversations=built_in,
             memories=built_in,
             conversations_by_prefix={IMPORTED: "write"},
@@ -144,9 +145,8 @@ async def answer(request: web.Request) -> web.Response:
 async def show_account(request: web.Request) -> web.Response:
     account = await _account(request)
     memories = await request.app[SERVICES].sidecar.persona(HOST).recall(MEMORIES_SHOWN, user=account.id)
-    return web.json_response(
-        {**asdict(account), "prices": PRICES, "memories": [{"id": one.id, "content": one.content} for one in memories]}
-    )
+    remembered = [{"id": one.id, "content": one.content} for one in memories]
+    return web.json_response({**asdict(account), "prices": PRICES, "memories": remembered, "model": request.app[SERVICES].model.name})
 
 
 @routes.get("/api/account/export")

@@ -9,6 +9,8 @@ from typing import Final, Protocol
 import aiohttp
 
 CHARACTER: Final = "You are the innkeeper of a fantasy tavern on a rainy night. Stay in character, and reply in one to three sentences."
+MODEL_URL: Final = "http://llm.test/v1"
+"""The service `llm` in pilotfish.yaml."""
 REPLY_TOKENS_MAX: Final = 400
 SCRIPT: Final = {
     "dragon": ("Lower your voice, {player}. It has woken under the pass.", "The last party left without paying, {player}. None came back."),
@@ -41,11 +43,16 @@ class ModelError(Exception):
 
 
 class Model(Protocol):
+    name: str
+    """Shown in the page. Empty for the script."""
+
     def reply(self, prompt: Prompt) -> AsyncGenerator[str, None]:
         """Yield the reply piece by piece. Raises ModelError."""
 
 
 class ScriptedModel:
+    name = ""
+
     async def reply(self, prompt: Prompt) -> AsyncGenerator[str, None]:
         said = prompt.turns[-1]["content"].removeprefix(f"{prompt.player}: ").lower()
         lines = next((lines for topic, lines in SCRIPT.items() if topic in said), SMALL_TALK)
@@ -64,9 +71,9 @@ class OpenAiModel:
 
     def __init__(self, http: aiohttp.ClientSession, environ: Mapping[str, str]) -> None:
         self._http = http
-        self._url = environ["ROLEPLAY_MODEL_URL"].rstrip("/") + "/chat/completions"
+        self._url = (environ.get("ROLEPLAY_MODEL_URL") or MODEL_URL).rstrip("/") + "/chat/completions"
         self._proxy = environ.get("ROLEPLAY_SIDECAR_PROXY", "http://127.0.0.1:15001")
-        self._name = environ.get("ROLEPLAY_MODEL", "default")
+        self.name = environ.get("ROLEPLAY_MODEL") or "default"
         self._headers = {"Authorization": f"Bearer {key}"} if (key := environ.get("ROLEPLAY_MODEL_KEY")) else {}
 
     async def reply(self, prompt: Prompt) -> AsyncGenerator[str, None]:
@@ -76,7 +83,7 @@ class OpenAiModel:
             notes.append(f"(You remember that {prompt.player} said: {' / '.join(prompt.memories)})")
         last = {**last, "content": "\n".join([*notes, last["content"]])}  # so that the earlier turns stay in the server's prompt cache
         messages = [{"role": "system", "content": prompt.instructions}, *_alternating([*earlier, last])]
-        body = {"model": self._name, "messages": messages, "max_tokens": REPLY_TOKENS_MAX, "stream": True}
+        body = {"model": self.name, "messages": messages, "max_tokens": REPLY_TOKENS_MAX, "stream": True}
         timeout = aiohttp.ClientTimeout(sock_connect=10, sock_read=120)
         is_complete = False
         try:

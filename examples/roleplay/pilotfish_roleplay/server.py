@@ -36,7 +36,8 @@ def create_app(environ: Mapping[str, str]) -> web.Application:
 
 async def connect(environ: Mapping[str, str], app: web.Application) -> AsyncIterator[None]:
     async with AsyncSidecar() as sidecar, aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0)) as http:
-        model = OpenAiModel(http, environ) if environ.get("ROLEPLAY_MODEL_URL") else ScriptedModel()
+        is_named = environ.get("ROLEPLAY_MODEL") or environ.get("ROLEPLAY_MODEL_URL")
+        model = OpenAiModel(http, environ) if is_named else ScriptedModel()
         shop = Shop(sidecar, is_strong=environ.get("ROLEPLAY_SHOP_CONSISTENCY") == "strong")
         browser_url = environ.get("ROLEPLAY_BROWSER_URL", "").rstrip("/")
         listener = environ.get("ROLEPLAY_BROWSER_LISTENER", "127.0.0.1:15031")

@@ -4,13 +4,11 @@ import ast
 import base64
 import io
 import json
-import os
 import struct
-import subprocess
 import sys
 import zipfile
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from urllib.parse import quote
 
 import httpx
@@ -22,23 +20,10 @@ from agent.tools.demo.process import accepts
 from tests.harness.agent import ROOT, AgentProcess
 from tests.harness.documents.live import LiveClient
 from tests.harness.documents.regions import DocumentRegions
-from tests.harness.net.addresses import loopback_address
 from tests.harness.proxy.model_server import END, STREAM_HEAD, chunk, stream, token
 from tests.harness.proxy.upstream import Upstream
+from tests.harness.roleplay import running_app
 from tests.harness.wait import wait_until
-
-
-@contextmanager
-def running_app(api, port=18080, **variables):
-    """Yields the app's address."""
-    host = loopback_address()
-    environment = os.environ | {"PILOTFISH_API": api, "ROLEPLAY_HOST": host, "ROLEPLAY_PORT": str(port), **variables}
-    with subprocess.Popen([sys.executable, "-m", "agent.tools.demo.roleplay"], cwd=ROOT, env=environment) as app:
-        try:
-            wait_until(accepts(f"{host}:{port}"), "the app")
-            yield f"{host}:{port}"
-        finally:
-            app.terminate()
 
 
 @pytest.fixture(scope="module")

@@ -1,9 +1,10 @@
 // Shows the open conversation, and writes the player's messages into it. Only a reply needs the backend.
+import { keyOf } from "./activity.js";
 import { request } from "./api.js";
 import { nameOf, portrait } from "./characters.js";
 import { Conversation } from "./conversation.js";
 import { call, currentSession, randomId } from "./data.js";
-import { $, action, button, element, showPanel } from "./dom.js";
+import { $, action, element, iconButton, showPanel } from "./dom.js";
 import { markdown } from "./markdown.js";
 
 export const COMMON_ROOM = { persona: "innkeeper", id: "common-room" };
@@ -13,6 +14,7 @@ let onChanged;
 let chat;
 let editing = null;
 let wanted = ""; // a message that a search has found
+let tapped = ""; // the message whose buttons a tap has shown
 let endTop = 0; // tells a reader who has scrolled up from a view that a phone's keyboard has shortened
 const articles = new Map();
 const unfolded = new Set(); // the messages whose reasoning is shown
@@ -40,23 +42,25 @@ function versionControls({ id, alternatives = [], selected }) {
   if (alternatives.length < 2) return [];
   const index = alternatives.findIndex((one) => one.id === selected);
   const select = (one) => chat.call("PATCH", "messages", { id }, { selected: one.id, branch: !isGroup() });
-  const step = (label, ariaLabel, one) => button(label, () => select(one), { ariaLabel, disabled: !one });
-  return [step("‹", "Previous version", alternatives[index - 1]), `${index + 1}/${alternatives.length}`, step("›", "Next version", alternatives[index + 1])];
+  const step = (icon, label, ariaLabel, one) => iconButton(icon, label, () => select(one), { ariaLabel, disabled: !one });
+  return [
+    step("previous", "‹", "Previous version", alternatives[index - 1]),
+    `${index + 1}/${alternatives.length}`,
+    step("next", "›", "Next version", alternatives[index + 1]),
+  ];
 }
 
 function controls(message, isAnswered) {
-  if (isStreaming(message)) return [];
-  const found = message.status ? [element("i", {}, message.status)] : [];
-  if (!mayChange(message)) return found;
-  found.push(...versionControls(message));
+  if (isStreaming(message) || !mayChange(message)) return [];
+  const found = versionControls(message);
   if (message.author === user && message.id.startsWith(`${user}/`)) {
-    if (!isAnswered) found.push(button("Ask again", () => reply(chat, message.id)));
-    found.push(button("Edit", () => edit(message)));
+    if (!isAnswered) found.push(iconButton("retry", "Ask again", () => reply(chat, message.id)));
+    found.push(iconButton("edit", "Edit", () => edit(message)));
   } else if (message.reply_to) {
-    if (message.status) found.push(button("Continue", () => reply(chat, message.reply_to, { continues: true })));
-    found.push(button("Regenerate", () => reply(chat, message.reply_to)));
+    if (message.status) found.push(iconButton("play", "Continue", () => reply(chat, message.reply_to, { continues: true })));
+    found.push(iconButton("retry", "Regenerate", () => reply(chat, message.reply_to)));
   }
-  return [...found, button("Delete", () => remove(message))];
+  return [...found, iconButton("trash", "Delete", () => remove(message))];
 }
 
 function keepingScrollAtEnd(change) {
@@ -75,18 +79,38 @@ function fill(article, { content, parts = [] }) {
   text.replaceChildren(...markdown(content));
 }
 
+function heading(message) {
+  const name = message.author_name ?? message.author;
+  const label = element("b", {}, message.status && !isStreaming(message) ? `${name} · ${message.status}` : name);
+  const picture = isQuestion(message) ? element("i", { className: "portrait", ariaHidden: "true" }, [...name][0]) : portrait(message.author);
+  return element("header", {}, picture, label);
+}
+
+function showButtonsOf(messageId) {
+  tapped = messageId;
+  for (const [id, article] of articles) article.classList.toggle("tapped", id === tapped);
+}
+
+function articleOf(message, isAnswered) {
+  const { id } = message;
+  const ontoggle = ({ target }) => (target.open ? unfolded.add(id) : unfolded.delete(id));
+  const reasoning = element("details", { open: unfolded.has(id), ontoggle }, element("summary", {}, "Reasoning"), "");
+  const bubble = element("div", { className: "bubble", onclick: () => showButtonsOf(id === tapped ? "" : id) });
+  const footer = element("footer", {}, ...controls(message, isAnswered));
+  const article = element("article", { ariaBusy: String(isStreaming(message)) }, heading(message), reasoning, bubble, footer);
+  article.classList.toggle("own", message.author === user);
+  article.classList.toggle("persona", !isQuestion(message));
+  article.classList.toggle("tapped", id === tapped);
+  fill(article, message);
+  return article;
+}
+
 function render() {
   const { messages } = chat;
   const answered = new Set(messages.map((message) => message.reply_to));
   articles.clear();
   for (const message of messages.filter((one) => one.content || one.status)) {
-    const header = element("header", {}, element("b", {}, message.author_name ?? message.author), ...controls(message, answered.has(message.id)));
-    if (!isQuestion(message)) header.prepend(portrait(message.author));
-    const ontoggle = ({ target }) => (target.open ? unfolded.add(message.id) : unfolded.delete(message.id));
-    const reasoning = element("details", { open: unfolded.has(message.id), ontoggle }, element("summary", {}, "Reasoning"), "");
-    const properties = { className: isQuestion(message) ? "" : "persona", ariaBusy: String(isStreaming(message)) };
-    articles.set(message.id, element("article", properties, header, reasoning, element("div", {})));
-    fill(articles.get(message.id), message);
+    articles.set(message.id, articleOf(message, answered.has(message.id)));
   }
   const title = isGroup() ? "Common room" : chat.metadata.title || nameOf(chat.persona);
   $("#title").replaceChildren(portrait(chat.persona), element("span", {}, title));
@@ -156,6 +180,13 @@ async function deleteChat() {
   openChat(COMMON_ROOM);
 }
 
+/** A chat without messages is not listed yet, so its shortcut gets the mark. */
+export function markOpenChat() {
+  const entries = [...document.querySelectorAll("#library button")];
+  const open = entries.findLast(({ value }) => value === keyOf(chat));
+  for (const entry of entries) entry.ariaCurrent = String(entry === open);
+}
+
 /** The address names the conversation, so a reload returns to it. */
 export function openChat({ persona, id }, messageId = "") {
   chat?.close();
@@ -163,6 +194,8 @@ export function openChat({ persona, id }, messageId = "") {
   wanted = messageId;
   history.replaceState(null, "", `#${new URLSearchParams({ persona, id })}`);
   showPanel("chat");
+  markOpenChat();
+  $("#line").placeholder = `Message ${isGroup() ? "the common room" : nameOf(persona)}`;
   $("#delete-chat").hidden = isGroup();
   if (editing) edit(null);
   render();
@@ -177,6 +210,7 @@ export function openChat({ persona, id }, messageId = "") {
 
 export function startChat(userId, onAnyChange) {
   [user, onChanged] = [userId, onAnyChange];
+  new ResizeObserver(() => keepingScrollAtEnd(() => {})).observe($("#scroller")); // such as when a phone's keyboard opens
   $("#composer").onsubmit = action(submit);
   $("#line").onkeydown = (event) => {
     if (event.key !== "Enter" || event.shiftKey || event.isComposing) return;
@@ -186,8 +220,9 @@ export function startChat(userId, onAnyChange) {
   $("#stop").onclick = action(() => chat.call("POST", "stop", { id: chat.messages.findLast(isStreaming).id }));
   $("#cancel").onclick = () => edit(null);
   $("#earlier").onclick = action(showEarlier);
-  $("#common").onclick = () => openChat(COMMON_ROOM);
-  $("#private").onclick = () => openChat({ persona: COMMON_ROOM.persona, id: `${user}/private` });
+  const shortcut = (to) => ({ value: keyOf(to), onclick: () => openChat(to) });
+  Object.assign($("#common"), shortcut(COMMON_ROOM));
+  Object.assign($("#private"), shortcut({ persona: COMMON_ROOM.persona, id: `${user}/private` }));
   $("#delete-chat").onclick = () => $("#confirm-deletion").showModal();
   $("#deletion-confirmed").onclick = action(deleteChat);
   const named = Object.fromEntries(new URLSearchParams(location.hash.slice(1)));

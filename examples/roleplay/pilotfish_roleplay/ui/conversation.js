@@ -1,4 +1,5 @@
 // Keeps the messages of one conversation up to date, including the tokens of replies that are being written.
+import { announce } from "./activity.js";
 import { call, watch } from "./data.js";
 
 const PAGE = 30;
@@ -24,12 +25,15 @@ export class Conversation {
     return `personas/${encodeURIComponent(this.persona)}/${action}`;
   }
 
-  call(method, action, query = {}, body = undefined) {
-    return call(method, this.#path(action), { conversation: this.id, ...query }, body);
+  async call(method, action, query = {}, body = undefined) {
+    const result = await call(method, this.#path(action), { conversation: this.id, ...query }, body);
+    if (method !== "GET") announce();
+    return result;
   }
 
-  add(fields) {
-    return call("POST", this.#path("messages"), {}, { conversation: this.id, ...fields });
+  async add(fields) {
+    await call("POST", this.#path("messages"), {}, { conversation: this.id, ...fields });
+    announce();
   }
 
   /** Runs until `close`. `onTokens` gets a message whose text has grown. */

@@ -22,11 +22,19 @@ export const action = (run) => async (event) => {
   }
 };
 
-/** A narrow screen has room for one panel. */
+/** A narrow screen shows the side panels as drawers, one at a time. */
 export function showPanel(name) {
   $("#tavern").dataset.panel = name;
-  for (const tab of $("#panels").children) tab.ariaPressed = String(tab.value === name);
+  $("#show-library").ariaExpanded = String(name === "library");
+  $("#show-tavern").ariaExpanded = String(name === "tavern");
 }
 
 export const button = (label, run, properties = {}) => element("button", { className: "quiet", onclick: action(run), ...properties }, label);
+
+export function iconButton(icon, label, run, properties = {}) {
+  const created = button(label, run, { className: "icon", title: properties.ariaLabel ?? label, ...properties });
+  created.dataset.icon = icon;
+  return created;
+}
+
 export const showList = (selector, rows) => $(selector).replaceChildren(...rows.map((row) => element("li", {}, ...[row].flat())));

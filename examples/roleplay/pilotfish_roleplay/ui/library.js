@@ -1,7 +1,8 @@
 // The list of recent chats, the search through them, and the characters with whom a chat can start.
+import { announce, keyOf, watchChats } from "./activity.js";
 import { request } from "./api.js";
-import { characters, importCard, nameOf, portrait } from "./characters.js";
-import { COMMON_ROOM, openChat } from "./chat.js";
+import { characters, importCard, loadCharacters, nameOf, portrait } from "./characters.js";
+import { COMMON_ROOM, markOpenChat, openChat } from "./chat.js";
 import { call } from "./data.js";
 import { $, action, element, showList } from "./dom.js";
 
@@ -16,9 +17,18 @@ function entry(persona, title, text, open) {
   return element("button", { className: "entry", onclick: action(open) }, portrait(persona), element("b", {}, title), element("span", {}, excerpt(text)));
 }
 
+function chatEntry(chat) {
+  const title = titleOf(chat.persona, chat.id, chat.metadata.title);
+  const created = entry(chat.persona, title, chat.last_message?.content ?? "", () => openChat(chat));
+  created.value = keyOf(chat);
+  return created;
+}
+
 async function recentEntries() {
   const { conversations } = await call("GET", `users/${user}/conversations`);
-  return conversations.map((chat) => entry(chat.persona, titleOf(chat.persona, chat.id, chat.metadata.title), chat.last_message?.content ?? "", () => openChat(chat)));
+  if (conversations.some(({ persona }) => !characters.has(persona))) await loadCharacters().then(showCharacters); // imported on another device
+  watchChats(conversations);
+  return conversations.map(chatEntry);
 }
 
 async function matchingEntries(query) {
@@ -29,12 +39,17 @@ async function matchingEntries(query) {
 export async function showChats() {
   const [number, query] = [++listings, $("#search").value.trim()];
   const entries = await (query ? matchingEntries(query) : recentEntries());
-  if (number === listings) showList("#chats", entries); // otherwise a newer response is on its way
+  if (number !== listings) return; // a newer response is on its way
+  const focused = $("#chats :focus")?.value;
+  showList("#chats", entries);
+  markOpenChat();
+  if (focused) entries.find(({ value }) => value === focused)?.focus({ preventScroll: true });
 }
 
 async function startWith(character) {
   const { conversation } = await request("POST", "chats", { character });
   openChat({ persona: character, id: conversation });
+  announce();
 }
 
 function showCharacters() {
@@ -59,5 +74,6 @@ export function startLibrary(userId) {
   };
   $("#import").onclick = () => $("#card").click();
   $("#card").onchange = action(importCards);
+  action(showChats)();
   showCharacters();
 }

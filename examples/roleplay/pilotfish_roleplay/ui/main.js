@@ -1,3 +1,4 @@
+import { startActivity } from "./activity.js";
 import { request, signOut, token } from "./api.js";
 import { loadCharacters } from "./characters.js";
 import { COMMON_ROOM, startChat } from "./chat.js";
@@ -16,9 +17,10 @@ let isErasing = false;
 
 async function showAccount() {
   const number = ++accountRequests;
-  const { gold, items, prices } = await request("GET", "account");
+  const { gold, items, prices, model } = await request("GET", "account");
   if (number !== accountRequests) return; // a newer response is on its way
   const buy = (item, price) => button(`Buy for ${price}`, () => request("POST", "purchases", { item }).then(showAccount));
+  $("#model").textContent = model ? `Model: ${model}` : "Replies follow a script until you name a model.";
   $("#gold").textContent = `${gold} gold`;
   showList("#shop", Object.entries(prices).map(([item, price]) => [item, items.includes(item) ? element("i", {}, "owned") : buy(item, price)]));
 }
@@ -30,7 +32,7 @@ async function showMemories() {
   showList("#memories", memories.map(({ id, content }) => [content, forget(id)]));
 }
 
-/** After the open conversation has changed, and at most once a second. */
+/** After a conversation has changed, and at most once a second. */
 function refreshLists() {
   refreshTimer ??= setTimeout(() => {
     refreshTimer = undefined;
@@ -48,7 +50,7 @@ const views = {
   emotions: (levels) => showList("#emotions", Object.entries(levels).sort().map(([name, level]) => `${name} ${Math.round(level * 100)}%`)),
   regions({ own, connected, lost }) {
     if (lost.length) showStatus(`Region ${own}: cut off from ${lost.join(", ")}`, "warning");
-    else showStatus(connected.length ? `Region ${own}: connected to ${connected.join(", ")}` : `Region ${own}`);
+    else showStatus(connected.length ? `Region ${own}: connected to ${connected.join(", ")}` : "Online");
   },
 };
 
@@ -93,6 +95,7 @@ async function enter() {
   $("#tavern").hidden = false;
   connect();
   const [user] = token().split(".");
+  startActivity(user, refreshLists);
   startChat(user, refreshLists);
   startLibrary(user);
   await request("POST", "token"); // shows the reason if the agent cannot issue any
@@ -112,7 +115,11 @@ notify(sessionStorage.getItem("notice") ?? "");
 sessionStorage.removeItem("notice");
 $("#door").onsubmit = action(signUp);
 $("#music").onchange = () => socket.send($("#music").value);
-for (const tab of $("#panels").children) tab.onclick = () => showPanel(tab.value);
+$("#show-library").onclick = () => showPanel("library");
+$("#show-tavern").onclick = () => showPanel("tavern");
+$("#shade").onclick = () => showPanel("chat");
+$("#notice").onclick = () => notify("");
+document.addEventListener("keydown", ({ key }) => key === "Escape" && showPanel("chat"));
 $("#export").onclick = action(exportAccount);
 $("#erase").onclick = () => $("#confirm").showModal();
 $("#erase-confirmed").onclick = action(eraseAccount);

@@ -1,0 +1,46 @@
+// Notices when the list of chats may have changed, without polling.
+// It watches the newest chats themselves. For new and older chats, the player's devices signal each other through one small document.
+import { call, randomId, watch } from "./data.js";
+import { action } from "./dom.js";
+
+const ACTIVITY = "documents/activity";
+const CHATS_WATCHED = 4; // a player's tabs share 32 watches
+const watched = new Map(); // by chat: the controller that ends its watch
+let user;
+let onActivity;
+
+export const keyOf = ({ persona, id }) => JSON.stringify([persona, id]);
+
+async function follow(path, query, signal) {
+  let cursor;
+  for await (const page of watch(path, query, "", signal)) {
+    if (page.cursor !== cursor) onActivity();
+    cursor = page.cursor;
+  }
+}
+
+/** `chats` are the listed ones, newest first. A tab in the background watches none. */
+export function watchChats(chats) {
+  const newest = document.hidden ? [] : chats.slice(0, CHATS_WATCHED);
+  for (const [key, ending] of watched) {
+    if (newest.map(keyOf).includes(key)) continue;
+    ending.abort();
+    watched.delete(key);
+  }
+  for (const chat of newest.filter((one) => !watched.has(keyOf(one)))) {
+    const ending = new AbortController();
+    watched.set(keyOf(chat), ending);
+    action(() => follow(`personas/${encodeURIComponent(chat.persona)}/changes`, { conversation: chat.id, limit: 1 }, ending.signal))();
+  }
+}
+
+/** Tell the other devices that this one has changed a chat. If that fails, their lists catch up with the next change. */
+export function announce() {
+  call("PUT", `${ACTIVITY}/${user}%2Fchats`, {}, { change: randomId() }).catch(console.warn);
+}
+
+export function startActivity(userId, onAnyActivity) {
+  [user, onActivity] = [userId, onAnyActivity];
+  document.onvisibilitychange = onActivity;
+  action(() => follow(ACTIVITY, { prefix: `${user}/` }, new AbortController().signal))();
+}
