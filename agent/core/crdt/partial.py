@@ -39,6 +39,11 @@ class Selection:
         events.newest = max(events.newest, newest)
         return self
 
+    @property
+    def size(self) -> int:
+        """How many events it asks for."""
+        return len(self.ids) + sum(len(events.keys) + events.oldest + events.newest for events in self.logs.values())
+
     def include(self, other: "Selection") -> None:
         self.ids |= other.ids
         for path, events in other.logs.items():

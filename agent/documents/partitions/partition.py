@@ -270,7 +270,7 @@ class Partition(Replica):
         rows.set_document(self.number, key, document, self.revision, self._store.next_order(), conflicts, encode(heads))
         saved = Loaded(document, heads, earlier.unread_writes + 1 if earlier else 0)
         self.keep(key, saved)
-        if isinstance(document, PartialDocument) and len(document.entries) <= PARTIAL_ENTRIES_MAX:
+        if isinstance(document, PartialDocument) and max(len(document.entries), document.selection.size) <= PARTIAL_ENTRIES_MAX:
             size = sum(entry.size() + INDEX_BYTES_PER_ENTRY for entry in document.entries.values())
             self._store.documents.put(key, saved, size + INDEX_BYTES_PER_ENTRY)
         self.server.limit_memory()

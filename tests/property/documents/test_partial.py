@@ -170,3 +170,21 @@ def test_the_cached_part_of_a_log_follows_every_change(tmp_path, seed):
                 node.database.entries_read = 0
                 assert read(name)[0] == [values[name]] and node.database.entries_read == 0
             assert read(other) == ([values[other]] if other in values else [], list(values)[-1])
+
+
+def test_a_removal_in_steps_does_not_look_up_its_earlier_steps_again(tmp_path):
+    def remove(entry_ids):
+        replica = node.replica(KEY)
+        replica.load(KEY)
+        selection = Selection()
+        selection.ids.update(entry_ids)
+        document = replica.load(KEY, selection)
+        replica.write(KEY, Write(partial(Editor.drop, entries=[document.entries[one] for one in entry_ids])))
+        return len(document.selection.ids)
+
+    with World(tmp_path, format=PARTITIONED) as world:
+        node = world.start("eu/1")
+        node.write(KEY, lambda editor: [editor.append(("log",), number, str(number)) for number in range(200)])
+        stored = list(node.replica(KEY).document(KEY).entries)
+        node.store.documents.clear()
+        assert [node.transact(partial(remove, stored[start : start + 50]), Phase.WRITE) for start in (0, 50, 100)] == [50, 50, 50]
