@@ -1,7 +1,6 @@
 """Begins a model call's turn at the owner, and has its reply recorded. No storage failure fails the call."""
 
 import asyncio
-from contextlib import suppress
 from typing import Final, Literal
 
 from agent.chat.characters.catalog import Character
@@ -9,7 +8,7 @@ from agent.chat.completions import prompt
 from agent.chat.completions.caller import Caller
 from agent.chat.completions.recorder import Recorder
 from agent.chat.completions.request import CompletionRequest
-from agent.chat.search.context_model import Context, ContextQuery
+from agent.chat.search.context_model import Context
 from agent.chat.transcripts.messages import GENERATED_BY
 from agent.chat.turns.begin import PATIENCE_SHARE, begin
 from agent.chat.turns.calls import PersonaCalls
@@ -137,11 +136,8 @@ class Turn:
             await self.recorder.record(self._start.conversation, self._start.reply)
         except (ApiError, SidecarError) as error:
             self.unstored_reason = error.code
-            return
         finally:
             self._reply_settled.set()
-        with suppress(ApiError):  # indexes the new messages now, instead of before the next reply
-            await self._calls.call("context.gather", ContextQuery(self.caller.user, conversation=self._start.conversation))
 
     async def wait_reply_stored(self) -> None:
         self.recorder.end()

@@ -35,6 +35,7 @@ from agent.runtime.api.errors import bad
 if TYPE_CHECKING:
     from agent.chat.embeddings.vectors import VectorSet
     from agent.chat.search.corpus import Corpus
+    from agent.chat.search.later_mentions import Statement
     from agent.chat.search.postings import Hit
 
 Quoted = TypeVar("Quoted", Fact, Passage)
@@ -64,6 +65,11 @@ def _own_statements(passages: list[Passage], user: str, found: list[Passage]) ->
         if passage.author == user and passage.content not in texts:
             own.setdefault(passage.content, passage)
     return list(own.values())
+
+
+def _quotable(corpus: "Corpus", query: ContextQuery) -> "Corpus":
+    """The chats that the prompt may quote."""
+    return corpus.only(lambda key: query.includes(ids.conversation_name(key)))
 
 
 async def _topics(query: ContextQuery) -> list[Topic]:
@@ -145,13 +151,14 @@ class ContextApi:
                 await self._words.index_changes(scope, query.conversation.removeprefix(f"{query.user}/"))
             return Context()
         topics = await _topics(query)
-        corpus, vector_sets = await asyncio.gather(
-            self._corpus(scope, query, terms_of([word for topic in topics for word in topic.words])),
+        whole, vector_sets = await asyncio.gather(
+            self._words.corpus(scope, terms_of([word for topic in topics for word in topic.words])),
             self._vector_sets(scope, request.meaning),
         )
+        corpus = _quotable(whole, query)
         if not corpus.keys:
             return Context()
-        from agent.chat.search import passages, similar_chats
+        from agent.chat.search import later_mentions, passages, similar_chats
 
         def rank() -> "tuple[Iterator[tuple[Hit, int]], list[SimilarChat]]":
             return passages.candidates(corpus, query, topics, request.meaning, vector_sets), similar_chats.find(corpus, query)
@@ -159,7 +166,10 @@ class ContextApi:
         candidates, chats = await asyncio.to_thread(rank)
         reader = PassageReader(self._search)
         found = await reader.fill(candidates, query.bytes)
-        found = await self._with_later_mentions(scope, query, topics[0], found, reader)
+        if statements := later_mentions.statements(found, topics[0].words):
+            mentioning = corpus if self._words.has_all_terms(scope, whole) else await self._corpus_for(statements, scope, query)
+            hits = await asyncio.to_thread(later_mentions.find, mentioning, query, statements)
+            found = later_mentions.merged(found, await reader.read(hits), query.bytes)
         quoted = await _shortened(found, topics, query.bytes)
         background_bytes = int(query.bytes * BACKGROUND_SHARE)
         room = query.bytes - sum(len(passage.content.encode()) for passage in quoted)
@@ -169,23 +179,9 @@ class ContextApi:
             quoted += await _shortened(background, topics, background_bytes)
         return Context(passages=quoted, chats=chats)
 
-    async def _corpus(self, scope: Scope, query: ContextQuery, terms: list[int]) -> "Corpus":
-        """Of the chats that the prompt may quote."""
-        corpus = await self._words.corpus(scope, terms)
-        return corpus.only(lambda key: query.includes(ids.conversation_name(key)))
+    async def _corpus_for(self, statements: "list[Statement]", scope: Scope, query: ContextQuery) -> "Corpus":
+        terms = [term for one in statements for term in one.weights]
+        return _quotable(await self._words.corpus(scope, terms), query)
 
     async def _vector_sets(self, scope: Scope, meaning: Meaning | None) -> "list[VectorSet]":
         return [] if meaning is None else await self._vectors.sets([scope], meaning.model, LOADING_WAIT_S)
-
-    async def _with_later_mentions(
-        self, scope: Scope, query: ContextQuery, topic: Topic, found: list[Passage], reader: PassageReader
-    ) -> list[Passage]:
-        """The best passages are followed by what was said later about the people and things that they name."""
-        from agent.chat.search import later_mentions
-
-        statements = later_mentions.statements(found, topic.words)
-        if not statements:
-            return found
-        corpus = await self._corpus(scope, query, [term for one in statements for term in one.weights])
-        hits = await asyncio.to_thread(later_mentions.find, corpus, query, statements)
-        return later_mentions.merged(found, await reader.read(hits), query.bytes)

@@ -68,17 +68,18 @@ def _mentions(corpus: Corpus, statement: Statement, in_prompt: list[int]) -> lis
     estimates = zip(statement.weights.items(), corpus.holders(list(statement.weights)).tolist(), strict=True)
     weights = {term: weight for (term, weight), holders in estimates if weight == NAME_WEIGHT or holders <= _ESTIMATE_MARGIN * rare_holders}
     found = corpus.occurrences(list(weights))
+    holders = Counter(found.terms.tolist())
+    naming = [term for term in weights if holders[term] > 1 and (weights[term] == NAME_WEIGHT or holders[term] <= rare_holders)]
+    if not naming:
+        return []
     is_wanted = _are_later(corpus, found.texts, statement)
     is_wanted[relevance.find(corpus.fingerprints[found.texts], in_prompt)] = False
     scores: dict[int, float] = {}
-    holders_by_term = Counter(found.terms.tolist())
-    for term, weight in weights.items():
-        holders = holders_by_term[term]
-        if holders > 1 and (weight == NAME_WEIGHT or holders <= rare_holders):
-            numbers = found.texts[(found.terms == term) & is_wanted]
-            latest_first = numbers[numpy.lexsort((numbers, corpus.messages["time"][numbers]))][::-1]
-            for rank, number in enumerate(latest_first[:MENTIONS_PER_STATEMENT].tolist(), 1):
-                scores[number] = scores.get(number, 0.0) + weight * relevance.rarity(holders, count) / rank
+    for term in naming:
+        numbers = found.texts[(found.terms == term) & is_wanted]
+        latest_first = numbers[numpy.lexsort((numbers, corpus.messages["time"][numbers]))][::-1]
+        for rank, number in enumerate(latest_first[:MENTIONS_PER_STATEMENT].tolist(), 1):
+            scores[number] = scores.get(number, 0.0) + weights[term] * relevance.rarity(holders[term], count) / rank
     return sorted(scores, key=scores.__getitem__, reverse=True)[:MENTIONS_PER_STATEMENT]
 
 

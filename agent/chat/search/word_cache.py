@@ -8,7 +8,7 @@ import asyncio
 import time
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import groupby
@@ -23,6 +23,7 @@ from agent.core.crdt.entries import Entry
 from agent.documents.interface.scans import Scanner
 from agent.documents.interface.service import Changed, DocumentService, Edit, NotOwnerError, State
 from agent.documents.keys import DocumentKey
+from agent.runtime.api.errors import ApiError
 
 if TYPE_CHECKING:
     from agent.chat.search.corpus import Corpus
@@ -122,7 +123,11 @@ class WordCache(ScopeCache[_Entry]):
         if entry is not None:
             entry.on_change(key, edits)
             if edits and _ends_reply(edits[-1]) and not entry.updating.locked():
-                self._spawn(self._update(scope, entry))
+                self._spawn(self._index_stored(key) if entry.corpus is None else self._update(scope, entry))
+
+    async def _index_stored(self, key: DocumentKey) -> None:
+        with suppress(ApiError, NotOwnerError):  # the next search tries again
+            await self._search.segments([key], [], [])
 
     async def corpus(self, scope: Scope, terms: list[int]) -> "Corpus":
         """It has every change that was committed before the call, and finds at least these terms."""
@@ -139,6 +144,11 @@ class WordCache(ScopeCache[_Entry]):
         from agent.chat.search.corpus import Corpus
 
         return await self._updated(Corpus(), await self._conversations(scope), terms)
+
+    def has_all_terms(self, scope: Scope, corpus: "Corpus") -> bool:
+        """Whether a result of `corpus` also finds the terms that were not asked for."""
+        entry = self.entries.peek(scope)
+        return entry is not None and entry.corpus is corpus
 
     async def index_changes(self, scope: Scope, conversation: str) -> None:
         """Index a conversation's new messages now instead of in the next search. `conversation` lacks its `USER/`."""
