@@ -26,7 +26,7 @@ from agent.documents.edits import edit_of
 from agent.documents.keys import DocumentKey
 from agent.documents.storage.batches import Term
 from agent.documents.storage.database import Database, Row, StorageError
-from agent.documents.storage.format_number import RELEASE
+from agent.documents.storage.formats import RELEASE
 from agent.documents.store import SKEW_MAX_S, Store
 from agent.runtime.compiled import mypyc_attr
 

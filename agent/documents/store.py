@@ -26,7 +26,7 @@ from agent.documents.resolvers import load_resolver
 from agent.documents.stats import DocumentStats
 from agent.documents.storage import formats
 from agent.documents.storage.database import FLAGS_SCHEMA, ConfigurationError, Database, FormatChangedError, Row
-from agent.documents.storage.format_number import RELEASE, FormatNumber
+from agent.documents.storage.formats import RELEASE, FormatNumber
 from agent.runtime.compiled import mypyc_attr
 
 if TYPE_CHECKING:

@@ -11,7 +11,6 @@ from agent.chat.memories.memory_cache import CachedRows, MemoryCache, Scope
 from agent.chat.personas import ids
 from agent.chat.personas.layout import ChatRequests
 from agent.chat.personas.model import COLLECTION
-from agent.core.replication.partitions import partition_of
 from agent.documents.interface import terms
 from agent.documents.interface.jobs import Replica
 from agent.documents.interface.scans import Reader, Row, Scanner
@@ -76,7 +75,7 @@ class IndexScans:
         def scan(reader: Reader) -> "MemoryScan":
             return new_scan().add(_pages(reader, persona, user))
 
-        home = partition_of(user if user and self._layout.is_spread else persona)
+        home = ids.home_partition(user if user and self._layout.is_spread else persona)
         if user is None or home not in partitions or not self._service.state.has_partitions:
             return await self._scanner.run(partitions, scan, slow=user is None)
         scope = Scope(persona, user)

@@ -19,11 +19,11 @@ from agent.chat.memories.memory_model import Memory, StoredMemory, shared_key
 from agent.chat.memories.memory_scans import EmptyScopes, IndexScans
 from agent.chat.memories.ranking import Ranking
 from agent.chat.memories.writes import read_stored
+from agent.chat.personas import ids
 from agent.chat.personas.layout import ChatRequests
 from agent.chat.personas.model import COLLECTION, Filter, RecallQuery
 from agent.chat.search.topics import topics_of
 from agent.core.clocks.vector import merge
-from agent.core.replication.partitions import partition_of
 from agent.core.words import query_words
 from agent.documents.interface.jobs import Phase, Replica
 from agent.documents.interface.owners import Operation
@@ -138,7 +138,7 @@ class Recall:
     async def _gather(self, whole: PartQuery, deadline: float) -> Versioned[list[Memory]]:
         persona = whole.persona
         users = whole.users
-        partitions = None if None in users else {partition_of(user or persona) for user in users}
+        partitions = None if None in users else {ids.home_partition(user or persona) for user in users}
         parts = await self._layout.gather(persona, partitions, _RECALL, lambda share: replace(whole, partitions=share), deadline)
         # A memory is in two places while it moves, and after two regions have given it to different users.
         by_time = [memory for part in parts for memory in part.memories]
@@ -155,7 +155,7 @@ class Recall:
             return RecallPart([], self._heads(query.partitions))
         rankings = [Ranking(query.persona, user, query.now, self._config.half_life) for user in users]
         # The shared document is read first, so that a memory which is leaving it is found in at least one place.
-        first = [shared_key(query.persona)] if partition_of(query.persona) in query.partitions else []
+        first = [shared_key(query.persona)] if ids.home_partition(query.persona) in query.partitions else []
         shared = await service.inspect_each(first, read_stored)
         shared_memories = [stored for found in shared.value for stored in found]
         names: list[str] = []
@@ -251,10 +251,10 @@ class Recall:
         """For each topic of the text, by document."""
         if query.meaning is None:
             return []
-        from agent.chat.embeddings import similar_memories
+        from agent.chat.memories.similarity import by_meaning
 
         count = SIMILAR_FILTERED if query.where else max(query.limit * COMBINED_CANDIDATES, SIMILAR_MIN)
-        scan = partial(similar_memories.scan, persona=ranking.persona, user=ranking.user, meaning=query.meaning, count=count)
+        scan = partial(by_meaning, persona=ranking.persona, user=ranking.user, meaning=query.meaning, count=count)
         by_server = await self._scanner.run(query.partitions, scan, slow=ranking.user is None)
         return [dict(ChainMap(*by_topic)) for by_topic in zip(*by_server, strict=True)]
 

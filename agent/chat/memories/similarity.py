@@ -1,10 +1,13 @@
-"""Similarity recall without a further service: a scan of the index's 8-bit vectors, then exact scores for the nearest ones."""
+"""Finds similar memories by scanning the index's 8-bit vectors, which are the caller's own or the embedder's. All calls block."""
 
 import heapq
 from collections.abc import Container
 from itertools import islice
+from operator import itemgetter
 from typing import Any, Final
 
+from agent.chat.embeddings import vector_rows, vectors
+from agent.chat.embeddings.meaning import Meaning
 from agent.chat.memories.memory_model import user_key, vectors_name
 from agent.chat.search.relevance import numpy
 from agent.documents.interface import terms
@@ -18,9 +21,9 @@ def _unit(vector: bytes) -> Any:
     return numbers / (numpy.linalg.norm(numbers) or 1.0)
 
 
-def cosines(vectors: list[bytes], query: bytes) -> list[float]:
+def cosines(embeddings: list[bytes], query: bytes) -> list[float]:
     unit = _unit(query)
-    return [float(_unit(vector) @ unit) for vector in vectors]
+    return [float(_unit(vector) @ unit) for vector in embeddings]
 
 
 def nearest(reader: Reader, persona: str, user: str | None, query: bytes, count: int, among: Container[str] | None = None) -> list[str]:
@@ -38,3 +41,19 @@ def nearest(reader: Reader, persona: str, user: str | None, query: bytes, count:
         best += [(float(scores[row]), rows[row][1]) for row in islice(order, count)]
         best = heapq.nlargest(count, best)
     return [document for _, document in best]
+
+
+def by_meaning(reader: Reader, persona: str, user: str | None, meaning: Meaning, count: int) -> list[dict[str, float]]:
+    """For each topic, the similarities of the nearest memories, by document. `user` is empty for the lore, and None for all."""
+    model = meaning.model
+    queries = vectors.queries_of(meaning)
+    nearest: list[dict[str, float]] = [{} for _ in queries]
+    for page in filter(None, vector_rows.memory_pages(reader, model, persona, user)):
+        _, names, data = zip(*page, strict=True)
+        records = vectors.unpack(model, list(data))
+        sizes = numpy.fromiter(map(len, data), int) // records.itemsize
+        for index, query in enumerate(queries):
+            best_pieces = numpy.maximum.reduceat(vectors.similarities(model, records, query), sizes.cumsum() - sizes)
+            found = [*nearest[index].items(), *zip(names, best_pieces.tolist(), strict=True)]
+            nearest[index] = dict(heapq.nlargest(count, found, itemgetter(1)))
+    return nearest

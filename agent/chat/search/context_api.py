@@ -3,11 +3,11 @@
 import asyncio
 from collections.abc import Iterator
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 from msgspec.json import Decoder
-from msgspec.structs import asdict, replace
+from msgspec.structs import asdict
 
 from agent.chat.embeddings.meaning import Meaning
 from agent.chat.memories.recall import Recall
@@ -16,8 +16,7 @@ from agent.chat.personas.layout import ChatRequests
 from agent.chat.personas.model import COLLECTION
 from agent.chat.personas.request_names import persona_name
 from agent.chat.search.context_model import Context, ContextQuery, Fact, Passage, SimilarChat
-from agent.chat.search.excerpts import excerpt
-from agent.chat.search.passage_reader import QUOTE_BYTES_MAX, PassageReader
+from agent.chat.search.passage_reader import PassageReader, shortened
 from agent.chat.search.scopes import Scope
 from agent.chat.search.searches import Searches
 from agent.chat.search.topics import Topic, topics_of
@@ -38,7 +37,6 @@ if TYPE_CHECKING:
     from agent.chat.search.later_mentions import Statement
     from agent.chat.search.postings import Hit
 
-Quoted = TypeVar("Quoted", Fact, Passage)
 MEMORY_BYTES: Final = 80
 """The size of a short memory, which determines how many are recalled."""
 BACKGROUND_SHARE: Final = 0.25
@@ -77,23 +75,6 @@ async def _topics(query: ContextQuery) -> list[Topic]:
     return await asyncio.to_thread(topics_of, query.query) if is_long else topics_of(query.query)
 
 
-async def _shortened(quotes: list[Quoted], topics: list[Topic], budget_bytes: int) -> list[Quoted]:
-    """As many as fill the budget."""
-    bytes_max = min(QUOTE_BYTES_MAX, budget_bytes // 2)
-
-    def shorten() -> list[Quoted]:
-        kept = []
-        room = budget_bytes
-        for quote in quotes:
-            if room > 0:
-                kept.append(replace(quote, content=excerpt(quote.content, topics, bytes_max)))
-                room -= len(kept[-1].content.encode())
-        return kept
-
-    has_long_text = any(len(quote.content) > bytes_max for quote in quotes)
-    return await asyncio.to_thread(shorten) if has_long_text else shorten()
-
-
 class ContextApi:
     def __init__(self, requests: ChatRequests, searches: Searches, recall: Recall) -> None:
         self._requests = requests
@@ -116,7 +97,7 @@ class ContextApi:
         if self._requests.layout.is_spread:
             key = ids.spread(key.id, query.user)
         if (guard := guard_of(call.plan)) is not None:
-            await self._service.on_replica(partition_of(key.id), guard)
+            await self._service.on_replica(key.partition, guard)
         required = self._requests.requirement(call, key)
         served = await self._requests.consistency.read(key, required, partial(self._read, persona, query, required.deadline))
         return asdict(served.value)
@@ -130,10 +111,10 @@ class ContextApi:
             self._recall.for_prompt(persona, query.user, query.query, meaning, query.bytes // MEMORY_BYTES, deadline),
         )
         memories = [one for one in memories if query.includes_memory(one.metadata)]
-        shortened = partial(_shortened, topics=topics, budget_bytes=query.bytes)
+        fitted = partial(shortened, topics=topics, budget_bytes=query.bytes)
         context = Context(
-            lore=await shortened([Fact(one.id, one.content) for one in memories if one.user is None]),
-            memories=await shortened([Fact(one.id, one.content) for one in memories if one.user is not None]),
+            lore=await fitted([Fact(one.id, one.content) for one in memories if one.user is None]),
+            memories=await fitted([Fact(one.id, one.content) for one in memories if one.user is not None]),
             passages=[passage for part in parts for passage in part.passages],
             chats=[chat for part in parts for chat in part.chats],
         )
@@ -170,13 +151,13 @@ class ContextApi:
             mentioning = corpus if self._words.has_all_terms(scope, whole) else await self._corpus_for(statements, scope, query)
             hits = await asyncio.to_thread(later_mentions.find, mentioning, query, statements)
             found = later_mentions.merged(found, await reader.read(hits), query.bytes)
-        quoted = await _shortened(found, topics, query.bytes)
+        quoted = await shortened(found, topics, query.bytes)
         background_bytes = int(query.bytes * BACKGROUND_SHARE)
         room = query.bytes - sum(len(passage.content.encode()) for passage in quoted)
         if 0 < background_bytes <= room:
             hits = await asyncio.to_thread(passages.background, corpus, query)
             background = _own_statements(await reader.read(hits), query.user, found)
-            quoted += await _shortened(background, topics, background_bytes)
+            quoted += await shortened(background, topics, background_bytes)
         return Context(passages=quoted, chats=chats)
 
     async def _corpus_for(self, statements: "list[Statement]", scope: Scope, query: ContextQuery) -> "Corpus":

@@ -27,7 +27,6 @@ from agent.core.clocks.vector import merge
 from agent.core.crdt.document import Document
 from agent.core.crdt.entries import Entry, EntryId
 from agent.core.crdt.partial import Selection
-from agent.core.replication.partitions import partition_of
 from agent.core.words import query_words
 from agent.documents.interface.jobs import PREFETCH_DOCUMENTS, Need, Phase, Replica
 from agent.documents.interface.scans import Scanner
@@ -134,7 +133,7 @@ class MessageSearch:
         wanted = Wanted(terms, prefixes, loaded)
         by_partition = defaultdict(list)
         for key in keys:
-            by_partition[partition_of(key.id)].append(key)
+            by_partition[key.partition].append(key)
         parts = [await self._current_segments(partition, some, wanted) for partition, some in by_partition.items()]
         searched = [one for part in parts for one in part.value if one.segment.messages]
         return Versioned(searched, merge(*(part.version for part in parts)))
@@ -213,7 +212,7 @@ class MessageSearch:
             needs.append(Need(key, selection))
 
         def read(first: Replica) -> dict[DocumentKey, dict[EntryId, list[Entry]]]:
-            replicas = {key: first.store.replica(partition_of(key.id)) for key in entry_ids}
+            replicas = {key: first.store.replica(key.partition) for key in entry_ids}
             return {key: replicas[key].inspect(key, partial(_shown, entry_ids=wanted)) for key, wanted in entry_ids.items()}
 
-        return await self._service.on_replica(partition_of(needs[0].key.id), read, need=needs)
+        return await self._service.on_replica(needs[0].key.partition, read, need=needs)

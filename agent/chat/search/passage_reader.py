@@ -1,19 +1,28 @@
-"""Reads the messages that a search has chosen for a prompt."""
+"""Reads the messages that a search has chosen for a prompt, and shortens long ones to the part that the query is about."""
 
+import asyncio
+import re
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeVar
+
+from msgspec.structs import replace
 
 from agent.chat.personas import ids
-from agent.chat.search.context_model import Passage
+from agent.chat.search.context_model import Fact, Passage
 from agent.chat.search.message_search import MessageSearch
 from agent.chat.search.speech import passage_of
+from agent.chat.search.topics import Topic
 from agent.core.crdt.entries import EntryId
+from agent.core.words import analyze
 from agent.documents.keys import DocumentKey
 
 if TYPE_CHECKING:
     from agent.chat.search.postings import Hit
 
+Quoted = TypeVar("Quoted", Fact, Passage)
 QUOTE_BYTES_MAX: Final = 1000
+SEARCHED_LENGTH_MAX: Final = 65_536
+_SENTENCE: Final = re.compile(r"[^.!?\n。]{1,200}\w{0,20}[.!?\n。]*")
 
 
 def _take(candidates: "Iterator[tuple[Hit, int]]", room: int) -> "list[Hit]":
@@ -50,3 +59,37 @@ class PassageReader:
                     by_text[passage.content] = passage
                     room -= min(len(passage.content.encode()), QUOTE_BYTES_MAX)
         return list(by_text.values())
+
+
+async def shortened(quotes: list[Quoted], topics: list[Topic], budget_bytes: int) -> list[Quoted]:
+    """As many as fill the budget."""
+    bytes_max = min(QUOTE_BYTES_MAX, budget_bytes // 2)
+    if any(len(quote.content) > bytes_max for quote in quotes):
+        return await asyncio.to_thread(_excerpts, quotes, topics, bytes_max, budget_bytes)
+    return _excerpts(quotes, topics, bytes_max, budget_bytes)
+
+
+def _excerpts(quotes: list[Quoted], topics: list[Topic], bytes_max: int, room: int) -> list[Quoted]:
+    kept = []
+    for quote in quotes:
+        if room > 0:
+            kept.append(replace(quote, content=_excerpt(quote.content, topics, bytes_max)))
+            room -= len(kept[-1].content.encode())
+    return kept
+
+
+def _excerpt(text: str, topics: list[Topic], bytes_max: int) -> str:
+    """It starts at the sentence with most words of the first topic, then of the next, or a little earlier."""
+    if len(text.encode()) <= bytes_max:
+        return text
+    wanted = [{word.root for word in topic.words} for topic in topics]
+
+    def matches(sentence: re.Match[str]) -> list[int]:
+        roots = {word.root for word in analyze(sentence[0]).words}
+        return [len(roots & one) for one in wanted]
+
+    sentences = list(_SENTENCE.finditer(text, 0, SEARCHED_LENGTH_MAX))
+    best = max(sentences, key=matches).start() if sentences else 0
+    start = next((one.start() for one in sentences if one.start() >= best - bytes_max // 8), 0)
+    kept = text[start : start + bytes_max].encode()[:bytes_max].decode(errors="ignore")
+    return ("…" if start else "") + kept.strip() + ("…" if start + len(kept) < len(text) else "")

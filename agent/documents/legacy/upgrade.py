@@ -18,7 +18,7 @@ from agent.documents.legacy.store import INDEX_FLAG, UnpartitionedStore
 from agent.documents.partitions.server import PENDING_BYTES_MAX, Server
 from agent.documents.replica import ERASURES, decode_change, decode_entry
 from agent.documents.storage.database import PARTITIONED
-from agent.documents.storage.format_number import FormatNumber
+from agent.documents.storage.formats import FormatNumber
 from agent.documents.store import UNDECIDED
 
 UPGRADE: Final = FlagPrefix.UPGRADE

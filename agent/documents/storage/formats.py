@@ -1,5 +1,7 @@
 """What the other packages may know about a storage format, given its number. The number 0 stands for a store that is not open."""
 
+from typing import Final, NamedTuple
+
 from agent.documents.storage.database import (
     PARTITIONED,
     REPLICA_SCHEMA,
@@ -8,6 +10,28 @@ from agent.documents.storage.database import (
     Database,
     StorageError,
 )
+
+RELEASE: Final = 5
+"""The minor version of the latest release that has introduced such data."""
+_BASE: Final = 100
+
+
+class FormatNumber(NamedTuple):
+    """The number in `replica.format`: the storage format, and the oldest release that may open the store.
+
+    Every release refuses a number that it does not know. 2 is format 2 for any release, and 502 is format 2 with data that releases before
+    0.5 would damage.
+    """
+
+    oldest_release: int
+    format: int
+
+    @classmethod
+    def decode(cls, number: int) -> "FormatNumber":
+        return cls(*divmod(number, _BASE))
+
+    def encode(self) -> int:
+        return self.oldest_release * _BASE + self.format
 
 
 def has_partitions(format: int) -> bool:

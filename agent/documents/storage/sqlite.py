@@ -11,7 +11,7 @@ from typing import BinaryIO, ClassVar, Final
 
 from agent.documents.storage.batches import PREFETCH_BYTES_MAX, Found, Lookup, Rows
 from agent.documents.storage.database import PARTITIONED, UNPARTITIONED, Database, FencedError, RejectedError, Row, StorageError
-from agent.documents.storage.format_number import FormatNumber
+from agent.documents.storage.formats import FormatNumber
 from agent.documents.storage.reserve import Reserve
 from agent.runtime.atomic_file import sync_directory
 
