@@ -27,7 +27,7 @@ from tests.compat.builds import Build
 
 PERSONA = "mira"
 CHAT_MESSAGES = 200
-IDLE_S = 4.0
+IDLE_S = 8.0
 SETTLE_S = 0.5
 """The work that follows a turn belongs to it."""
 Way = Callable[[str, str, Generate], Awaitable[str]]
@@ -52,6 +52,7 @@ class Trial:
 
     async def prepare(self, earlier: int) -> None:
         await for_each(self._users, partial(self._age, earlier), 4)
+        self._fleet.server.query("VACUUM ANALYZE")  # the imports would otherwise set that off during a measurement
         await for_each(self._users, self._warm_up, 4)
         await asyncio.sleep(SETTLE_S)
         self._idle = await self._used_by(asyncio.sleep(IDLE_S))
@@ -122,7 +123,6 @@ async def measure(name: str, build: Build, options: argparse.Namespace) -> None:
         stack.enter_context(fleet)
         trial = Trial(fleet, client, options.users)
         await trial.prepare(options.earlier)
-        server.query("CHECKPOINT")
         for resent in options.resent:
             client.resent = resent
             proxied_ms, _ = await trial.cost(trial.proxy, options.tokens, options.rounds)
