@@ -1,5 +1,6 @@
 """Separates the messages that a client has joined because its model needs alternating roles, as after a deletion between them."""
 
+from itertools import pairwise
 from typing import Final
 
 from msgspec.structs import replace
@@ -29,15 +30,22 @@ def separate(transcript: list[SentMessage], start: int, history: list[KeptMessag
     for kept in history:
         for wording in (kept.wording, *kept.version_wordings.values()):
             starts[kept.role, _start_of(wording.text)] = kept
-    return [part for index, sent in enumerate(transcript) for part in (_parts(sent, starts) if index in suspects else [sent])]
+    shown = [kept for kept in history if not kept.is_set_aside]
+    next_replies = {first: second for first, second in pairwise(shown) if first.is_generated and second.is_generated}
+    parts = {index: _parts(transcript[index], starts, next_replies) for index in suspects}
+    return [part for index, sent in enumerate(transcript) for part in parts.get(index, [sent])]
 
 
-def _parts(sent: SentMessage, starts: dict[tuple[str, str], KeptMessage]) -> list[SentMessage]:
+def _parts(
+    sent: SentMessage, starts: dict[tuple[str, str], KeptMessage], next_replies: dict[KeptMessage, KeptMessage]
+) -> list[SentMessage]:
     parts: list[list[str]] = [[]]
     current: KeptMessage | None = None
     for paragraph in sent.text.split("\n\n", PARAGRAPHS_MAX):
         start = _start_of(paragraph)
         begun = starts.get((sent.role, start)) if start else None
+        if begun is None and current in next_replies and _begins_like(paragraph, next_replies[current]):
+            begun = next_replies[current]
         if begun is not None and current is not None and not current.wording.has_sentence(start) and _is_whole(parts[-1], current):
             parts.append([])
             current = begun
@@ -46,6 +54,11 @@ def _parts(sent: SentMessage, starts: dict[tuple[str, str], KeptMessage]) -> lis
     if len(parts) == 1:
         return [sent]
     return [replace(sent, text="\n\n".join(parts[0])), *(SentMessage(sent.role, "\n\n".join(part)) for part in parts[1:])]
+
+
+def _begins_like(paragraph: str, kept: KeptMessage) -> bool:
+    """The user may have corrected the first sentence of a group's next reply."""
+    return Wording(paragraph).resembles(Wording(kept.wording.text.strip().partition("\n\n")[0]))
 
 
 def _is_whole(paragraphs: list[str], kept: KeptMessage) -> bool:
