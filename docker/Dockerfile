@@ -26,7 +26,7 @@ RUN pip wheel --no-cache-dir --no-deps --build-constraint constraints.txt --whee
 
 FROM build AS full-packages
 # Extras from pyproject.toml, such as [postgres,keda].
-ARG EXTRAS=[postgres,ml,qdrant,kafka,rabbitmq]
+ARG EXTRAS=[postgres,ml,qdrant,kafka,rabbitmq,age]
 RUN pip install --no-cache-dir --constraint constraints.txt "$(ls /wheel/*.whl)${EXTRAS}"
 
 # Without extras, NumPy, pip and debug symbols. Rich needs Pygments and markdown-it only for output that Pilotfish does not print.

@@ -6,9 +6,11 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from itertools import groupby
 from pathlib import Path
+from typing import IO
 
 import msgspec
 
+from agent.backup import encryption
 from agent.backup.archive import FRAME_BYTES_MAX, BackupError, Kind, Manifest, read_frames
 from agent.coordinator.store.interfaces import Entry
 from agent.core.hierarchy.part import GlobalPart, regional_registry
@@ -31,9 +33,21 @@ class Contents:
 
 
 @contextmanager
-def unpack(path: Path, progress: Callable[[Kind, int], None]) -> Iterator[Contents]:
+def _plaintext(path: Path, identity: Path | None) -> Iterator[IO[bytes]]:
+    with path.open("rb") as file:
+        if not encryption.is_encrypted(file):
+            yield file
+            return
+        with tempfile.TemporaryFile() as decrypted:
+            encryption.decrypt(file, decrypted, identity)
+            decrypted.seek(0)
+            yield decrypted
+
+
+@contextmanager
+def unpack(path: Path, progress: Callable[[Kind, int], None], identity: Path | None = None) -> Iterator[Contents]:
     """Verify a file and yield its contents, using a temporary directory. Raises BackupError or OSError."""
-    with tempfile.TemporaryDirectory(prefix="pilotfish-backup-") as scratch, path.open("rb") as file:
+    with tempfile.TemporaryDirectory(prefix="pilotfish-backup-") as scratch, _plaintext(path, identity) as file:
         sections: dict[Kind, Path] = {}
         for kind, frames in groupby(read_frames(file.read), lambda frame: frame[0]):
             with sections.setdefault(kind, Path(scratch, kind.name)).open("ab") as section:

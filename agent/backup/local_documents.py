@@ -16,8 +16,8 @@ from agent.runtime.build import describe
 
 
 @contextmanager
-def archive_of(directory: Path, scratch: Path) -> Iterator[IO[bytes]]:
-    """Yield a readable backup. It needs twice the store's size in `scratch`. Raises OSError."""
+def archive_of(directory: Path, scratch: Path | None) -> Iterator[IO[bytes]]:
+    """Yield a readable backup. It needs twice the store's size in `scratch`, or else in $TMPDIR. Raises OSError."""
     manifest, encoder = Manifest(created=time.time(), build=describe(), agent=socket.gethostname()), Encoder()
     with tempfile.TemporaryFile(dir=scratch) as archive:
         archive.write(encoder.start() + encoder.frame(Kind.MANIFEST, msgspec.json.encode(manifest)))

@@ -5,6 +5,7 @@ import os
 import socket
 import tempfile
 import time
+from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -27,8 +28,13 @@ from agent.runtime.atomic_file import sync_directory
 from agent.runtime.wal.folder import WalInUse, lock, make_folder
 
 
-def restore(contents: Contents, settings: Settings, *, force: bool, restore_global: bool) -> list[Path]:
-    """Return the directories that hold the data which `force` replaced. Raises BackupError or OSError."""
+def restore(
+    contents: Contents, settings: Settings, *, force: bool, restore_global: bool, prepare_documents: Callable[[Path, Path], None]
+) -> list[Path]:
+    """Return the directories that hold the data which `force` replaced. Raises BackupError or OSError.
+
+    `prepare_documents` receives the staged SQLite file, and the path of the one that it will replace.
+    """
     if restore_global and contents.global_state is None:
         raise BackupError("--global: there is no global state to restore")
     with ExitStack() as cleanup:
@@ -49,6 +55,7 @@ def restore(contents: Contents, settings: Settings, *, force: bool, restore_glob
             cleanup.enter_context(sqlite.lock(folder))
             staged.append(_Staging(folder, tuple(sqlite.FILE_NAME + suffix for suffix in ("", "-wal", "-shm")), cleanup, force=force))
             sqlite.restore(contents.documents, staged[-1].path)
+            prepare_documents(staged[-1].path / sqlite.FILE_NAME, folder / sqlite.FILE_NAME)
         if contents.coordinator is not None:
             if settings.coordinator is None or not is_external(settings.coordinator.store):
                 raise BackupError("the backup has an external store: set coordinator.store.endpoints, or leave it out with --only")
@@ -76,8 +83,9 @@ class _Staging:
         replaced = None
         if self._existing:
             replaced = Path(tempfile.mkdtemp(dir=self._folder, prefix=time.strftime("replaced-%Y%m%d-")))
-            for name in reversed(self._existing):
-                (self._folder / name).rename(replaced / name)
+            for name in reversed(self._names):  # reading a SQLite file may have added its side files
+                if (self._folder / name).exists():
+                    (self._folder / name).rename(replaced / name)
         for name in self._names:
             if (self.path / name).exists():
                 (self.path / name).rename(self._folder / name)

@@ -176,7 +176,7 @@ coordinator:
     # restart.
     webhookSecret: ""
     # Serve a KEDA external scaler on Service port 15444. Requires an image built with `--build-arg
-    # EXTRAS=[postgres,ml,qdrant,kafka,rabbitmq,keda]`.
+    # EXTRAS=[postgres,ml,qdrant,kafka,rabbitmq,age,keda]`.
     keda: false
   # Overrides merged into the generated [configuration](../../docs/reference/configuration.md).
   config: {}
@@ -330,6 +330,13 @@ backup:
   restoreFile: ""
   # The entry of `applications` that the Job restores, or `platform` for its SQLite documents. Empty: the coordinator.
   restoreApplication: ""
+  # The age public keys to which the files are encrypted. Backups must then be downloaded over HTTPS.
+  recipients: []
+  # For the restore Job: a Secret whose `identity` key is the age private key.
+  identitySecret: ""
+  # How often the list of erased users is saved beside the backups of the platform's SQLite documents. Empty: only with
+  # each backup.
+  erasuresSchedule: ""
 # Network access to the chart's pods.
 networkPolicy:
   # Create NetworkPolicies.

@@ -70,6 +70,7 @@ USER_SECTIONS = {
         "operations/alerts",
         "operations/troubleshooting",
         "guides/access-control",
+        "operations/privacy",
         "guides/pod-security",
         "operations/*",
         "guides/rollouts",

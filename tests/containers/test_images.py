@@ -15,7 +15,7 @@ for module in pkgutil.walk_packages(agent.__path__, "agent.", onerror=lambda nam
     except ModuleNotFoundError as error:
         print(error.name)
 """
-EXTRAS = {"psycopg", "postgast", "qdrant_client", "httpx", "lightgbm", "grpc", "google", "matplotlib", "confluent_kafka", "pika"}
+EXTRAS = {"psycopg", "postgast", "qdrant_client", "httpx", "lightgbm", "grpc", "google", "matplotlib", "confluent_kafka", "pika", "pyrage"}
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -40,7 +40,7 @@ def test_the_slim_image_refuses_to_store_documents():
 
 
 def test_the_full_image_keeps_its_extras():
-    run(f"{DOCKER_RUN} --entrypoint python {FULL} -c 'import confluent_kafka, lightgbm, pika, postgast, psycopg, qdrant_client'")
+    run(f"{DOCKER_RUN} --entrypoint python {FULL} -c 'import confluent_kafka, lightgbm, pika, postgast, psycopg, pyrage, qdrant_client'")
 
 
 @pytest.mark.parametrize("image", [FULL, SLIM])

@@ -7,11 +7,14 @@ import re
 import sys
 import time
 from collections import Counter
+from collections.abc import Iterator
 from contextlib import AbstractContextManager
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Final
 
+from agent.backup import encryption
 from agent.backup.archive import BackupError, Kind, read_frames
 from agent.cli import coordinator_client
 from agent.cli.admin_client import Admin, AdminError, add_admin
@@ -35,6 +38,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     save.add_argument("--documents", type=Path, metavar="DIR", help="read this `documents.data` directory instead; it may be in use")
     save.add_argument("--keep", type=int, metavar="N", help="with a directory: afterwards, delete all but the newest N backups")
     save.add_argument("--stale", action="store_true", help="save the local replica without asking a quorum")
+    save.add_argument("--recipient", action="append", default=[], metavar="KEY", help="encrypt to this age public key; repeatable")
+    erasures = actions.add_parser("erasures", help="only update the list of erased subjects beside the backups, as `save` does")
+    erasures.add_argument("directory", type=Path, help="the backups' directory")
+    add_admin(erasures)
+    erasures.add_argument("--documents", type=Path, metavar="DIR", help="read this `documents.data` directory instead; it may be in use")
     verify = actions.add_parser("verify", help="check a backup and list its contents; exit 1 if it cannot be restored")
     verify.add_argument("file", type=Path, help="backup file")
     restore = actions.add_parser("restore", help="install a backup for a stopped agent")
@@ -43,11 +51,14 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     restore.add_argument("--force", action="store_true", help="move existing data aside")
     restore.add_argument("--global", dest="restore_global", action="store_true", help="also recreate the global group; in one region only")
     restore.add_argument("--only", action="append", choices=SECTIONS, help="restore only this section; repeatable")
+    restore.add_argument("--erasures", type=Path, metavar="FILE", help="the erasures to repeat (default: erasures.jsonl beside the backup)")
+    for reader in (verify, restore):
+        reader.add_argument("--identity", type=Path, metavar="FILE", help="the age private key of an encrypted backup")
 
 
 def run(args: argparse.Namespace) -> int:
     try:
-        return {"save": _save, "verify": _verify, "restore": _restore}[args.action](args)
+        return {"save": _save, "erasures": _save_erasures, "verify": _verify, "restore": _restore}[args.action](args)
     except (BackupError, AdminError, coordinator_client.CoordinatorError, OSError) as error:
         print(f"pilotfish backup {args.action}: {error}", file=sys.stderr)
         return 1
@@ -87,26 +98,23 @@ def _save(args: argparse.Namespace) -> int:
         path /= f"pilotfish-{datetime.now(UTC):%Y%m%dT%H%M%S.%f}Z.backup"
     elif not path.parent.is_dir() or (path.exists() and not path.is_file()):
         raise BackupError(f"{path}: expected a regular file in an existing directory")
+    recipients = encryption.parse_recipients(args.recipient)
     route = "/backup?stale=true" if args.stale else "/backup"
     download: AbstractContextManager[IO[bytes]]
     if args.documents:
         from agent.backup.local_documents import archive_of
 
-        download = archive_of(args.documents, path.parent)
+        download = archive_of(args.documents, None if recipients else path.parent)
     else:
         download = coordinator_client.client(args).download(f"/v1{route}") if args.coordinator else Admin(args.admin).download(route)
-    progress, omitted = Progress("saving"), []
+    progress = Progress("saving")
+    omitted: list[str] = []
     with atomic_file.replacing(path) as file, download as response:
-
-        def read(size: int) -> bytes:
-            data = response.read(size)
-            file.write(data)
-            return data
-
-        for kind, payload in read_frames(read):
-            progress(kind, len(payload))
-            if kind == Kind.MANIFEST:
-                omitted = json.loads(payload).get("omitted", [])
+        chunks = _verified(response, progress, omitted)
+        if recipients:
+            encryption.encrypt(chunks, file, recipients)
+        else:
+            file.writelines(chunks)
     if args.keep:
         older = sorted((other for other in path.parent.iterdir() if DATED_NAME.fullmatch(other.name) and other != path), reverse=True)
         for expired in older[args.keep - 1 :]:
@@ -115,13 +123,74 @@ def _save(args: argparse.Namespace) -> int:
     print(json.dumps({"file": str(path), "bytes": progress.sizes, "omitted": omitted}) if args.json else f"saved {path}: {sizes}")
     for text in omitted:
         print(f"left out: {text}", file=sys.stderr)
+    if "documents" in progress.sizes and not args.coordinator:
+        try:
+            _extend_erasures(args, path.parent)
+        except AdminError as error:  # version 0.5 has no such route
+            print(f"left out: the list of erasures: {error}", file=sys.stderr)
     return 0
+
+
+def _verified(response: IO[bytes], progress: Progress, omitted: list[str]) -> Iterator[bytes]:
+    """Yield a backup's bytes, and add what it leaves out to `omitted`. Raises BackupError before the end of a damaged one."""
+    received: list[bytes] = []
+
+    def read(size: int) -> bytes:
+        received.append(response.read(size))
+        return received[-1]
+
+    for kind, payload in read_frames(read):
+        progress(kind, len(payload))
+        if kind == Kind.MANIFEST:
+            omitted += json.loads(payload).get("omitted", [])
+        yield from received
+        received.clear()
+    yield from received
+
+
+def _extend_erasures(args: argparse.Namespace, directory: Path) -> int:
+    """Returns the number of subjects that the store has erased."""
+    from agent.backup import erasures
+    from agent.documents.storage.sqlite import FILE_NAME
+
+    if args.documents:
+        found = erasures.read_store(args.documents / FILE_NAME)
+    else:
+        with Admin(args.admin).download("/backup/erasures") as response:
+            found = json.load(response)["erasures"]
+    erasures.extend_list(directory, found)
+    return len(found)
+
+
+def _save_erasures(args: argparse.Namespace) -> int:
+    if not args.directory.is_dir():
+        raise BackupError(f"{args.directory}: expected an existing directory")
+    print(f"erased subjects: {_extend_erasures(args, args.directory):,}")
+    return 0
+
+
+def _schedule_erasures(args: argparse.Namespace, restored: Path, replaced: Path) -> None:
+    """They come from the list, and from the store that the backup replaces."""
+    from agent.backup import erasures
+
+    path = args.erasures or args.file.parent / erasures.FILE_NAME
+    known = {}
+    if args.erasures or path.exists():
+        known = erasures.read_list(path)
+    else:
+        print(f"no list of erasures at {path}", file=sys.stderr)
+    if replaced.exists():
+        try:
+            known = erasures.merged(known, erasures.read_store(replaced))
+        except BackupError as error:  # its damage may be the reason for the restore
+            print(error, file=sys.stderr)
+    print(f"erasures since the backup, which the agent repeats: {erasures.schedule(restored, known):,}")
 
 
 def _verify(args: argparse.Namespace) -> int:
     from agent.backup.contents import unpack
 
-    with unpack(args.file, Progress("verifying")) as contents:
+    with unpack(args.file, Progress("verifying"), args.identity) as contents:
         _describe(contents)
     print(f"{args.file}: valid")
     return 0
@@ -137,15 +206,16 @@ def _restore(args: argparse.Namespace) -> int:
     except ConfigError as error:
         print(error, file=sys.stderr)
         return 2
-    with unpack(args.file, Progress("verifying")) as contents:
+    with unpack(args.file, Progress("verifying"), args.identity) as contents:
         for section in SECTIONS if args.only else ():
             if section not in args.only:
                 setattr(contents, section, None)
             elif getattr(contents, section) is None:
                 raise BackupError(f"the backup has no {section} section")
         _describe(contents)
+        prepare = partial(_schedule_erasures, args)
         print("restoring", file=sys.stderr)
-        for replaced in restore(contents, settings, force=args.force, restore_global=args.restore_global):
+        for replaced in restore(contents, settings, force=args.force, restore_global=args.restore_global, prepare_documents=prepare):
             print(f"the previous data is in {replaced}")
     print(f"restored {args.file}")
     if contents.state is not None:

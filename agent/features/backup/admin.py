@@ -4,13 +4,14 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 from aiohttp import web
 
 from agent.admin.api import AdminApi, RequestError
-from agent.backup.archive import Encoder, Kind, Manifest
+from agent.backup.archive import BackupError, Encoder, Kind, Manifest
 from agent.coordinator.access_control import ANONYMOUS, CALLER
 from agent.coordinator.store.factory import is_external
 from agent.coordinator.store.interfaces import Store, StoreError
@@ -42,12 +43,28 @@ async def may_download(request: web.Request) -> bool:
 class BackupApi(AdminApi):
     _running = False
 
-    async def download(self, request: web.Request) -> web.StreamResponse:
+    async def _require_credentials(self, request: web.Request) -> None:
         if not await may_download(request):
             self.agent.log.warning("backup_refused", peer=request.remote)
             fix = "run `pilotfish backup save` on the agent's host, or add an admin token to access.tokens and set $PILOTFISH_ACCESS_TOKEN"
             raise RequestError(403, f"without credentials, backups need a direct loopback connection: {fix}")
+
+    async def download(self, request: web.Request) -> web.StreamResponse:
+        await self._require_credentials(request)
         return await self.stream(request)
+
+    async def erasures(self, request: web.Request) -> web.Response:
+        await self._require_credentials(request)
+        config = self.agent.settings.documents
+        if config is None or not config.data:
+            raise RequestError(404, "this agent has no embedded documents")
+        from agent.backup.erasures import read_store
+        from agent.documents.storage.sqlite import FILE_NAME
+
+        try:
+            return web.json_response({"erasures": await asyncio.to_thread(read_store, Path(config.data, FILE_NAME))})
+        except BackupError as error:
+            raise RequestError(503, str(error)) from None
 
     async def stream(self, request: web.Request) -> web.StreamResponse:
         if self._running:

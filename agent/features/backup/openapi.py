@@ -1,8 +1,8 @@
-"""The OpenAPI description of `GET /backup`."""
+"""The OpenAPI description of the backup routes."""
 
-from typing import Any, Final
+from typing import Any, Final, TypedDict
 
-from agent.core.schema import operation
+from agent.core.schema import operation, response_schemas
 
 
 def download_operation(error: str) -> dict[str, Any]:
@@ -13,4 +13,13 @@ def download_operation(error: str) -> dict[str, Any]:
     )
 
 
-PATHS: Final = {"/backup": {"get": download_operation("Error")}}
+class ErasureList(TypedDict):
+    erasures: dict[str, float]
+    """The Unix time of each subject's latest erasure."""
+
+
+_ERASURES: Final = operation(
+    "List the erased subjects, to keep beside the backups", {200: "ErasureList", 403: "Error", 404: "Error", 503: "Error"}
+)
+COMPONENTS: Final = response_schemas(ErasureList)
+PATHS: Final = {"/backup": {"get": download_operation("Error")}, "/backup/erasures": {"get": _ERASURES}}

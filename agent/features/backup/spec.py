@@ -7,8 +7,8 @@ SPEC = FeatureSpec(
     enabled=lambda settings: settings.coordinator is not None,  # the admin route works regardless
     factory="agent.features.backup.coordinator:BackupFeature",
     admin="agent.features.backup.admin:BackupApi",
-    routes={"GET /backup": "download"},
+    routes={"GET /backup": "download", "GET /backup/erasures": "erasures"},
     openapi="agent.features.backup.openapi",
     coordinator_parts=("agent.features.backup.coordinator:BackupPart",),
-    commands={"backup": ("agent.cli.commands.backup", "back up state and documents: save, verify, restore")},
+    commands={"backup": ("agent.cli.commands.backup", "back up state and documents: save, erasures, verify, restore")},
 )

@@ -59,3 +59,19 @@ def test_an_application_is_restored_with_its_sidecars_files():
 def test_incomplete_values_are_refused(missing):
     with pytest.raises(helm().HelmError, match=missing):
         rendered({"coordinator": {"enabled": True}, "backup": {**BACKUP, missing: ""}})
+
+
+def test_encrypted_backups_need_https_and_only_the_restore_gets_the_private_key():
+    key = "age1" + "q" * 58
+    private = {"recipients": [key], "identitySecret": "age", "erasuresSchedule": "* * * * *", "restoreFile": "x"}
+    values = {"mtls": {"mode": "strict"}, "platform": {"enabled": True}, "coordinator": {"enabled": True}, "backup": BACKUP | private}
+    with pytest.raises(helm().HelmError, match="would travel unencrypted"):
+        rendered(values)
+    values["coordinator"]["tls"] = {"secretName": "tls"}
+    specs = {item["metadata"]["name"]: item["spec"] for item in rendered(values) if item["kind"] in ("CronJob", "Job")}
+    for name in ("pilotfish-backup", "pilotfish-backup-platform"):
+        assert arguments(specs[name]["jobTemplate"]["spec"]["template"]).recipient == [key]
+    erasures = specs["pilotfish-erasures-platform"]
+    assert (erasures["schedule"], arguments(erasures["jobTemplate"]["spec"]["template"]).action) == ("* * * * *", "erasures")
+    assert str(arguments(specs["pilotfish-restore"]["template"]).identity) == "/etc/pilotfish-age/identity"
+    assert [name for name, spec in specs.items() if "pilotfish-age" in str(spec)] == ["pilotfish-restore"]

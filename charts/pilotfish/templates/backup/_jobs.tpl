@@ -2,6 +2,20 @@
 {{- define "pilotfish.backupPod" -}}
 {{- $mount := dict "name" "backups" "mountPath" "/var/lib/backups" "readOnly" (eq .component "restore") }}
 {{- with .target.name }}{{ $_ := set $mount "subPath" . }}{{ end }}
+{{- $b := .root.Values.backup }}
+{{- $arguments := .arguments }}
+{{- $env := .env }}
+{{- $volumes := deepCopy .volumes }}
+{{- if and $b.recipients (eq (first $arguments) "save") }}
+{{- range $b.recipients }}{{ $arguments = append $arguments (print "--recipient=" .) }}{{ end }}
+{{- /* Plaintext must not touch the backups' volume. */}}
+{{- $_ := set $volumes "/var/lib/plaintext" (dict "name" "plaintext" "emptyDir" dict) }}
+{{- $env = append $env (dict "name" "TMPDIR" "value" "/var/lib/plaintext") }}
+{{- end }}
+{{- if and $b.identitySecret (eq .component "restore") }}
+{{- $arguments = append $arguments "--identity=/etc/pilotfish-age/identity" }}
+{{- $_ := set $volumes "/etc/pilotfish-age" (dict "name" "age" "secret" (dict "secretName" $b.identitySecret "defaultMode" 0440)) }}
+{{- end }}
 {{- $claim := required "backup.existingClaim: expected a PersistentVolumeClaim" .target.existingClaim -}}
 metadata:
   labels:
@@ -20,18 +34,18 @@ spec:
       {{- with .root.Values.image.pullPolicy }}
       imagePullPolicy: {{ . }}
       {{- end }}
-      command: {{- concat (list "pilotfish" "backup") .arguments | toYaml | nindent 8 }}
-      env: {{- toYaml .env | nindent 8 }}
+      command: {{- concat (list "pilotfish" "backup") $arguments | toYaml | nindent 8 }}
+      env: {{- toYaml $env | nindent 8 }}
       resources: {{- toYaml (.resources | default dict) | nindent 8 }}
       securityContext: {{- include "pilotfish.containerSecurity" .root | nindent 8 }}
       volumeMounts:
         - {{ toJson $mount }}
-        {{- range $path, $source := .volumes }}
+        {{- range $path, $source := $volumes }}
         - { name: {{ $source.name }}, mountPath: {{ $path }}{{ if hasPrefix "/etc/" $path }}, readOnly: true{{ end }} }
         {{- end }}
   volumes:
     - { name: backups, persistentVolumeClaim: { claimName: {{ $claim | quote }} } }
-    {{- range .volumes }}
+    {{- range $volumes }}
     - {{ toJson . }}
     {{- end }}
 {{- end }}
@@ -40,6 +54,9 @@ spec:
 {{- define "pilotfish.backupCronJob" -}}
 {{- $b := .root.Values.backup }}
 {{- $t := .target }}
+{{- if and $b.recipients (not (hasPrefix "https://" .address)) }}
+{{- fail (printf "backup.recipients: the backup from %s would travel unencrypted; set coordinator.tls, and give applications https:// addresses" .address) }}
+{{- end }}
 {{- $source := printf "--%s=%s" (empty $t.name | ternary "coordinator" "admin") .address }}
 {{- $arguments := list "save" "/var/lib/backups" (printf "--keep=%d" (coalesce $t.keep $b.keep 48 | int)) $source }}
 {{- $token := dict "name" (required "backup.tokenSecret: expected a Secret with an admin token" $t.tokenSecret) "key" "token" }}
@@ -60,7 +77,7 @@ spec:
 {{- define "pilotfish.saveCronJob" -}}
 {{- $b := .root.Values.backup }}
 {{- $t := .target }}
-{{- $suffix := compact (list "-backup" $t.name) | join "-" -}}
+{{- $suffix := compact (list (.suffix | default "-backup") $t.name) | join "-" -}}
 apiVersion: batch/v1
 kind: CronJob
 metadata:

@@ -11,11 +11,18 @@
 {{- $first := print $name "-data-0" }}
 {{- $beside := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (dict "statefulset.kubernetes.io/pod-name" $first)) }}
 {{- $affinity := dict "podAffinity" (dict "requiredDuringSchedulingIgnoredDuringExecution" (list $beside)) }}
+{{- $job := dict "root" . "scheduling" (dict "affinity" $affinity "tolerations" .Values.platform.tolerations) "env" list
+  "volumes" (dict "/var/lib/pilotfish" (dict "name" "data" "persistentVolumeClaim" (dict "claimName" (print "data-" $first))))
+  "target" (dict "name" "platform" "existingClaim" $b.existingClaim) }}
+{{- $store := "--documents=/var/lib/pilotfish/documents" }}
 ---
-{{ include "pilotfish.saveCronJob" (dict "root" . "target" (dict "name" "platform" "existingClaim" $b.existingClaim)
-  "scheduling" (dict "affinity" $affinity "tolerations" .Values.platform.tolerations) "env" list
-  "arguments" (list "save" "/var/lib/backups" (printf "--keep=%d" ($b.keep | default 48 | int)) "--documents=/var/lib/pilotfish/documents")
-  "volumes" (dict "/var/lib/pilotfish" (dict "name" "data" "persistentVolumeClaim" (dict "claimName" (print "data-" $first))))) }}
+{{ include "pilotfish.saveCronJob" (set $job "arguments" (list "save" "/var/lib/backups" (printf "--keep=%d" ($b.keep | default 48 | int)) $store)) }}
+{{- with $b.erasuresSchedule }}
+{{- $_ := set $job.target "schedule" . }}
+{{- $_ = set $job "suffix" "-erasures" }}
+---
+{{ include "pilotfish.saveCronJob" (set $job "arguments" (list "erasures" "/var/lib/backups" $store)) }}
+{{- end }}
 {{- range $b.applications }}{{ if eq .name "platform" }}{{ fail "backup.applications: the name platform is taken by the platform's documents" }}{{ end }}{{ end }}
 {{- end }}
 {{- if or (not $c.enabled) (eq $c.store.kind "memory") }}

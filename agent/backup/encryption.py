@@ -1,0 +1,90 @@
+"""Encrypts backups to public keys, in the age format. It needs the `age` extra. Functions raise BackupError or OSError."""
+
+import io
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import IO, Any, Final
+
+from agent.backup.archive import BackupError
+
+MAGIC: Final = b"age-encryption.org/"
+
+
+def _pyrage() -> Any:
+    try:
+        import pyrage
+    except ImportError:
+        raise BackupError("encrypted backups need pyrage: install Pilotfish with its `age` extra") from None
+    return pyrage
+
+
+class _ChunkReader:
+    """A file for pyrage to read. It keeps the exception that pyrage would turn into its own."""
+
+    def __init__(self, chunks: Iterator[bytes]) -> None:
+        self.error: BaseException | None = None
+        self._chunks = filter(None, chunks)
+        self._current = io.BytesIO()
+
+    def read(self, size: int) -> bytes:
+        if data := self._current.read(size):
+            return data
+        try:
+            self._current = io.BytesIO(next(self._chunks, b""))
+        except BaseException as error:
+            self.error = error
+        return self._current.read(size)
+
+
+class _CheckedWriter:
+    """A file for pyrage to write. It keeps the first error, so that none is lost in pyrage's last flush."""
+
+    def __init__(self, file: IO[bytes]) -> None:
+        self.error: OSError | None = None
+        self._file = file
+
+    def write(self, data: bytes) -> int:
+        try:
+            self._file.write(data)
+        except OSError as error:
+            self.error = self.error or error
+        return len(data)
+
+    def flush(self) -> None:
+        """The file's owner flushes it."""
+
+
+def parse_recipients(keys: Sequence[str]) -> list[object]:
+    if not keys:
+        return []
+    pyrage = _pyrage()
+    try:
+        return [pyrage.x25519.Recipient.from_str(key) for key in keys]
+    except pyrage.RecipientError:  # the message omits the text, which may be a private key
+        raise BackupError("--recipient: expected a public key from age-keygen, which starts with age1") from None
+
+
+def encrypt(chunks: Iterator[bytes], target: IO[bytes], recipients: list[object]) -> None:
+    reader, writer = _ChunkReader(chunks), _CheckedWriter(target)
+    _pyrage().encrypt_io(reader, writer, recipients)
+    if error := reader.error or writer.error:
+        raise error
+
+
+def is_encrypted(file: io.BufferedReader) -> bool:
+    return file.peek(len(MAGIC)).startswith(MAGIC)
+
+
+def decrypt(source: IO[bytes], target: IO[bytes], identity_file: Path | None) -> None:
+    if identity_file is None:
+        raise BackupError("the backup is encrypted: name the file with its private key in --identity")
+    pyrage = _pyrage()
+    lines = map(str.strip, identity_file.read_text(errors="replace").splitlines())
+    try:
+        identities = [pyrage.x25519.Identity.from_str(line) for line in lines if line and not line.startswith("#")]
+    except pyrage.IdentityError:
+        raise BackupError(f"{identity_file}: expected private keys from age-keygen, which start with AGE-SECRET-KEY-") from None
+    try:
+        pyrage.decrypt_io(source, target, identities)
+    except (pyrage.DecryptError, OSError) as error:
+        raise BackupError(f"cannot decrypt the backup: {error}") from None

@@ -1,0 +1,116 @@
+"""Erased users stay erased after a restore, and encrypted backups reveal nothing."""
+
+import io
+import shutil
+from unittest.mock import Mock
+
+import pyrage
+import pytest
+import yaml
+
+from agent.backup import encryption
+from agent.backup.archive import MAGIC, BackupError
+from agent.cli.main import main
+from tests.harness.access import sdk
+from tests.harness.agent import AgentProcess
+from tests.harness.documents.regions import DocumentRegions
+from tests.harness.wait import BOUND_S, wait_until
+
+PRIVATE = "I have not told anyone"
+
+
+def backup(*arguments):
+    return main(["backup", *map(str, arguments)])
+
+
+def say(sidecar, user, text=PRIVATE):
+    sidecar.persona("mira").add_message(f"{user}/inn", user, text)
+
+
+def said(sidecar, user):
+    return [message.content for message in sidecar.persona("mira").history(f"{user}/inn")]
+
+
+def restore(file, data, *options):
+    config = data.parent / "restore.yaml"
+    config.write_text(yaml.safe_dump({"documents": {"data": str(data)}}))
+    return backup("restore", file, "--config", config, *options)
+
+
+def agent_on(data):
+    return AgentProcess({"api": {"listen": "127.0.0.1:0"}, "documents": {"data": str(data)}})
+
+
+@pytest.mark.parametrize(
+    "known_from", ["a later backup", *(pytest.param(one, marks=pytest.mark.slow) for one in ("the list alone", "the replaced store"))]
+)
+def test_a_restore_repeats_only_the_erasures_that_followed_the_backup(tmp_path, known_from):
+    data, file = tmp_path / "data", tmp_path / "monday.backup"
+    with agent_on(data) as agent, sdk(agent) as sidecar:
+        for user in ("erased", "kept", "returned"):
+            say(sidecar, user)
+        sidecar.persona("mira").add_message("hall", "erased", PRIVATE)
+        assert sidecar.documents.erase("returned", wait_s=BOUND_S).complete
+        say(sidecar, "returned", "I am back")
+        assert backup("save", file, "--admin", agent.addresses["admin"]) == 0
+        sidecar.documents.erase("erased")
+        if known_from == "a later backup":
+            assert backup("save", tmp_path, "--admin", agent.addresses["admin"]) == 0
+        elif known_from == "the list alone":
+            assert backup("erasures", tmp_path, "--documents", data) == 0
+    if known_from != "the replaced store":
+        shutil.rmtree(data)
+    assert restore(file, data, "--force") == 0
+    with agent_on(data) as agent, sdk(agent) as sidecar:
+        assert [said(sidecar, user) for user in ("erased", "kept", "returned")] == [[], [PRIVATE], ["I am back"]]
+        assert sidecar.persona("mira").history("hall") == []
+        assert sidecar.documents.erasure("erased", wait_s=BOUND_S).complete
+
+
+@pytest.mark.slow
+def test_a_restore_spares_what_a_returning_user_wrote_to_a_surviving_replica(tmp_path):
+    file = tmp_path / "monday.backup"
+    with DocumentRegions(tmp_path, "eu", "eu-2", relayed=False) as region:
+        say(region.client("eu-2"), "ann")
+        assert backup("save", file, "--documents", tmp_path / "eu-2") == 0
+        assert region.client("eu").documents.erase("ann", wait_s=BOUND_S).complete
+        say(region.client("eu"), "ann", "I am back")
+        region.agents["eu-2"].stop()
+        assert restore(file, tmp_path / "eu-2", "--force") == 0
+        region.start("eu-2")
+        restored = region.client("eu-2")
+        wait_until(lambda: restored.documents.erasure("ann").written_again, "the erasure to be recognized", interval_s=0.2)
+        assert said(restored, "ann") == ["I am back"]
+
+
+def test_an_encrypted_backup_opens_only_with_a_recipients_key(tmp_path, capsys):
+    data, file, key = tmp_path / "data", tmp_path / "monday.backup", tmp_path / "key.txt"
+    first, second, other = (pyrage.x25519.Identity.generate() for _ in range(3))
+    with agent_on(data) as agent, sdk(agent) as sidecar:
+        say(sidecar, "ann")
+        assert backup("save", file, "--documents", data, "--recipient", first) == 1
+        assert backup("save", file, "--documents", data, "--recipient", first.to_public(), "--recipient", second.to_public()) == 0
+    assert str(first) not in capsys.readouterr().err
+    assert PRIVATE.encode() not in file.read_bytes()
+    assert pyrage.decrypt(file.read_bytes(), [first]).startswith(MAGIC)
+
+    key.write_text(f"{other}\n")
+    assert backup("verify", file) == backup("verify", file, "--identity", key) == 1
+    key.write_text(f"# public key: {second.to_public()}\n{second}\n")
+    assert restore(file, tmp_path / "restored", "--identity", key) == 0
+    with agent_on(tmp_path / "restored") as agent, sdk(agent) as sidecar:
+        assert said(sidecar, "ann") == [PRIVATE]
+    file.write_bytes(file.read_bytes()[:-1])
+    assert backup("verify", file, "--identity", key) == 1
+
+
+def test_encryption_hides_no_failure_of_its_source_or_disk():
+    def truncated():
+        yield b"start"
+        raise BackupError("truncated")
+
+    recipients = [pyrage.x25519.Identity.generate().to_public()]
+    with pytest.raises(BackupError, match="truncated"):
+        encryption.encrypt(truncated(), io.BytesIO(), recipients)
+    with pytest.raises(OSError, match="full"):
+        encryption.encrypt(iter([b"all"]), Mock(write=Mock(side_effect=OSError("full"))), recipients)
