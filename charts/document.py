@@ -100,6 +100,7 @@ def copy_constraints(schema: dict[str, Any]) -> None:
     del tunnel["properties"]["listen"]
     tunnel["properties"]["port"] = {"type": "integer", "minimum": 1024, "maximum": 65535}
     tunnel["required"] = ["port", "region"]
+    schema["properties"]["cells"]["properties"]["members"]["additionalProperties"] = strip_metadata(definitions["CellConfig"])
     shared: dict[str, Any] = {}
     for item in (injector["agentConfig"], coordinator["config"], schema["properties"]["platform"]["properties"]["config"]):
         item.update(known_keys(definitions["Settings"], definitions, shared))

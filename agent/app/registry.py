@@ -18,8 +18,9 @@ FEATURES: Final[tuple[FeatureSpec, ...]] = tuple(
         "objects",
         "documents",
         "chat",
-        "rooms",
         "scenes",
+        "cells",
+        "rooms",
         "completions",
         # Features that add application API routes or attach to Redis tiers go above this line.
         "access",

@@ -41,7 +41,7 @@ _PREFLIGHT: Final = (
     b"Access-Control-Allow-Headers: Authorization, Content-Type, Idempotency-Key, If-Match, If-None-Match, *\r\n"
     b"Access-Control-Max-Age: 7200\r\n"
 )
-_CORS: Final = b"Access-Control-Allow-Origin: %b\r\nAccess-Control-Expose-Headers: ETag, Retry-After\r\nVary: Origin\r\n"
+_CORS: Final = b"Access-Control-Allow-Origin: %b\r\nAccess-Control-Expose-Headers: ETag, Retry-After, Pilotfish-Cell\r\nVary: Origin\r\n"
 
 
 def _refuse_unlisted(kind: str, found: Set[str], listed: Set[str]) -> None:

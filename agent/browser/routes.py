@@ -3,6 +3,7 @@
 from collections.abc import Iterable
 from typing import Any, Final, NamedTuple
 
+from agent.cells import endpoints as cells
 from agent.chat import endpoints as chat
 from agent.chat.completions import endpoints as completions
 from agent.chat.memory_page import endpoints as memory_page
@@ -13,7 +14,16 @@ from agent.rooms import management
 from agent.runtime.api.declaration import Api, BrowserRule, Endpoint, Media, Named
 from agent.scenes import api as scenes
 
-APIS: Final[tuple[Api[Any], ...]] = (documents.API, chat.API, completions.API, memory_page.API, rooms.API, management.API, scenes.API)
+APIS: Final[tuple[Api[Any], ...]] = (
+    documents.API,
+    chat.API,
+    completions.API,
+    memory_page.API,
+    rooms.API,
+    management.API,
+    scenes.API,
+    cells.API,
+)
 """The services that user tokens can reach. It includes those that this agent does not run, whose routes respond with 404."""
 
 

@@ -26,6 +26,7 @@ class MemoriesForgotten(Served):
 
 class Emotions(Served):
     emotions: dict[str, float]
+    cell: NotRequired[str]
 
 
 class Relationships(Served):

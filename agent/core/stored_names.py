@@ -15,6 +15,7 @@ class SubjectPrefix:
     CHAT_OWNER: Final = "\x03"
     EPHEMERAL: Final = "\x04"
     DELETING: Final = "\x05"
+    MOVING: Final = "\x06"
 
 
 FORMER_EPHEMERAL_PREFIX: Final = SubjectPrefix.CHAT_OWNER
@@ -39,6 +40,7 @@ class RequestPrefix:
 
 
 class InternalCollection:
+    CELLS: Final = "_cells"
     ERASURES: Final = "_erasures"
     FENCES: Final = "_fences"
     PERSONA_LAYOUT: Final = "_personas"

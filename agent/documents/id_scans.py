@@ -8,11 +8,13 @@ from agent.documents.storage.database import Row
 _LOWEST: Final = chr(1)
 """Appended to an ID, it gives the next possible one."""
 _NEXT: Final = "SELECT id FROM $documents WHERE {scope} AND collection = ? AND id >= %s ORDER BY id LIMIT 1"
-_SEGMENT: Final = "substr(name, 1, POSITION(name, '/') - 1)"
-_FOLLOWING: Final = f"CASE WHEN POSITION(name, '/') > 0 THEN {_SEGMENT} || '0' ELSE name || ? END"  # "0" follows "/"
+_SLASH: Final = "POSITION(substr(name, SKIPPED + 1), '/')"
+_SEGMENT: Final = f"substr(name, 1, SKIPPED + {_SLASH} - 1)"
+_FOLLOWING: Final = f"CASE WHEN {_SLASH} > 0 THEN {_SEGMENT} || '0' ELSE name || ? END"  # "0" follows "/"
+_HAS_PREFIX: Final = "substr(name, 1, SKIPPED) = ?"
 _SEGMENTS: Final = (
-    f"WITH RECURSIVE firsts (name) AS (SELECT ({_NEXT % '?'}) UNION SELECT ({_NEXT % _FOLLOWING}) FROM firsts WHERE name IS NOT NULL) "
-    f"SELECT id FROM (SELECT {_SEGMENT} AS segment FROM firsts WHERE POSITION(name, '/') > 0) AS segments CROSS JOIN "
+    f"WITH RECURSIVE firsts (name) AS (SELECT ({_NEXT % '?'}) UNION SELECT ({_NEXT % _FOLLOWING}) FROM firsts WHERE {_HAS_PREFIX}) "
+    f"SELECT id FROM (SELECT {_SEGMENT} AS segment FROM firsts WHERE {_HAS_PREFIX} AND {_SLASH} > 0) AS segments CROSS JOIN "
 )
 """A skip scan: it visits each segment's first document, and none of its others."""
 _BELOW: Final = "$documents WHERE {scope} AND collection = ? AND id >= segment || ? AND id < segment || ?"
@@ -44,9 +46,18 @@ def has_stored(source: Source, collection: str, name: str) -> bool:
     return bool(between(source, collection, name, name + _LOWEST))
 
 
-def below_each_segment(source: Source, engine: str, collection: str, first: str, end: str) -> list[str]:
-    """The unspread IDs whose rest, after any first segment, is from `first` and before `end`."""
-    rows = source.query(_BY_ENGINE[engine], collection, FIRST_PUBLIC, collection, _LOWEST, collection, first, end)
+def following(source: Source, collection: str, after: str, limit: int) -> list[str]:
+    """The next IDs in their order."""
+    rows = source.query(
+        "SELECT id FROM $documents WHERE {scope} AND collection = ? AND id > ? ORDER BY id LIMIT ?", collection, after, limit
+    )
+    return [name for (name,) in rows]
+
+
+def below_each_segment(source: Source, engine: str, collection: str, first: str, end: str, *, prefix: str = "") -> list[str]:
+    """The IDs whose rest, after `prefix` and any one segment, is from `first` and before `end`. Without a prefix, only unspread ones."""
+    statement = _BY_ENGINE[engine].replace("SKIPPED", str(len(prefix)))
+    rows = source.query(statement, collection, prefix or FIRST_PUBLIC, collection, _LOWEST, prefix, prefix, collection, first, end)
     return [name for (name,) in rows]
 
 

@@ -30,6 +30,7 @@ from agent.documents.keys import DocumentKey, check_name
 from agent.documents.replica import Replica, Write
 from agent.documents.replication.network import Network
 from agent.documents.replication.partitioned import split_by_size
+from agent.documents.residency import Residency
 from agent.documents.stats import DocumentStats
 from agent.documents.storage.database import Database
 from agent.documents.store import JOINING, Changed, Environment, Need, NotOwnerError
@@ -76,6 +77,11 @@ def _run_edit(key: DocumentKey, edit: Callable[[Replica], Change], replica: Repl
     if replica.database.is_full and key.id:
         scrub_document(replica, key.id)  # the log would keep what was deleted
     return Versioned(None, {change.origin: change.sequence}, replica.log_end != before)
+
+
+def _edit_at_home(residency: Residency, key: DocumentKey, subject: str, edit: Callable[[Replica], Change], replica: Replica) -> Change:
+    residency.check_write(replica, key, subject)
+    return edit(replica)
 
 
 class ChangeEvent(asyncio.Event):
@@ -125,6 +131,8 @@ class DocumentService:
         """Each receives the documents that a commit has changed, or None for any, and the last state in which they had not."""
         self.copies_are_current: Callable[[list[int]], Awaitable[bool]] | None = None
         """Whether an external index has followed the partitions' changes, and so their erasures."""
+        self.residency: Residency | None = None
+        """Set if this cluster is a cell."""
         self.log = log
         self._loop = asyncio.get_running_loop()
         self._verify_deadline = self._loop.time() + VERIFY_ID_S
@@ -314,7 +322,7 @@ class DocumentService:
     def submit_write(self, key: DocumentKey, write: Write, partition: int | None = None) -> "asyncio.Future[Versioned[None]]":
         """One attempt at a write that is no deletion. Call it once this replica's ID is verified."""
         need = Need(key, write.selection, write.request) if key.id else None
-        return self._submit_edit(key, partial(_write_unless_deleting, key, write), need, partition)
+        return self._submit_edit(key, partial(_write_unless_deleting, key, write), need, partition, write.subject)
 
     async def transact(
         self, key: DocumentKey, edit: Callable[[Replica], Change], need: Need | list[Need] | None, partition: int | None = None
@@ -324,8 +332,10 @@ class DocumentService:
         return await self._submit_edit(key, edit, need, partition)
 
     def _submit_edit(
-        self, key: DocumentKey, edit: Callable[[Replica], Change], need: Need | list[Need] | None, partition: int | None
+        self, key: DocumentKey, edit: Callable[[Replica], Change], need: Need | list[Need] | None, partition: int | None, subject: str = ""
     ) -> "asyncio.Future[Versioned[None]]":
+        if self.residency is not None:
+            edit = partial(_edit_at_home, self.residency, key, subject, edit)
         if partition is None:
             partition = key.partition
         return self.on_replica(partition, partial(_run_edit, key, edit), Phase.WRITE, need, fresh=True)
@@ -383,6 +393,13 @@ class DocumentService:
     def replicas(self) -> list[KnownReplica]:
         """The other replicas."""
         return self.state.replicas or []
+
+    def known_replica_ids(self) -> set[str]:
+        """Of this replica, of the others, and of all whose writes it holds."""
+        state = self.state
+        clocks = [clock for by_collection in state.received for clock in by_collection.values()]
+        writers = {origin[:REPLICA_ID_LENGTH] for clock in clocks for origin in clock.seen}
+        return {state.id, *state.replaced, *writers, *(other.progress.replica for other in self.replicas)}
 
     @property
     def regions(self) -> set[str]:

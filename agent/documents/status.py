@@ -140,6 +140,12 @@ class Status:
                 labels.append(known.label())
         return labels
 
+    def unsynced_in_any(self, since: float) -> list[str]:
+        """Like `unsynced`, for all collections that this region may store."""
+        service = self._service
+        behind = {name for known in service.replicas for name in known.behind if service.config.allows(name, service.region)}
+        return sorted({replica for name in {ERASURES, *behind} for replica in self.unsynced(name, since)})
+
     # -- the report
 
     def watch_silent(self) -> None:

@@ -136,12 +136,16 @@ class Events:
     async def of(self, key: DocumentKey, after: dict[str, int], delivered: Set[bytes], *, everything: bool) -> Versioned[list[Event]]:
         """What has changed beyond `after`, without the messages whose digests are in `delivered`. The version is how far that reaches."""
         built = await self._build(key, after, delivered, everything=everything)
-        if not is_vacated(self._service.state, key):
+        if not is_vacated(self._service.state, key) and not await self._is_in_other_cell(key):
             return built
         # Moving a conversation looks like deleting it here, so only messages that have yet to move are sent. Skipping those too would
         # record them as delivered, and their new place would not send them either.
         events = [_only_messages(event) for event in built.value if event.messages]
         return Versioned(events, built.version)
+
+    async def _is_in_other_cell(self, key: DocumentKey) -> bool:
+        residency = self._service.residency
+        return residency is not None and await self._service.on_replica(key.partition, lambda replica: residency.is_away(replica, key))
 
     async def _build(self, key: DocumentKey, after: dict[str, int], delivered: Set[bytes], *, everything: bool) -> Versioned[list[Event]]:
         if self._is_conversation(key):

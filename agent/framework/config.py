@@ -4,6 +4,7 @@ from typing import Literal
 
 from msgspec import Struct
 
+from agent.cells.config import CellsConfig
 from agent.chat.completions.config import CompletionsConfig
 from agent.chat.config import ChatConfig
 from agent.cluster.config import ClusterConfig
@@ -98,6 +99,8 @@ class Settings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Retention and recall for personas. Personas need only `documents`."""
     completions: CompletionsConfig | None = None
     """Personas as OpenAI-compatible models. Absent: disabled."""
+    cells: CellsConfig | None = None
+    """Absent: this cluster stores all users."""
     network: NetworkConfig | None = None
     """Absent: traffic to other regions takes the direct path, unshaped."""
     rooms: RoomsConfig | None = None

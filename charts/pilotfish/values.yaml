@@ -308,6 +308,24 @@ gateway:
   priorityClassName: ""
   # Additional pod annotations.
   podAnnotations: {}
+# Makes the platform one of several [cells](../../docs/operations/cells.md), which each store their own users.
+cells:
+  # This release's cell. Empty: no cells.
+  name: ""
+  # The first cell. It cannot be changed.
+  directory: ""
+  # A Secret with `keyring.json`, a JSON list of base64 keys that is the same in every cell. Only data pods mount it.
+  keysSecret: ""
+  # All cells by name, such as `{eu: {region: eu-west, addresses: ["eu.example.com:7952"]}}`.
+  members: {}
+  # The `…-cell` Service, which other cells connect to on port 7952.
+  service:
+    # Service type.
+    type: "LoadBalancer"
+    # Service annotations, for example to request an internal load balancer.
+    annotations: {}
+    # CIDRs that may connect. Empty allows all.
+    loadBalancerSourceRanges: []
 # Scheduled [backups](../../docs/operations/backup.md) of the coordinator, and of applications' state and documents.
 backup:
   # Create the CronJobs.

@@ -29,6 +29,7 @@ USER_SECTIONS = {
         "guides/search-by-meaning",
         "guides/frameworks",
         "guides/browser-access",
+        "guides/cells",
     ),
     "State": (
         "concepts/choosing-state",
@@ -64,6 +65,7 @@ USER_SECTIONS = {
     "Operations": (
         "operations/agent",
         "operations/sizing",
+        "operations/cells",
         "operations/backup",
         "operations/upgrading",
         "operations/monitoring",

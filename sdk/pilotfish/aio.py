@@ -97,6 +97,11 @@ class AsyncSidecar:
         page = await (session or self.documents).request("GET", f"/v1/users/{segment(user)}/messages", options, collection=COLLECTION)
         return list(map(MessageMatch.of, page["matches"]))
 
+    async def place_user(self, user: str, *, region: str = "", cell: str = "") -> str:
+        """Give a new user a cell in this region, or this cell, and return its name. Raises Conflict if the user already has another."""
+        placed = await self.documents.request("PUT", f"/v1/users/{segment(user)}/cell", {}, {"region": region, "cell": cell})
+        return str(placed["cell"])
+
     async def user_token(
         self,
         user: str,

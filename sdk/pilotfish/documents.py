@@ -152,6 +152,8 @@ class Documents:
             raise error
         if response.get("writes_lost"):
             _log.warning("writes that this session had seen in collection %s were lost in a failover or restore", collection)
+        if cells := response.get("unreachable_cells"):
+            _log.warning("the result lacks the group chats in cell %s", ", ".join(cells))
         if token := response.get("session"):
             # The new token implies the one that was sent, so entries that it omits can go.
             self.resume(token)

@@ -92,6 +92,10 @@ class Sidecar(SidecarBase):
             )
         )
 
+    def place_user(self, user: str, *, region: str = "", cell: str = "") -> str:
+        """Give a new user a cell in this region, or this cell, and return its name. Raises Conflict if the user already has another."""
+        return self._portal.run(self.asynchronous.place_user(user, region=region, cell=cell))
+
     def user_token(
         self,
         user: str,

@@ -204,7 +204,7 @@ class AgentProcess:
         self._directory.cleanup()
         if kind is None:
             crashes = [line for line in self.stderr if "Traceback" in line or "Exception ignored" in line]
-            assert not crashes, self.stderr[-40:]
+            assert not crashes, "".join(self.stderr[max(self.stderr.index(crashes[0]) - 3, 0) :][:40])
 
 
 def _place(address: str) -> tuple[str, int]:

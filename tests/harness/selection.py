@@ -16,6 +16,7 @@ SCENARIOS = {
     "chat": "contract/test_conversations.py",
     "completions": "integration/completions/test_completions.py",
     "chat lifecycle": "integration/chat_lifecycle/test_chat_lifecycle.py",
+    "cells": "integration/cells/test_routing.py",
     "user tokens": "integration/browser/test_user_tokens.py",
     "tracing": "integration/telemetry/test_tracing.py",
     "tcp": "integration/proxy/test_tcp.py",

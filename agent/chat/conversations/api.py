@@ -59,9 +59,11 @@ def _place(replica: Replica, key: DocumentKey, parameter: str, name: str) -> Ent
     place = conversation.at_position(name)
     if place is None:
         raise EditError("conflict", f"{parameter}: message {name} is not in this conversation; its position still works after a deletion")
+    origin, _, _ = place.id
+    if origin not in replica.clock(key.collection).seen:  # a move has given the message another origin, but has kept its stamp
+        return history.just_before(place.stamp if parameter == "before" else min(place.stamp + 1, history.END.stamp))
     if parameter == "before":
         return place
-    origin, _, _ = place.id
     return replace(place, id=(origin, _LAST_SEQUENCE, 0))  # sorts after the message
 
 

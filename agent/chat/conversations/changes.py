@@ -75,7 +75,7 @@ class Touched(NamedTuple):
     """Whether another branch was selected."""
 
 
-def _touched(reader: Reader, key: DocumentKey, after: dict[str, int], seen: dict[str, int]) -> Touched | None:
+def touched_between(reader: Reader, key: DocumentKey, after: dict[str, int], seen: dict[str, int]) -> Touched | None:
     """What the changes between two clocks did to the conversation. None if the change log cannot tell, or there are too many."""
     changes = changes_between(reader, key, after, seen, TOUCHED_MAX)
     if changes is None:
@@ -143,7 +143,7 @@ class ConversationChanges:
             return None
         if descends(after, version):
             return Versioned(Delta(merge(after, seen)), version)
-        (touched,) = await self._scanner.run([partition], partial(_touched, key=key, after=after, seen=seen))
+        (touched,) = await self._scanner.run([partition], partial(touched_between, key=key, after=after, seen=seen))
         if touched is None or (touched.has_switched and announced):
             return None
         view = partial(_delta, seen=merge(after, seen), messages=touched.messages, has_other=touched.has_other, announced=announced)

@@ -70,7 +70,7 @@ class MemoryWrite(Struct, frozen=True, array_like=True):
     vector: bytes = b""
 
 
-_FIND: Final = Operation("memories.find", Search, list[Place])
+FIND: Final = Operation("memories.find", Search, list[Place])
 _WRITE: Final = Operation("memories.write", MemoryWrite, dict[str, int])
 
 
@@ -111,7 +111,7 @@ class Memories:
         self._scanner = scanner
         self._config = requests.config
         self._retaining: WeakValueDictionary[tuple[str, str], asyncio.Lock] = WeakValueDictionary()
-        self._forwarder.handle(_FIND, self._find_here)
+        self._forwarder.handle(FIND, self._find_here)
         self._forwarder.handle(_WRITE, self._write_here)
 
     def key(self, public_key: DocumentKey, user: str | None) -> DocumentKey:
@@ -170,7 +170,7 @@ class Memories:
     async def _find(self, persona: str, memory_id: str, partitions: Iterable[int] | None, deadline: float) -> list[Place]:
         if self._layout.is_spread:
             await self._layout.settle(persona, [own_key(persona, memory_id).id], deadline)
-        parts = await self._layout.gather(persona, partitions, _FIND, lambda share: Search(persona, memory_id, share), deadline)
+        parts = await self._layout.gather(persona, partitions, FIND, lambda share: Search(persona, memory_id, share), deadline)
         return [place for part in parts for place in part]
 
     # -- this agent's partitions

@@ -174,6 +174,9 @@ class PersonaLayout(Layout):
         own = partition_of(persona)
         if not self.is_spread:
             return [await self._forwarder.call(own, operation, query([own]), deadline)]
+        residency = self._service.residency
+        if partitions is None and residency is not None and residency.spans_cells(operation.name):
+            return await residency.gather(operation, query, deadline)
         remaining = set(range(PARTITIONS) if partitions is None else partitions)
         results = []
         if not await self.settle(persona, [], deadline):

@@ -342,6 +342,15 @@ _DOCUMENTS: Final = (
         ("`pilotfish documents status` names the replica.", "If it is gone for good, run `pilotfish documents retire ID`."),
     ),
     Alert(
+        "PilotfishCellWithoutRoom",
+        "max by (cell) (pilotfish_cell_capacity) > 0 unless max by (cell) (pilotfish_cell_users / pilotfish_cell_capacity) < 0.9",
+        "{10m}",
+        "ticket",
+        "Cell {{ $labels.cell }} is nearly full, or does not respond",
+        "New users go to other cells, perhaps in another region. If all are full, the nearest one takes them anyway.",
+        ("`pilotfish cells status` shows each cell's headroom.", "Add a cell, or move users with `pilotfish cells move`."),
+    ),
+    Alert(
         "PilotfishDocumentsLagging",
         "histogram_quantile(0.99, sum by (instance, le) (rate(pilotfish_documents_replication_lag_seconds_bucket[{5m}]))) > 1",
         "{10m}",

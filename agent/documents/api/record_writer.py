@@ -62,6 +62,8 @@ def _guard_in_one_step(guard: Callable[[Replica], None], replica: Replica) -> No
 class _Started(NamedTuple):
     planned: PlannedWrite
     commit: "asyncio.Future[Versioned[None]]"
+    foreign: dict[str, int]
+    """The session's writes in other cells."""
 
 
 class RecordWriter:
@@ -93,7 +95,7 @@ class RecordWriter:
             if one is None:
                 continue
             try:
-                answers[index] = self._answer(one.planned, await one.commit)
+                answers[index] = self._answer(one, await one.commit)
             except (ApiError, NotOwnerError) as error:
                 is_refused = isinstance(error, ApiError) and error.applied == NO
                 answers[index] = Declined.NOT_APPLIED if is_refused else Declined.MAY_HAVE_RUN
@@ -111,25 +113,33 @@ class RecordWriter:
             route = self._routes[record.handler]
             call = _call_of(record, route)
             planned = route.plan(call)
-            if planned is None or not self._meets_level(planned.key.collection, record.session):
+            if planned is None:
+                return None
+            session = decode_token(planned.key.collection, record.session.decode())
+            residency = self._service.residency
+            foreign = {} if residency is None else residency.foreign_part(session)
+            if not self._meets_level(planned.key.collection, session, foreign):
                 return None
             write = self._requests.prepare(call, planned.key, planned.write())
+            if residency is not None:
+                write = write.guarded_by(partial(residency.check_write, key=planned.key, is_routed=False))
             if write.guard is not None:
                 write = write._replace(guard=partial(_guard_in_one_step, write.guard))
-            return _Started(planned, self._service.submit_write(planned.key, write))
+            return _Started(planned, self._service.submit_write(planned.key, write), foreign)
         except Exception:  # the general route meets the same fault, and reports it to this request alone
             return None
 
-    def _meets_level(self, collection: str, session: bytes) -> bool:
-        """Whether the collection is causal, and this replica has what the session has seen. Raises ValueError."""
+    def _meets_level(self, collection: str, session: dict[str, int], foreign: dict[str, int]) -> bool:
+        """Whether the collection is causal, and this replica has what the session has seen."""
         service = self._service
         if service.config.policy(collection).consistency != "causal":
             return False
-        return not session or not service.unapplied(collection, decode_token(collection, session.decode()))
+        return not session or service.unapplied(collection, session).keys() <= foreign.keys()
 
-    def _answer(self, planned: PlannedWrite, written: Versioned[None]) -> Answer:
+    def _answer(self, started: _Started, written: Versioned[None]) -> Answer:
+        planned = started.planned
         if not written.is_new:
             return Declined.MAY_HAVE_RUN  # a repeated request's version does not imply its session
         self._service.stats.requests["causal", "met"] += 1
-        session = encode_token(planned.key.collection, written.version)
+        session = encode_token(planned.key.collection, written.version | started.foreign)
         return wire.to_json({**planned.response, "consistency": "causal", "degraded": False, "session": session})

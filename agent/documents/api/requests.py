@@ -183,7 +183,10 @@ class Requests:
         )
 
     async def scatter(self, operation: Operation[Q, T], query: Callable[[list[int]], Q], deadline: float) -> list[T]:
-        """Run the operation for every partition."""
+        """Run the operation for every partition, and in every cell if its result spans them."""
+        residency = self.service.residency
+        if residency is not None and residency.spans_cells(operation.name):
+            return await residency.gather(operation, query, deadline)
         while True:
             partitions = self.service.partitions
             parts = await self.forwarder.scatter(partitions, operation, query, deadline)

@@ -15,6 +15,7 @@ class Served(TypedDict):
     degraded: bool
     session: str
     writes_lost: NotRequired[bool]
+    unreachable_cells: NotRequired[list[str]]
 
 
 class Page(TypedDict):

@@ -60,6 +60,8 @@ class Reply(Struct, frozen=True, array_like=True):
     etag: str = ""
     personas_are_spread: bool = False
     """Tells a client where to send its next requests about personas."""
+    cell: str = ""
+    """The cell that has served the request, if it is another one."""
 
 
 class ForwardedRequest(Struct, frozen=True, array_like=True):
@@ -72,6 +74,12 @@ class ForwardedRequest(Struct, frozen=True, array_like=True):
     timeout_s: float
     conditions: Conditions = Conditions()
     fails_fast: bool = False
+
+    @classmethod
+    def of(cls, endpoint: DocumentEndpoint, call: Call) -> "ForwardedRequest":
+        plan = call.plan
+        key = plan.sender.idempotency
+        return cls(endpoint.handler, None, plan.name, plan.parameters, key, call.body, plan.timeout_s, conditions_of(call), plan.fails_fast)
 
 
 _REQUEST: Final = Operation("request", ForwardedRequest, Reply)
@@ -93,6 +101,8 @@ class Routes:
         self._server = server
         self._requests = requests
         self._heard_of_spreading = False
+        self.handle_in_cell: Callable[[DocumentEndpoint, Call], Awaitable[Reply]] = self.run_handler
+        """Cells replace it by a function that first takes the request to its cell."""
         self.external = ExternalStores(forwarder, service)
         watchers = {handler: kind for extension in extensions for handler, kind in extension.watchers.items()}
         self.watches = Watches(streams, watchers)
@@ -177,6 +187,8 @@ class Routes:
         reply = await self._reply_to(endpoint, call)
         if reply is None:
             return  # a live watch that waits for a change
+        if reply.cell:
+            fields += b"Pilotfish-Cell: %b\r\n" % reply.cell.encode()
         if reply.etag:
             fields += b"ETag: %b\r\n" % reply.etag.encode()
         unmet = conditions.unmet(reply.etag) if endpoint.method == "GET" else ""
@@ -247,7 +259,8 @@ class Routes:
         deadline = self._loop.time() + plan.timeout_s
         key = plan.sender.idempotency
         partition: int | None = None
-        is_copy = not key and endpoint.method != "GET" and forwarder.may_forward
+        has_cells = self._service is not None and self._service.residency is not None
+        is_copy = not key and endpoint.method != "GET" and (forwarder.may_forward or has_cells)
         if is_copy:
             key = secrets.token_urlsafe(12)  # a change of owner may repeat the request
 
@@ -294,7 +307,7 @@ class Routes:
             await self._service.wait_joined(self._loop.time() + call.plan.timeout_s)
         if self._spreading_extension(endpoint, call) is not None:
             return await self._handle_spreadable(endpoint, call)
-        return await self._run_handler(endpoint, call)
+        return await self.handle_in_cell(endpoint, call)
 
     async def _handle_spreadable(self, endpoint: DocumentEndpoint, call: Call) -> Reply:
         """The sender may not know the layout, and a read that overlaps the start of spreading may have looked in the wrong place."""
@@ -307,7 +320,7 @@ class Routes:
             await self._requests.service.refresh()  # the sender may know more than this agent
             return await self._dispatch(endpoint, call)
         try:
-            reply = await self._run_handler(endpoint, call)
+            reply = await self.handle_in_cell(endpoint, call)
         except ApiError as error:
             if was_spread == layout.is_spread or not (endpoint.is_read or error.applied == NO):
                 raise
@@ -316,6 +329,19 @@ class Routes:
             raise NotOwnerError
         return reply
 
-    async def _run_handler(self, endpoint: DocumentEndpoint, call: Call) -> Reply:
+    async def run_request(self, request: ForwardedRequest) -> Reply:
+        """Handle a request here, once it has been taken to its cell."""
+        assert self._requests is not None
+        if request.handler not in self._handlers:
+            raise ApiError(501, "not_implemented", "the user's cell does not support this request; upgrade it", NO)
+        endpoint, _ = self._routes[request.handler]
+        call = self._rebuild(request)
+        if not self._requests.service.has_joined:
+            await self._requests.service.wait_joined(self._requests.deadline(call))
+        if not self._is_spread and self._spreading_extension(endpoint, call) is not None:
+            await self._requests.layout.spread_if_unused()
+        return await self.run_handler(endpoint, call)
+
+    async def run_handler(self, endpoint: DocumentEndpoint, call: Call) -> Reply:
         response = await self._handlers[endpoint.handler](call)
         return Reply(wire.to_json(response), str(response.get("etag", "")), self._is_spread)

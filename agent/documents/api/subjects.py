@@ -24,6 +24,7 @@ from agent.documents.forwarding.forwarder import Operation
 from agent.documents.keys import check_name
 from agent.documents.replica import ERASURES, Replica
 from agent.documents.replication.replicator import HEARTBEAT_S
+from agent.documents.residency import CELL_UNAVAILABLE
 from agent.documents.scanner import Reader, Scanner
 from agent.documents.store import NotOwnerError
 from agent.documents.subjects.erased_users import serve_erasures
@@ -48,6 +49,8 @@ class SubjectQuery(Struct, frozen=True, array_like=True):
     """An export's cursor, or an erasure's idempotency key."""
     since: float | None = None
     """Skip the partitions that have had a request since this time. The key of a resumed erasure may have expired."""
+    time: float | None = None
+    """The erasure's time in all cells."""
 
 
 class WrittenQuery(Struct, frozen=True, array_like=True):
@@ -84,6 +87,14 @@ def _has_entry_since(reader: Reader, collection: str, subject: str, stamp: int) 
     if not reader.is_partitioned:
         return bool(reader.query(f"{select} LIMIT 1", subject, collection))
     return bool(reader.query(f"{select} AND stamp >= ? LIMIT 1", subject, collection, stamp))
+
+
+def _has_request(replica: Replica, query: SubjectQuery) -> bool:
+    """Whether an earlier attempt, or a move between cells, has brought the erasure to this partition."""
+    if query.since is None and query.time is None:
+        return False
+    requested_at = erasure.erasure_state(replica, query.subject).requested_at
+    return requested_at == query.time or (query.since is not None and requested_at >= query.since)
 
 
 class SubjectApi:
@@ -126,12 +137,7 @@ class SubjectApi:
         since = self._service.now()
         config = service.config
         restricted = {name: policy.regions for name, policy in config.collections.items() if not config.allows(name, service.region)}
-
-        def unsynced() -> list[str]:
-            behind = {name for known in service.replicas for name in known.behind}
-            collections = {ERASURES, *behind} - restricted.keys()
-            return sorted({replica for name in collections for replica in self._status.unsynced(name, since)})
-
+        unsynced = partial(self._status.unsynced_in_any, since)
         deadline = self._requests.loop.time() + wait_time(call, call.plan.timeout_s / 2)
         await service.wait_for(lambda: not unsynced(), deadline)
         pending = unsynced()
@@ -144,6 +150,7 @@ class SubjectApi:
             documents = [document for document in documents if _place(document) <= end]
         if documents:
             cursor = "/".join(_place(documents[-1]))
+        documents = [document for document in documents if document.value is not None]  # a moving user's second copy
         for extension in self._extensions:
             documents = await asyncio.to_thread(extension.arrange_export, documents)
         return {
@@ -189,11 +196,17 @@ class SubjectApi:
         if repeat_after_s := call.plan.seconds("repeat_after", 0.0, REPEAT_AFTER_MAX_S):
             accepted.append(Intent(subject, f"{intent.request} again", intent.due_at + repeat_after_s))
         await self._worker.submit(lambda: intents.record(self._engine.store, accepted), Phase.WRITE)
-        await self._distribute(intent, self._requests.deadline(call))
+        try:
+            await self._distribute(intent, self._requests.deadline(call))
+        except ApiError as error:
+            if error.code != CELL_UNAVAILABLE:  # the response names such a cell as pending, and the leader tries again
+                raise
         return await self.erasure_status(call, removal_deadline)
 
     async def _distribute(self, intent: Intent, deadline: float, since: float | None = None) -> None:
         def query_for(share: list[int]) -> SubjectQuery:
+            if self._service.residency is not None:
+                return SubjectQuery(share, intent.subject, intent.request, since, intent.due_at)
             return SubjectQuery(share, intent.subject, intent.request, since)
 
         await self._requests.scatter(_ERASE, query_for, deadline)
@@ -218,8 +231,8 @@ class SubjectApi:
 
         def request(replicas: list[Replica]) -> None:
             for replica in replicas:
-                if query.since is None or erasure.erasure_state(replica, query.subject).requested_at < query.since:
-                    erasure.request_erasure(replica, query.subject, others, query.argument)
+                if not _has_request(replica, query):
+                    erasure.request_erasure(replica, query.subject, others, query.argument, query.time)
 
         await self._in_steps(query, request, Phase.WRITE)
         return True

@@ -19,8 +19,10 @@ from agent.core.replication.partitions import PARTITIONS, partition_of
 from agent.documents.api.requests import path_name, wait_time
 from agent.documents.changes.streams import ChangeStreams, OwnerTooOldError
 from agent.documents.changes.subscriptions import Notice, Topic
+from agent.documents.residency import AT_HOME_PARAMETER, HELD_WATCH
 from agent.runtime.api import wire
 from agent.runtime.api.call import BufferedCall, Call
+from agent.runtime.api.errors import ApiError
 from agent.runtime.api.live import LiveWatch, Position, watch_of
 from agent.runtime.api.plan import CallPlan
 
@@ -240,12 +242,18 @@ class Watches:
         interests = self._interests_of(handler, call) if wait_time(call) else ()
         if not interests:
             return await read(call)
+        end = self._loop.time() + wait_time(call)
         try:
             if (live := watch_of(call)) is not None:
                 return await self._serve_live(handler, call, read, live, interests)
             return await self._serve_poll(handler, call, read, interests)
         except OwnerTooOldError:
             return await read(call)  # the owner waits
+        except ApiError as error:
+            if error.code != HELD_WATCH:
+                raise
+        wait = b"%.3fs" % max(end - self._loop.time(), 0.0)
+        return await read(_call_with(call.plan, {**call.plan.parameters, "wait": wait}))
 
     async def _serve_live(
         self, handler: str, call: Call, read: Callable[[Call], Awaitable[ReplyT]], live: LiveWatch, interests: tuple[Interest, ...]
@@ -292,6 +300,7 @@ class Watches:
         async with self._reads[watcher.interests[0].partition]:
             parameters = {name: value for name, value in plan.parameters.items() if name != "wait"}
             parameters["after"] = watcher.begin_read(after).encode()
+            parameters[AT_HOME_PARAMETER] = b""
             reply = await read(_call_with(plan, parameters))
         page = _decode_page(reply.body)
         watcher.end_read(plan, page)

@@ -30,15 +30,17 @@ class Broadcasts:
     ) -> None:
         self._forwarder = forwarder
         self._service = service
-        self._subscriptions = subscriptions
+        self.subscriptions = subscriptions
         self._network = network
         self._loop = asyncio.get_running_loop()
         self._subscribers: Subscribers[Callable[[bytes], None]] = Subscribers()
         self._pollers: dict[DocumentKey, dict[str, asyncio.TimerHandle]] = {}
         """At the owner, the agents that have polled recently."""
         self._recent: OrderedDict[int, None] = OrderedDict()
+        self.on_passed: Callable[[Broadcast, str], None] | None = None
+        """Gets each new broadcast and its source, for other cells."""
         if network is not None:
-            network.on_broadcast = self._on_broadcast
+            network.on_broadcast = self.receive
 
     def send(self, collection: str, name: str, payload: bytes) -> None:
         """Pass a message to the document's subscribers on other agents. Raises ApiError."""
@@ -61,7 +63,7 @@ class Broadcasts:
         if not self._pollers[key]:
             del self._pollers[key]
 
-    def _on_broadcast(self, peer: str, broadcast: Broadcast) -> None:
+    def receive(self, peer: str, broadcast: Broadcast) -> None:
         if broadcast.id not in self._recent:
             self._pass_on(broadcast, peer)
             for callback in self._subscribers.of(DocumentKey(broadcast.collection, broadcast.topic)):
@@ -71,18 +73,22 @@ class Broadcasts:
         network = self._network
         service = self._service
         partition = partition_of(broadcast.topic)
-        if network is None:
+        if network is None and self.on_passed is None:
             return
         self._recent[broadcast.id] = None
         if len(self._recent) > RECENT_BROADCASTS:
             self._recent.popitem(last=False)
+        if self.on_passed is not None:
+            self.on_passed(broadcast, source)
+        if network is None:
+            return
         if service is None or not service.serves(partition):
             peers = set() if source else {self._forwarder.owners.names[partition]}
         elif service.state.has_single_log:
             peers = network.connected
         else:
-            assert self._subscriptions is not None
+            assert self.subscriptions is not None
             key = DocumentKey(broadcast.collection, broadcast.topic)
-            peers = {*self._pollers.get(key, ()), *self._subscriptions.peers_watching(key)}
+            peers = {*self._pollers.get(key, ()), *self.subscriptions.peers_watching(key)}
             peers.update(link.names[partition] for link in service.state.links.values())
         network.broadcast(peers - {source}, broadcast)

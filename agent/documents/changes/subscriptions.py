@@ -125,6 +125,12 @@ class Subscriptions:
 
     # -- pushing
 
+    def report_matching(self, partition: int, text: str) -> None:
+        """Make the watchers of the partition's topics whose names contain the text read again."""
+        for subscriber in list(self._subscribers.values()):
+            if subscriber.partition == partition:
+                self._report(subscriber, {topic for topic in subscriber.topics if text in topic.name})
+
     def _on_changes(self, changed: Changed | None, before: State) -> None:
         if changed is None:
             for subscriber in self._subscribers.values():

@@ -23,7 +23,7 @@ from agent.documents.consistency.fences import REVOKED, FenceGuard, Fences
 from agent.documents.consistency.registers import LastingOutage, LevelUnavailable, Registers, Takeover, within
 from agent.documents.forwarding.forwarder import Forwarder
 from agent.documents.keys import DocumentKey, public
-from agent.documents.replica import Replica, Write
+from agent.documents.replica import FENCES, Replica, Write
 from agent.documents.service import DocumentService, Versioned
 from agent.documents.status import Status
 from agent.runtime.api.errors import NO, UNKNOWN, ApiError
@@ -117,6 +117,21 @@ class Consistency:
         single = SingleWrite(lambda guard: self._service.write(key, write.guarded_by(guard)))
         return await self._serve(key, required, single.run, lambda: single.applied, single.run)
 
+    async def exchange(self, partition: int, deadline: float) -> None:
+        """Wait until every replica has the partition's log so far, and this one what they wrote before. Raises LevelUnavailable."""
+        service = self._service
+        if not await service.wait_for(lambda: not self._status.undiscovered(FENCES), deadline):
+            raise LevelUnavailable(f"waiting for {', '.join(self._status.undiscovered(FENCES))}")
+        if not service.replicas:
+            return
+        try:
+            await self._fences.fence(partition, FENCES, deadline)
+        except LevelUnavailable:
+            raise LevelUnavailable("waiting for a replica (see `pilotfish documents status`)") from None
+        since = service.now()
+        if not await service.wait_for(lambda: not self._status.unsynced_in_any(since), deadline):
+            raise LevelUnavailable(f"not in sync with {', '.join(self._status.unsynced_in_any(since))}")
+
     async def _serve(
         self,
         key: DocumentKey,
@@ -130,6 +145,11 @@ class Consistency:
         At level strong, `exclusive` runs under a claim in place of `run`.
         """
         requests = self._service.stats.requests
+        foreign: dict[str, int] = {}
+        if (residency := self._service.residency) is not None and required.session:
+            await residency.classify(required.session, required.deadline)
+            foreign = residency.foreign_part(required.session)
+            required = required._replace(session=dict(required.session.items() - foreign.items()))
         session_entries = len(required.session)
         reason = ""
         details: dict[str, bool] = {}
@@ -165,7 +185,7 @@ class Consistency:
             writes_lost = len(required.session) < session_entries
             if not version:
                 version = NOTHING if writes_lost else {}
-            return ReadResult(result.value, level, encode_token(key.collection, version), writes_lost)
+            return ReadResult(result.value, level, encode_token(key.collection, version | foreign), writes_lost)
         requests[required.level, "unavailable"] += 1
         raise ApiError(503, "consistency_unavailable", reason, applied(), **details)
 
@@ -296,10 +316,7 @@ class Consistency:
         state = service.state
         missing = unapplied(state.received, collection, version)
         if missing and service.network is not None and state.id == state.lineage:
-            clocks = [clock for by_collection in state.received for clock in by_collection.values()]
-            origins = {origin for clock in clocks for origin in clock.seen}
-            known = {state.id, *state.replaced, *(origin[:REPLICA_ID_LENGTH] for origin in origins)}
-            known.update(other.progress.replica for other in service.replicas)
+            known = service.known_replica_ids()
             missing = {origin: sequence for origin, sequence in missing.items() if origin[:REPLICA_ID_LENGTH] in known}
         for origin in missing:
             del version[origin]

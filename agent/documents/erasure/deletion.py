@@ -49,7 +49,7 @@ def _begin(replica: Replica, key: DocumentKey, write: Write) -> Change:
     document = replica.load(key)
     if not needs_steps(replica, document) and not document.is_being_deleted:
         return replica.write(key, write)
-    count = _load_oldest(replica, key)
+    count = load_oldest(replica, key)
 
     def begin(editor: Editor) -> None:
         editor.expire_at(None)
@@ -78,7 +78,7 @@ def drop_derived(replica: Replica, key: DocumentKey) -> bool:
 def _continue(replica: Replica, key: DocumentKey) -> None:
     if drop_derived(replica, key):
         return
-    count = _load_oldest(replica, key)
+    count = load_oldest(replica, key)
     document = replica.load(key)
     marker = max(document.markers(MarkerPath.DELETING), key=Entry.order)
     events = _events_before(document, marker.stamp, count) if needs_steps(replica, document) else []
@@ -94,7 +94,7 @@ def _finish(editor: Editor, marker: Entry) -> None:
     editor.copy(replace(marker, path=(), since=marker.stamp, subject=""))
 
 
-def _load_oldest(replica: Replica, key: DocumentKey) -> int:
+def load_oldest(replica: Replica, key: DocumentKey) -> int:
     """Load one step's events of the longest log. Returns how many that is."""
     document = replica.load(key)
     count = events_per_step(document)

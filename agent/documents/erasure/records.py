@@ -54,9 +54,26 @@ def erasure_state(replica: Replica, subject: str, others: Sequence[KnownReplica]
     return ErasureState(requested_at, physical_ms(done_stamp) / 1000, waiting_for)
 
 
-def request_erasure(replica: Replica, subject: str, others: list[KnownReplica], idempotency_key: str = "") -> None:
+def request_erasure(
+    replica: Replica, subject: str, others: list[KnownReplica], idempotency_key: str = "", time: float | None = None
+) -> None:
+    """Cells pass one `time` to all partitions, by which a move recognizes the same erasure."""
     store = replica.store
-    request = ErasureRequest(store.environment.wall_time(), [store.lineage, *(known.progress.lineage for known in others)])
+    if time is None:
+        time = store.environment.wall_time()
+    else:
+        time = max(time, erasure_state(replica, subject).requested_at)
+    lineages = [store.lineage, *(known.progress.lineage for known in others)]
+    _store_request(replica, subject, ErasureRequest(time, lineages), idempotency_key)
+
+
+def repeat_erasure(replica: Replica, subject: str, time: float) -> None:
+    """Take over another cell's erasure, unless this partition has it. A store that is younger only records it."""
+    if time and time > erasure_state(replica, subject).requested_at:
+        _store_request(replica, subject, ErasureRequest(time, []), "")
+
+
+def _store_request(replica: Replica, subject: str, request: ErasureRequest, idempotency_key: str) -> None:
     replica.begin()
     before = replica.clock(ERASURES).seen
     write = Write(lambda editor: editor.set(("request",), request), request=idempotency_key)

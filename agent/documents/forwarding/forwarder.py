@@ -100,6 +100,12 @@ class Forwarder:
         """The handler also receives the calling peer's name, which is empty for this agent."""
         self._handlers[operation.name] = operation, handler
 
+    def handler_of(self, name: str) -> tuple[Operation[Any, Any], Callable[[Any, str], Awaitable[Any]]]:
+        """Raises ApiError for an operation of a later release."""
+        if name not in self._handlers:
+            raise ApiError(501, "not_implemented", f"the partition's owner does not support {name}; upgrade it", NO)
+        return self._handlers[name]
+
     def listen(self, notification: Notification[Q], listener: Callable[[Q], None]) -> None:
         self._listeners[notification.name] = listener
         if self._rpc is not None:
@@ -323,11 +329,9 @@ class Forwarder:
                 peer, name, payload = relay.unwrap(peer, payload)
             if service is None or service.is_leaving:
                 raise NotOwnerError
-            if name not in self._handlers:
-                if self.is_starting:
-                    raise NotOwnerError  # the caller retries
-                raise ApiError(501, "not_implemented", f"the partition's owner does not support {name}; upgrade it", NO)
-            operation, handler = self._handlers[name]
+            if self.is_starting and name not in self._handlers:
+                raise NotOwnerError  # the caller retries
+            operation, handler = self.handler_of(name)
             query = operation.decode_query(payload)
             self._authorize(peer, name, query)
             run = partial(handler, query, peer)

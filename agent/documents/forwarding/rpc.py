@@ -1,17 +1,18 @@
-"""Requests, responses and notifications between the agents of one region."""
+"""Requests, responses and notifications between the agents of one region, or of two cells."""
 
 import asyncio
 import traceback
 from collections.abc import Awaitable, Callable, Iterator
 from itertools import count
 from random import getrandbits
-from typing import Final
+from typing import Final, Protocol
 
 from msgspec import Struct
 from msgspec.msgpack import Decoder, encode
 
-from agent.documents.replication.network import Network
+from agent.documents.replication.members import MemberGuard
 from agent.runtime.log import Logger
+from agent.runtime.peers.transport import PeerTransport
 
 CHUNK_BYTES: Final = 1024 * 1024
 QUEUED_BYTES_MAX: Final = 4 * 1024 * 1024
@@ -42,13 +43,26 @@ def _parts(number: int, *, is_response: bool, operation: str, data: bytes) -> It
         yield encode(Part(number, is_response, operation, data[start:end], index, end >= len(data)))
 
 
+class Carrier(Protocol):
+    """The connections that carry the parts."""
+
+    connected: set[str]
+    on_forwarded: Callable[[str, bytes], None]
+    on_lost: Callable[[str], None]
+
+    @property
+    def transport(self) -> PeerTransport: ...
+    def forward(self, peer: str, payload: bytes) -> bool: ...
+    def guard_for(self, peer: str) -> MemberGuard | None: ...
+
+
 class Rpc:
     """Carries requests and their responses between agents.
 
     `serve(peer, operation, payload)` produces each response. `listeners` take the operations that have none.
     """
 
-    def __init__(self, network: Network, serve: Callable[[str, str, bytes], Awaitable[bytes]], log: Logger) -> None:
+    def __init__(self, network: Carrier, serve: Callable[[str, str, bytes], Awaitable[bytes]], log: Logger) -> None:
         self._network = network
         self._serve = serve
         self.listeners: dict[str, Callable[[bytes], None]] = {}

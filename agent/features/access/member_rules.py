@@ -5,6 +5,8 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final, NamedTuple
 
 from agent.browser.issuing import TOKEN_ENDPOINTS, TokenOrder
+from agent.cells import endpoints as cells
+from agent.cells.routing.scenes import SceneRequest
 from agent.chat import endpoints as chat
 from agent.chat.characters import model as characters
 from agent.chat.personas.model import COLLECTION as PERSONAS
@@ -18,11 +20,13 @@ from agent.documents.changes.subscriptions import Follow
 from agent.documents.replication.network import Broadcast
 from agent.rooms.room import PRESENCE_QUERY
 from agent.runtime.api.declaration import Endpoint
+from agent.scenes import api as scenes
 from agent.scenes.ordering import prefix_of
 from agent.scenes.records import COLLECTION as SCENES
 
 _ROOMS: Final = "rooms"
-_ENDPOINTS: Final = {endpoint.handler: endpoint for api in (documents.API, chat.API) for endpoint in api.endpoints}
+_ENDPOINTS: Final = {endpoint.handler: endpoint for api in (documents.API, chat.API, cells.API) for endpoint in api.endpoints}
+_SCENE_ENDPOINTS: Final = {f"{endpoint.method} /v1/{endpoint.path}": endpoint for endpoint in scenes.API.endpoints}
 _OWN_CHARACTER: Final = re.compile(r"([^/]+)~[0-9a-f]{16}/")
 """The start of an ID that `characters.persona_of` has named."""
 _ANY_DOCUMENTS: Final = RequiredGrant("documents")
@@ -47,6 +51,10 @@ def on_document(operation: Operation, collection: str, name: str) -> RequiredGra
 
 def _request(request: ForwardedRequest) -> Iterator[ApiRequest]:
     yield ApiRequest(_ENDPOINTS.get(request.handler), request.name, request.parameters, request.body)
+
+
+def _scene(request: SceneRequest) -> Iterator[ApiRequest]:
+    yield ApiRequest(_SCENE_ENDPOINTS.get(request.route), request.name.encode(), request.parameters, request.body)
 
 
 def _records(records: list[WriteRecord]) -> Iterator[ApiRequest]:
@@ -94,6 +102,7 @@ RULES: Final[dict[str, Rule]] = {
     "scene.load": lambda query: [on_document("read", SCENES, query.document)],
     "scene.events": lambda query: [on_document("read", SCENES, query.document)],
     "scene.store": lambda query: [on_document("write", SCENES, query.document)],
+    "cells.scene": _scene,
     "external.stores": lambda _: [RequiredGrant("documents", "read", b"")],
     "external.report": lambda _: [RequiredGrant("documents", "write", b"")],
     "token.check": lambda _: [_ANY_DOCUMENTS],

@@ -6,9 +6,9 @@ from agent.core.security import StreamSecurity, key_bytes
 from agent.features.cluster.spec import CLUSTER
 from agent.features.control.spec import CONTROL
 from agent.features.network import metrics
-from agent.features.network.keyring import KeyringFile
 from agent.framework.config import Settings
 from agent.framework.feature import Feature
+from agent.framework.keyring import KeyringFile
 from agent.framework.metrics import Families
 from agent.framework.stream_security import secured
 from agent.network.gateway import Gateway
@@ -38,7 +38,7 @@ class NetworkFeature(Feature):
         assert config is not None
         if not config.bind:
             return
-        keyring = KeyringFile(config.keyring_file) if config.keyring_file else None
+        keyring = KeyringFile("network.keyring_file", config.keyring_file) if config.keyring_file else None
         inherited, tls = secured(StreamSecurity(keys=config.keys, tls=config.tls), None if keyring else agent.get(CLUSTER))
         credentials = Credentials(
             keys=lambda: keyring.keys if keyring else self._keys or inherited(),

@@ -68,6 +68,8 @@ class News(Struct, frozen=True, array_like=True):
     stored_bytes: int
     admission: Admission | None
     """None if it is unchanged."""
+    is_remote: bool = False
+    """The room is in another cell, so no change stream reports its edits."""
 
 
 class Append(Struct, frozen=True, array_like=True):
@@ -162,6 +164,7 @@ class Following:
         self._own = b""
         self._task: asyncio.Task[None] | None = None
         self._closed = False
+        self._is_remote = False
         self._must_poll = asyncio.Event()
         self._early_edits: list[Edit] | None = None
         """During a poll, the edits that have been pushed."""
@@ -197,6 +200,9 @@ class Following:
     def _advance(self, news: News) -> None:
         self._position = news.position
         self.stored_bytes = news.stored_bytes
+        self._is_remote = news.is_remote
+        if news.is_remote:
+            self._must_poll.set()
         if news.admission is not None:
             self._follower.on_admission(news.admission)
 
@@ -221,6 +227,8 @@ class Following:
         except OwnerTooOldError:
             self._deliver(await self._poll(POLL_S))
             return
+        while self._is_remote and not self._closed:
+            self._deliver(await self._poll(POLL_S))
         self._must_poll.clear()
         early_edits = self._early_edits = []
         try:

@@ -2,6 +2,7 @@
 
 import { Client, type ClientOptions, TIMEOUT_S } from "./client.js";
 import { AccessDenied, InvalidRequest, SidecarError, Unavailable } from "./errors.js";
+import { HomeCell } from "./home_cell.js";
 import { LiveConnection } from "./live.js";
 import { type HttpRequest, type HttpResponse, Transport, failure, now } from "./transport.js";
 
@@ -34,20 +35,21 @@ class Connection {
   /** The last token, if its user's erasure has revoked it. It still reads, for example the erasure's status. */
   #revoked: string | undefined;
   readonly live = new LiveConnection(() => {
-    const url = new URL(`${this.#base}/v1/live?push=1`, globalThis.location?.href);
+    const url = new URL(`${this.#home.url}/v1/live?push=1`, globalThis.location?.href);
     return new WebSocket(url.href.replace(/^http/, "ws"));
   });
+  readonly #home: HomeCell = new HomeCell(
+    () => this.options.url,
+    () => this.live.reconnect(),
+  );
 
   constructor(private readonly options: UserClientOptions) {}
-
-  get #base(): string {
-    return this.options.url.replace(/\/+$/, "");
-  }
 
   /** Watches that are waiting send their requests again, so that none goes on with the former user's token. */
   forgetToken(): void {
     this.#token = undefined;
     this.#revoked = undefined;
+    this.#home.forget();
     this.live.reconnect();
   }
 
@@ -94,7 +96,12 @@ class Connection {
     const pushed = await this.live.request(request, token);
     if (pushed) return pushed;
     const init = { method, headers: { ...headers, Authorization: `Bearer ${token}` }, body: body as BodyInit | undefined, signal };
-    const response = await fetch(this.#base + target, init);
+    const response = await fetch(this.#home.url + target, init).catch((error: unknown) => {
+      if (!request.watch?.signal.aborted) this.#home.forget();
+      throw error;
+    });
+    if (response.status === 502) this.#home.forget();
+    if (response.headers.has("pilotfish-cell")) void this.#home.lookUp(token);
     const header = (name: string) => response.headers.get(name) ?? undefined;
     return { status: response.status, header, body: await readBody(response, request.onProgress) };
   }

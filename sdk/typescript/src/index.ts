@@ -73,6 +73,13 @@ export class Sidecar extends Client {
     return (await this.transport.json<Schemas["UserToken"]>({ ...call, method: "POST", path: "/v1/user-tokens", json })).token;
   }
 
+  /** Give a new user a cell in this region, or this cell, and return its name. Throws Conflict if the user already has another. */
+  async placeUser(user: string, options: { region?: string; cell?: string } & CallOptions = {}): Promise<string> {
+    const [call, json] = splitOptions(options);
+    const path = `/v1/users/${encodeURIComponent(user)}/cell`;
+    return (await this.transport.json<{ cell: string }>({ ...call, method: "PUT", path, json })).cell;
+  }
+
   /** Revoke the tokens with `api_key` that the user has been issued so far, in every region. It needs `completions`. */
   async revokeApiKeys(user: string, options: CallOptions = {}): Promise<void> {
     await this.transport.json({ ...options, method: "DELETE", path: `/v1/api-keys/${encodeURIComponent(user)}` });

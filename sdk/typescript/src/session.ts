@@ -52,9 +52,10 @@ export class CausalSession {
     const query = { ...call.query, session: this.#parts(collection).join(",") || undefined, wait: duration(call.wait_s) };
     const headers = { ...call.headers, "Idempotency-Key": call.method === "GET" ? undefined : randomId() };
     const response = await this.transport.request({ ...call, query, headers });
-    const body = parse<{ error?: string; session?: string; writes_lost?: boolean }>(response);
+    const body = parse<{ error?: string; session?: string; writes_lost?: boolean; unreachable_cells?: string[] }>(response);
     if (response.status === 404 && body.error !== "document_not_found") throw failure(response);
     if (body.writes_lost) console.warn(`pilotfish: writes that this session had seen in ${collection} were lost in a failover or restore`);
+    if (body.unreachable_cells) console.warn(`pilotfish: the result lacks the group chats in cell ${body.unreachable_cells.join(", ")}`);
     if (body.session) {
       // The new token implies the one that was sent, so entries that it omits can go.
       const seen = this.#seen.get(collection);

@@ -243,7 +243,8 @@ def test_every_message_from_a_member_without_grants_is_refused_or_listed_in_the_
 
     statuses = uvloop.run(scenario())
     not_refused = {name: status for name, status in statuses.items() if status != 403}
-    assert not_refused == dict.fromkeys(OPEN & operations.keys(), 200) | {"webhooks.repeat": 501}  # these agents have no webhook
+    disabled = ["webhooks.repeat", *(name for name in operations if name.startswith("cells."))]
+    assert not_refused == dict.fromkeys(OPEN & operations.keys(), 200) | dict.fromkeys(disabled, 501)
     recorded = refusals(region, "bare")
     assert recorded[len(statuses) - len(not_refused) :] == [*notifications, "broadcast", "replicate"]
 

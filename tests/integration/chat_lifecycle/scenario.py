@@ -143,8 +143,11 @@ class Scenario:
         assert sorted(map(view_of, stored)) == sorted(message.view() for message in chat.stored())
         if history:
             index = self.random.randrange(len(history))
-            assert await page.history(chat.name, 2, before=history[index].position) == history[:index][-2:]
-            assert await page.history(chat.name, 2, after=history[index].id) == history[index + 1 :][:2]
+            self.check_page(await page.history(chat.name, 2, before=history[index].position), history[:index][-2:])
+            self.check_page(await page.history(chat.name, 2, after=history[index].id), history[index + 1 :][:2])
+
+    def check_page(self, found, expected):
+        assert found == expected
 
     async def check_watchers(self, chat):
         for watcher in self.watchers[chat]:

@@ -179,6 +179,7 @@ FIRES: list[tuple[list[str], dict[str, str]]] = [
     (["PilotfishBottleneck"], {'pilotfish_recommendations{kind="bottleneck",instance="a"}': "1x240"}),
     (["PilotfishRetryStorm"], {'pilotfish_retries_suspended{service="db",instance="a"}': "1x240"}),
     (["PilotfishRecoveryFailed"], {'pilotfish_recoveries_total{phase="failed",instance="a"}': "0+1x240"}),
+    (["PilotfishCellWithoutRoom"], {'pilotfish_cell_capacity{cell="us"}': "100x240", 'pilotfish_cell_users{cell="us"}': "95x240"}),
     (["PilotfishDocumentsStale"], {'pilotfish_documents_staleness_seconds{peer_region="us",instance="a"}': "60x240"}),
     (["PilotfishDocumentsBacklog"], {'pilotfish_documents_backlog_changes{peer_region="us",instance="a"}': "20000x240"}),
     (["PilotfishDocumentsStorageFailing"], {'pilotfish_documents_storage_errors_total{instance="a"}': "0+60x240"}),

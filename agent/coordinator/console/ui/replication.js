@@ -1,5 +1,6 @@
 // Document replicas: lag, backlog and conflicts.
 
+import { cells } from "./cells.js";
 import { h } from "./dom.js";
 import { count, ms } from "./format.js";
 import { badge, number, table } from "./parts.js";
@@ -21,5 +22,5 @@ export function replication(view) {
     return h("tr", { key: row.agent },
       h("th", { scope: "row" }, row.agent), h("td", {}, row.region), h("td", {}, row.storage), h("td", {}, ...condition(row, staleness)),
       number(ms(row.lag_ms)), number(staleness.toFixed(1)), number(count(row.backlog)), number(count(row.conflicts), row.conflicts ? "warn" : ""));
-  })))];
+  }))), ...cells(view)];
 }

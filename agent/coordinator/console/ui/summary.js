@@ -63,6 +63,7 @@ export function troubles(view) {
     const lost = row.replicas.filter((peer) => !peer.reachable);
     if (lost.length) note("bad", "replication", `${row.agent} cannot reach ${lost.map((peer) => peer.name).join(", ")}`);
   }
+  for (const cell of view.cells) if (cell.problem) note("bad", "replication", `cell ${cell.name}: ${cell.problem}`);
   for (const row of view.network) for (const problem of row.problems.slice(0, 3)) note(problem.severe ? "bad" : "warn", "network", `${row.region}: ${problem.text}`);
   for (const row of view.services) {
     if (row.requests_per_s && row.errors_per_s / row.requests_per_s > 0.01) note("bad", "errors", `${row.name}: ${percent(row.errors_per_s / row.requests_per_s)} of its requests`);

@@ -259,6 +259,14 @@ groups:
     annotations:
       summary: Documents have not synced with {{ $labels.peer_region }} for {{ $value | humanizeDuration }}
       description: A replica is down, partitioned or far behind. Bounded requests fail and erasures stay pending. `pilotfish documents status` names the replica.
+  - alert: PilotfishCellWithoutRoom
+    expr: max by (cell) (pilotfish_cell_capacity) > 0 unless max by (cell) (pilotfish_cell_users / pilotfish_cell_capacity) < 0.9
+    for: 10m
+    labels:
+      severity: ticket
+    annotations:
+      summary: Cell {{ $labels.cell }} is nearly full, or does not respond
+      description: New users go to other cells, perhaps in another region. If all are full, the nearest one takes them anyway. `pilotfish cells status` shows each cell's headroom.
   - alert: PilotfishDocumentsLagging
     expr: histogram_quantile(0.99, sum by (instance, le) (rate(pilotfish_documents_replication_lag_seconds_bucket[5m]))) > 1
     for: 10m

@@ -61,6 +61,9 @@ documents:
   role: client
   bind: {{ include "pilotfish.bind" (list . "documents") | quote }}
   collections: {{ (($p.config).documents).collections | default dict | toJson }}
+{{- with (.Values.cells).name }}
+cells: { name: {{ quote . }} }
+{{- end }}
 {{- end }}
 {{- if and ($p.rooms).secret (not (include "pilotfish.membersMode" .)) }}
 {{- /* So that applications can issue tokens for the data pods' listener. */}}

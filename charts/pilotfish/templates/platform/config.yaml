@@ -30,6 +30,10 @@
 {{- $_ := set $config "rooms" (dict "browser" (dict "listen" $listen "origins" ($rooms.origins | default list) "secrets" (list "${ROOM_SECRET}"))) }}
 {{- end }}
 {{- if (.Values.database).shared }}{{ $_ := set $config "database" (omit .Values.database.config "listen") }}{{ end }}
+{{- if (.Values.cells).name }}
+{{- $link := dict "bind" (include "pilotfish.bind" (list . "cells")) "keyring_file" "/etc/pilotfish/cells/keyring.json" }}
+{{- $_ := set $config "cells" (merge $link (pick .Values.cells "name" "directory" "members")) }}
+{{- end }}
 {{- $overrides := $p.config | default dict }}
 {{- if not $overrides.documents }}{{ $overrides = omit $overrides "documents" }}{{ end }}
 {{- with .Values.access }}{{ $_ := set $config "access" (include "pilotfish.access" $ | fromJson) }}{{ end }}

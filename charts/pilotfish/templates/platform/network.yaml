@@ -78,6 +78,9 @@ spec:
     - from: {{ toJson $rooms.plaintextFrom }}
       ports: [{ port: 15031, protocol: TCP }]
     {{- end }}
+    {{- if (.Values.cells).name }}
+    - ports: {{ include "pilotfish.ports" (list . "cells") }}
+    {{- end }}
     {{- if include "pilotfish.wan" . }}
     # Other regions' addresses are unknown here. The fleet keyring authenticates their traffic.
     - ports: {{ include "pilotfish.ports" (list . "documents") }}

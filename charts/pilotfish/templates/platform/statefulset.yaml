@@ -83,6 +83,9 @@ spec:
             {{- if (.Values.database).shared }}
             - { name: sql, containerPort: 15432 }
             {{- end }}
+            {{- if (.Values.cells).name }}
+            - { name: cells, containerPort: {{ include "pilotfish.port" (list . "cells") }} }
+            {{- end }}
           readinessProbe:
             httpGet: { path: /readyz, port: health }
             periodSeconds: 2
@@ -102,6 +105,9 @@ spec:
             {{- if $p.secretName }}
             - { name: secret, mountPath: /etc/pilotfish/secret, readOnly: true }
             {{- end }}
+            {{- if (.Values.cells).name }}
+            - { name: cells, mountPath: /etc/pilotfish/cells, readOnly: true }
+            {{- end }}
             {{- include "pilotfish.identityMounts" . | nindent 12 }}
       volumes:
         - name: config
@@ -119,6 +125,10 @@ spec:
         {{- with $p.secretName }}
         - name: secret
           secret: { secretName: {{ quote . }}, defaultMode: 0440 }
+        {{- end }}
+        {{- if (.Values.cells).name }}
+        - name: cells
+          secret: { secretName: {{ quote .Values.cells.keysSecret }}, defaultMode: 0440 }
         {{- end }}
         {{- include "pilotfish.identityVolumes" . | nindent 8 }}
   {{- if not $p.postgresSecret }}

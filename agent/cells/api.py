@@ -1,0 +1,77 @@
+"""Handles the routes about cells."""
+
+from typing import Final
+
+from msgspec.json import Decoder
+
+from agent.cells.cell import Cell
+from agent.cells.directory.census import Census
+from agent.cells.endpoints import UserMoveRequest, UserPlacement
+from agent.cells.moves.source import MOVE, MoveQuery
+from agent.cells.responses import CellsStatus, CellUsers, UserCell, UserMove
+from agent.cells.routing.router import Routed, Router, Use
+from agent.core.replication.partitions import partition_of
+from agent.documents.interface.routes import path_name, wait_time
+from agent.runtime.api.call import Call
+from agent.runtime.api.errors import NO, ApiError, bad
+
+_PLACEMENT: Final = Decoder(UserPlacement)
+_MOVE: Final = Decoder(UserMoveRequest)
+_CONFIRM: Final = "confirm"
+
+
+async def _confirm(payload: bytes, wait_s: float) -> bytes:
+    """A request that does nothing. The cell that serves it is the home."""
+    return b""
+
+
+def _user_of(call: Call) -> str:
+    user = path_name(call)
+    if "/" in user and user != "/":
+        raise bad("user", user, "a name without a slash")
+    return user
+
+
+class CellsApi:
+    def __init__(self, cell: Cell, router: Router, census: Census) -> None:
+        self._cell = cell
+        self._router = router
+        self._census = census
+        router.handlers[_CONFIRM] = _confirm
+
+    async def report(self, timeout_s: float) -> CellsStatus:
+        config = self._cell.config
+        return CellsStatus(name=config.name, directory=config.directory, cells=await self._census.statuses(timeout_s))
+
+    async def status(self, call: Call) -> CellsStatus:
+        return await self.report(call.plan.timeout_s / 2)
+
+    async def users(self, call: Call) -> CellUsers:
+        return await self._census.users(path_name(call), call.plan.text("after"), self._cell.requests.deadline(call))
+
+    async def find(self, call: Call) -> UserCell:
+        return await self._locate(call, Use.READ)
+
+    async def place(self, call: Call) -> UserCell:
+        wanted = call.read_body(_PLACEMENT)
+        if wanted.cell and wanted.region:
+            raise ApiError(400, "bad_request", "found both cell and region, expected at most one", NO)
+        chosen = self._cell.check_member(wanted.cell) if wanted.cell else await self._census.choose(wanted.region)
+        home = await self._locate(call, Use.WATCH, chosen)
+        if wanted.cell not in ("", home["cell"]) or wanted.region not in ("", home["region"]):
+            raise ApiError(409, "already_placed", f"the user is already in cell {home['cell']}; use `pilotfish cells move`", NO)
+        return home
+
+    async def move(self, call: Call) -> UserMove:
+        cell = self._cell
+        request = call.read_body(_MOVE)
+        query = MoveQuery(_user_of(call), cell.check_member(request.cell), wait_time(call))
+        source = cell.check_member(request.source) if request.source else (await self.find(call))["cell"]
+        return await cell.call(source, partition_of(query.name), MOVE, query, cell.requests.deadline(call) + query.wait_s)
+
+    async def _locate(self, call: Call, use: Use, wanted: str = "") -> UserCell:
+        answer = await self._router.run(Routed(_user_of(call), use, call.plan.timeout_s, _CONFIRM, cell=wanted))
+        if answer.home is None:
+            raise ApiError(404, "user_not_found", f"{_user_of(call)} has no cell yet", NO)
+        member = self._cell.config.members[answer.home.cell]
+        return UserCell(cell=answer.home.cell, region=member.region, url=member.url)

@@ -1,0 +1,114 @@
+"""This owner's view of its cell: the store, the settings and the way to the other cells."""
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+from typing import TypeVar
+
+from agent.cells import names
+from agent.cells.config import CellsConfig
+from agent.cells.links import Links
+from agent.cells.spreading import Spreading
+from agent.core.replication.partitions import partition_of
+from agent.documents.consistency.registers import LevelUnavailable
+from agent.documents.interface.jobs import Need, Phase, Replica
+from agent.documents.interface.owners import Operation, Q, R
+from agent.documents.interface.routes import Requests
+from agent.documents.interface.scans import Scanner
+from agent.documents.keys import DocumentKey
+from agent.documents.residency import CELL_UNAVAILABLE
+from agent.runtime.api.errors import NO, ApiError, bad
+
+T = TypeVar("T")
+
+
+class Cell:
+    """Methods raise ApiError, or NotOwnerError for another owner's partition. Deadlines are in event loop time."""
+
+    def __init__(self, config: CellsConfig, requests: Requests, scanner: Scanner, links: Links) -> None:
+        self.name = config.name
+        self.requests = requests
+        self.service = requests.service
+        self.forwarder = requests.forwarder
+        self.scanner = scanner
+        self.links = links
+        self.spreading = Spreading(requests)
+        self.now = requests.loop.time
+        self.configure(config)
+
+    def configure(self, config: CellsConfig) -> None:
+        self.config = config
+        self.others = [name for name in config.members if name != self.name]
+        self.is_directory = self.name == config.directory
+        self.is_home_region = self.service.region == config.members[self.name].region
+        dialled = self.others if self.is_home_region else list(config.members)
+        self.links.connect({name: config.members[name].addresses for name in dialled})
+
+    def check_member(self, cell: str) -> str:
+        if cell not in self.config.members:
+            raise bad("cell", cell, "one of " + ", ".join(self.config.members))
+        return cell
+
+    def is_connected(self, cell: str) -> bool:
+        return (cell == self.name and self.is_home_region) or self.links.is_connected(cell)
+
+    async def call(self, cell: str, partition: int | None, operation: Operation[Q, R], query: Q, deadline: float) -> R:
+        """Run an operation in any cell, and in its home region if that can be reached."""
+        if cell == self.name and self.is_home_region:
+            return await self.call_here(partition, operation, query, deadline)
+        return await self.links.call(cell, partition, operation, lambda: query, deadline)
+
+    async def call_nearest(self, cell: str, partition: int | None, operation: Operation[Q, R], query: Q, deadline: float) -> R:
+        """Like `call`, but a backup region serves its own cell itself."""
+        if cell == self.name:
+            return await self.call_here(partition, operation, query, deadline)
+        return await self.call(cell, partition, operation, query, deadline)
+
+    async def call_here(self, partition: int | None, operation: Operation[Q, R], query: Q, deadline: float) -> R:
+        if partition is None:
+            partition = self.forwarder.home()
+        return await self.forwarder.call(partition, operation, query, deadline)
+
+    def obstacle(self) -> str:
+        """Why this owner may not decide a home or take part in a move. Only one replica of a cell may, so that two cannot disagree."""
+        service = self.service
+        if not self.is_home_region:
+            return f"only its backup region, {service.region}, responds"
+        if not service.has_joined:
+            return "its store is catching up"
+        if not self.spreading.complete.is_set():
+            return "its personas are not spread by user yet; see `pilotfish documents status`"
+        for known in service.replicas:
+            if known.progress.region == service.region and self.requests.status.is_reachable(known):
+                return "its home region has several replicas; its owners must share one PostgreSQL database"
+        return ""
+
+    def require_authority(self) -> None:
+        if obstacle := self.obstacle():
+            raise ApiError(503, CELL_UNAVAILABLE, f"cell {self.name} cannot place or move users: {obstacle}", NO)
+
+    async def commit(self, partition: int, job: Callable[[Replica], T], needs: list[Need] | None = None) -> T:
+        """Run a job that writes, in one transaction."""
+        await self.service.wait_verified()
+        return await self.service.on_replica(partition, job, Phase.WRITE, needs or [], fresh=True)
+
+    def collections(self, partition: int) -> list[str]:
+        return list(self.service.state.received[self.service.holder_of(partition)])
+
+    async def documents_of(self, name: str) -> list[DocumentKey]:
+        partition = partition_of(name)
+        scan = partial(names.documents_of, name=name, collections=self.collections(partition))
+        (keys,) = await self.scanner.run([partition], scan)
+        return keys
+
+    async def sync(self, partition: int, deadline: float) -> None:
+        """Wait until the cell's other replicas have this partition's log, and this one has applied what they wrote before that."""
+        try:
+            await self.requests.consistency.exchange(partition, deadline)
+        except LevelUnavailable as error:
+            raise ApiError(503, CELL_UNAVAILABLE, f"cell {self.name} is {error}", NO) from None
+        log_end = await self.service.on_replica(partition, lambda replica: replica.log_end, fresh=True)
+        while await self.service.on_replica(partition, lambda replica: replica.waiting_from <= log_end, fresh=True):
+            if self.now() > deadline:
+                raise ApiError(503, CELL_UNAVAILABLE, f"cell {self.name} is still applying its backup region's writes", NO)
+            await asyncio.sleep(0.02)

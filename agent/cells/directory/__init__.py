@@ -1,0 +1,1 @@
+"""Decides, stores and finds the home cell of each name."""

@@ -1,0 +1,67 @@
+"""Gives a record to every name that the directory's cell stored before there were cells.
+
+Until a partition is done, placing a new name searches it for data, and its users count only once they return.
+"""
+
+import asyncio
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from agent.cells import names
+from agent.cells.cell import Cell
+from agent.cells.directory import records
+from agent.cells.directory.records import Home, Record
+from agent.documents.interface.jobs import Need, Replica
+from agent.documents.interface.scans import id_scans
+from agent.documents.interface.service import NotOwnerError
+from agent.documents.keys import DocumentKey
+from agent.runtime.api.errors import ApiError
+from agent.runtime.ticks import next_tick
+
+INTERVAL_S: Final = 2.0
+STEP_DOCUMENTS: Final = 64
+PAUSE_S: Final = 0.02
+
+
+async def adopt_all(cell: Cell) -> None:
+    """Runs until cancelled. It waits for a second cell: before that, some owners may still write without `cells`."""
+    adopted: set[int] = set()
+    while True:
+        await next_tick(INTERVAL_S)
+        pending = sorted(set(cell.service.state.owned) - adopted)
+        if not pending or not any(map(cell.is_connected, cell.others)) or cell.obstacle():
+            continue
+        for partition in pending:
+            with suppress(ApiError, NotOwnerError):  # the service logs storage failures
+                await _adopt_partition(cell, partition)
+                adopted.add(partition)
+
+
+async def _adopt_partition(cell: Cell, partition: int) -> None:
+    if (await records.load_summary(cell.service, partition)).is_adopted:
+        return
+    for collection in filter(names.has_names, cell.collections(partition)):
+        after = ""
+        while True:
+            scan = partial(id_scans.following, collection=collection, after=after, limit=STEP_DOCUMENTS)
+            (found,) = await cell.scanner.run([partition], scan)
+            if not found:
+                break
+            await _adopt(cell, partition, [DocumentKey(collection, one) for one in found])
+            after = found[-1]
+            await asyncio.sleep(PAUSE_S)
+    await cell.commit(partition, partial(records.set_summary, partition=partition, field="is_adopted", value=True))
+
+
+async def _adopt(cell: Cell, partition: int, keys: list[DocumentKey]) -> None:
+    of_memories = await cell.service.inspect_each(list(filter(names.is_memory, keys)), names.stored_name)
+    found = {*map(names.name_of, keys), *of_memories.value} - {""}
+    found = {name for name in found if records.key_of(name).partition == partition}  # the others are left from the first layout
+
+    def store_missing(replica: Replica) -> None:
+        for name in found:
+            if records.read(replica, records.key_of(name)) is None:
+                records.store(replica, cell.name, name, Record(Home(0, cell.name)))
+
+    await cell.commit(partition, store_missing, [Need(records.key_of(name)) for name in found])

@@ -1,0 +1,146 @@
+"""Counts and lists each cell's users, and chooses the cell of a new one."""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from math import inf
+from typing import Final
+
+from msgspec import Struct
+
+from agent.cells.cell import Cell
+from agent.cells.directory import records
+from agent.cells.responses import CellStatus, CellUsers
+from agent.core.replication.partitions import PARTITIONS
+from agent.documents.interface.owners import Operation
+from agent.documents.interface.scans import id_scans
+from agent.documents.keys import PREFIXES, DocumentKey, public
+from agent.documents.residency import CELL_UNAVAILABLE
+from agent.runtime.api.errors import NO, ApiError, bad
+
+FRESH_S: Final = 2.0
+"""Placement reuses a count for this long, so a cell can exceed its capacity by the users who arrive meanwhile."""
+COUNT_S: Final = 1.0
+PAGE_RECORDS: Final = 500
+
+
+class Count(Struct, frozen=True, array_like=True):
+    users: int
+    moving: int
+    problem: str
+
+
+class _Cursor(Struct, frozen=True, array_like=True):
+    partition: int
+    after: str
+
+
+_COUNT_CELL: Final = Operation("cells.count", float, Count)
+_COUNT_SHARE: Final = Operation("cells.count_share", list[int], Count)
+_LIST: Final = Operation("cells.users", _Cursor, CellUsers)
+
+
+class Census:
+    """`moving` returns the number of this owner's outgoing moves."""
+
+    def __init__(self, cell: Cell, moving: Callable[[], int]) -> None:
+        self._cell = cell
+        self._moving = moving
+        self._users: dict[str, int] = {}
+        self._counted_at: dict[str, float] = {}
+        cell.forwarder.handle(_COUNT_CELL, self._count_cell)
+        cell.forwarder.handle(_COUNT_SHARE, self._count_share)
+        cell.forwarder.handle(_LIST, self._list_here)
+
+    async def choose(self, region: str = "") -> str:
+        """The nearest cell with room, or the nearest of all if none has any. Never one outside `region`, if that is given."""
+        cell = self._cell
+        members = cell.config.members
+        eligible = [name for name, member in members.items() if region in ("", member.region)]
+        if not eligible:
+            raise bad("region", region, "one of " + ", ".join(sorted({member.region for member in members.values()})))
+        candidates = [name for name in eligible if members[name].capacity and (name == cell.name or cell.is_connected(name))]
+        candidates.sort(key=self._distance)
+        for name in candidates:
+            if await self._recent_users(name) < members[name].capacity:
+                return name
+        if candidates:
+            return candidates[0]
+        if cell.name in eligible:
+            return cell.name
+        raise ApiError(503, CELL_UNAVAILABLE, f"no cell in {region} takes new users now; see `pilotfish cells status`", NO)
+
+    def _distance(self, name: str) -> tuple[bool, bool, float]:
+        cell = self._cell
+        members = cell.config.members
+        return name != cell.name, members[name].region != members[cell.name].region, cell.links.round_trip_s(name)
+
+    async def _recent_users(self, name: str) -> int:
+        """One request at a time waits for a new count. The others use the last one."""
+        if self._cell.now() > self._counted_at.get(name, -inf) + FRESH_S:
+            self._counted_at[name] = self._cell.now()
+            with suppress(ApiError):
+                await self._count(name, COUNT_S)
+        return self._users.get(name, 0)
+
+    async def _count(self, name: str, timeout_s: float) -> Count:
+        cell = self._cell
+        call = cell.call if cell.is_connected(name) else cell.call_nearest
+        try:
+            async with asyncio.timeout(timeout_s):
+                count = await call(name, None, _COUNT_CELL, timeout_s, cell.now() + timeout_s)
+        except TimeoutError:
+            raise ApiError(503, CELL_UNAVAILABLE, f"cell {name} does not respond", NO) from None
+        self._users[name] = count.users
+        return count
+
+    async def statuses(self, timeout_s: float) -> list[CellStatus]:
+        return list(await asyncio.gather(*(self._status_of(name, timeout_s) for name in self._cell.config.members)))
+
+    async def _status_of(self, name: str, timeout_s: float) -> CellStatus:
+        member = self._cell.config.members[name]
+        status = CellStatus(name=name, region=member.region, capacity=member.capacity, users=None, headroom=None, moving=0, problem="")
+        try:
+            count = await self._count(name, timeout_s)
+        except ApiError as error:
+            status["problem"] = "it does not respond" if error.code == CELL_UNAVAILABLE else error.detail
+            return status
+        status["users"] = count.users
+        status["headroom"] = max(member.capacity - count.users, 0)
+        status["moving"] = count.moving
+        status["problem"] = count.problem
+        return status
+
+    async def users(self, name: str, cursor: str, deadline: float) -> CellUsers:
+        """A page of the names that are at home in a cell."""
+        number, _, after = (cursor or "0/").partition("/")
+        if number not in map(str, range(PARTITIONS)) or "\0" in after:
+            raise bad("after", cursor, "the cursor of an earlier response")
+        return await self._cell.call(self._cell.check_member(name), int(number), _LIST, _Cursor(int(number), after), deadline)
+
+    # -- in the counted cell
+
+    async def _count_cell(self, timeout_s: float, peer: str) -> Count:
+        shares = await self._cell.forwarder.scatter(range(PARTITIONS), _COUNT_SHARE, list, self._cell.now() + timeout_s)
+        problem = max(share.problem for share in shares)
+        return Count(sum(share.users for share in shares), sum(share.moving for share in shares), problem)
+
+    async def _count_share(self, partitions: list[int], peer: str) -> Count:
+        summaries = await asyncio.gather(*(records.load_summary(self._cell.service, partition) for partition in partitions))
+        return Count(sum(summary.residents for summary in summaries), self._moving(), self._cell.obstacle())
+
+    async def _list_here(self, cursor: _Cursor, peer: str) -> CellUsers:
+        cell = self._cell
+        after = PREFIXES[cursor.partition] + cursor.after
+        scan = partial(id_scans.following, collection=records.COLLECTION, after=after, limit=PAGE_RECORDS)
+        (found,) = await cell.scanner.run([cursor.partition], scan)
+        stored = await cell.service.inspect_each([DocumentKey(records.COLLECTION, one) for one in found], records.read)
+        users = []
+        for one, record in zip(found, stored.value, strict=True):
+            if record is not None and record.home.cell == cell.name:
+                users.append(public(one))
+        if len(found) == PAGE_RECORDS:
+            return CellUsers(users=users, cursor=f"{cursor.partition}/{public(found[-1])}", more=True)
+        following = cursor.partition + 1
+        return CellUsers(users=users, cursor=f"{following}/", more=following < PARTITIONS)

@@ -1,0 +1,148 @@
+"""Finds and decides the homes of names.
+
+One cell, the *directory*, decides the first home of every name, in a transaction of the name's partition. After that only the home cell
+changes it, by a move. Every cell keeps the homes that it has learned. They may be outdated, but a former home knows the next one.
+"""
+
+import asyncio
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from msgspec import Struct
+
+from agent.cells.cell import Cell
+from agent.cells.directory import records
+from agent.cells.directory.records import Home, Record, Stage
+from agent.core.replication.partitions import partition_of
+from agent.documents.erasure.records import erasure_state, repeat_erasure
+from agent.documents.interface.jobs import Need, Replica
+from agent.documents.interface.owners import Operation
+from agent.runtime.api.errors import ApiError
+
+SEARCH_S: Final = 1.0
+"""How long a search waits for a cell that hangs."""
+
+
+class _Placed(Struct, frozen=True, array_like=True):
+    name: str
+    home: Home
+
+
+_FIND: Final[Operation[str, Home | None]] = Operation("cells.find", str, Home | None)  # type: ignore[arg-type]
+_CLAIM: Final = Operation("cells.claim", _Placed, Home)
+_LEARN: Final = Operation("cells.learn", _Placed, bool)
+_KNOWN: Final = Operation("cells.known", list[str], dict[str, Home])
+
+
+class Homes:
+    def __init__(self, cell: Cell) -> None:
+        self._cell = cell
+        self._service = cell.service
+        cell.forwarder.handle(_FIND, self._find_here)
+        cell.forwarder.handle(_CLAIM, self._claim_here)
+        cell.forwarder.handle(_LEARN, self._learn_here)
+        cell.forwarder.handle(_KNOWN, self._known_here)
+
+    async def find(self, name: str, deadline: float) -> Home | None:
+        """The home of a name that this cell has no record of. None if it has none yet."""
+        cell = self._cell
+        directory = cell.config.directory
+        if not cell.is_directory and not cell.is_connected(directory) and (home := await self.search(name)):
+            return home
+        try:
+            return await cell.call_nearest(directory, partition_of(name), _FIND, name, (cell.now() + deadline) / 2)
+        except ApiError:
+            if home := await self.search(name):
+                return home
+            raise
+
+    async def search(self, name: str, beyond: Home | None = None) -> Home | None:
+        """Ask every cell that responds, and return the first home that is newer than `beyond`."""
+        cell = self._cell
+        deadline = cell.now() + SEARCH_S
+        reachable = [cell.name, *filter(cell.is_connected, cell.others)]
+        lookups = [asyncio.create_task(cell.call_nearest(one, partition_of(name), _FIND, name, deadline)) for one in reachable]
+        try:
+            for lookup in asyncio.as_completed(lookups):
+                with suppress(ApiError):
+                    home = await lookup
+                    if home is not None and (beyond is None or home.epoch > beyond.epoch):
+                        return home
+            return None
+        finally:
+            for task in lookups:
+                task.cancel()
+            await asyncio.gather(*lookups, return_exceptions=True)
+
+    async def claim(self, name: str, wanted: str, deadline: float) -> Home:
+        """Give a name its first home, and return the one that it has then."""
+        claim = _Placed(name, Home(0, wanted))
+        return await self._cell.call(self._cell.config.directory, partition_of(name), _CLAIM, claim, deadline)
+
+    async def learn(self, name: str, home: Home) -> None:
+        """Keep a home that another cell has reported. Call it at the name's owner. A read must not fail because the disk is full."""
+        with suppress(ApiError):
+            await self._cell.commit(partition_of(name), partial(self._store_if_newer, name, home), [Need(records.key_of(name))])
+
+    async def announce(self, name: str, home: Home) -> None:
+        """Tell the directory of a move, which saves others a step. Best effort."""
+        cell = self._cell
+        with suppress(ApiError):
+            await cell.call(cell.config.directory, partition_of(name), _LEARN, _Placed(name, home), cell.now() + SEARCH_S)
+
+    async def known(self, names: set[str], deadline: float) -> dict[str, Home]:
+        """The homes that this cell has records of."""
+
+        def share(partitions: list[int]) -> list[str]:
+            return [name for name in names if partition_of(name) in partitions]
+
+        parts = await self._cell.forwarder.scatter(set(map(partition_of, names)), _KNOWN, share, deadline)
+        return {name: home for part in parts for name, home in part.items()}
+
+    # -- at the name's owner
+
+    async def _known_here(self, names: list[str], peer: str) -> dict[str, Home]:
+        found = await asyncio.gather(*(records.load(self._service, name) for name in names))
+        return {name: record.home for name, record in zip(names, found, strict=True) if record is not None}
+
+    async def _find_here(self, name: str, peer: str) -> Home | None:
+        """The directory's cell is also the home of all that it stored before there were cells."""
+        cell = self._cell
+        await self._service.wait_joined(cell.now())
+        summary = await records.load_summary(self._service, partition_of(name))
+        if record := await records.load(self._service, name):
+            return record.home
+        if not cell.is_directory or summary.is_adopted:
+            return None
+        if not await cell.spreading.wait() or await cell.documents_of(name):
+            return Home(0, cell.name)
+        return None
+
+    async def _claim_here(self, claim: _Placed, peer: str) -> Home:
+        if home := await self._find_here(claim.name, peer):
+            return home
+        self._cell.require_authority()
+        self._cell.check_member(claim.home.cell)
+        return await self._cell.commit(partition_of(claim.name), partial(self._store_first, claim), [Need(records.key_of(claim.name))])
+
+    def _store_first(self, claim: _Placed, replica: Replica) -> Home:
+        record = records.read(replica, records.key_of(claim.name))
+        if record is None:
+            home = Home(0, claim.home.cell, erasure_state(replica, claim.name).requested_at)
+            record = records.store(replica, self._cell.name, claim.name, Record(home))
+        return record.home
+
+    async def _learn_here(self, placed: _Placed, peer: str) -> bool:
+        await self.learn(placed.name, placed.home)
+        return True
+
+    def _store_if_newer(self, name: str, home: Home, replica: Replica) -> None:
+        record = records.read(replica, records.key_of(name))
+        if record is not None and (record.home.epoch >= home.epoch or record.stage != Stage.SETTLED):
+            return
+        if home.cell == self._cell.name:
+            if home.epoch:
+                return  # only the move itself knows that the data has arrived
+            repeat_erasure(replica, name, home.erased_at)
+        records.store(replica, self._cell.name, name, Record(home))

@@ -1,0 +1,132 @@
+"""What a cell stores about a name: its home, and how far a move has come. Functions that take a replica block.
+
+A record is a document in the name's own partition, so it commits together with the name's data. It is a set, whose greatest member
+counts: a backup region that stores what it has just learned cannot undo a move.
+"""
+
+from enum import IntEnum
+from functools import partial
+from typing import Final
+
+from msgspec import Struct
+from msgspec.json import Decoder
+from msgspec.structs import replace
+
+from agent.core.crdt.editor import Editor
+from agent.core.crdt.entries import Kind
+from agent.core.replication.partitions import partition_of
+from agent.core.stored_names import InternalCollection, SubjectPrefix
+from agent.documents.interface.jobs import Replica, Write
+from agent.documents.interface.service import DocumentService, NotOwnerError
+from agent.documents.keys import PREFIXES, DocumentKey
+
+COLLECTION: Final = InternalCollection.CELLS
+_FIELD: Final = ("home",)
+
+
+class Home(Struct, frozen=True, array_like=True, order=True):
+    epoch: int
+    """The number of moves so far. The greater home is the newer one."""
+    cell: str
+    erased_at: float = 0.0
+    """The name's last erasure before it got this home. A cell that joined later needs it to refuse earlier tokens."""
+
+
+class Stage(IntEnum):
+    """The numbers are stored."""
+
+    SETTLED = 0
+    # At the source of a move:
+    COPYING = 1
+    FROZEN = 2
+    CANCELLING = 3
+    LEFT = 4
+    # At its target:
+    ARRIVING = 5
+    ARRIVED = 6
+
+
+OUTGOING: Final = frozenset({Stage.COPYING, Stage.FROZEN, Stage.CANCELLING, Stage.LEFT})
+
+
+class Record(Struct, frozen=True, array_like=True, order=True):
+    """Field order is the storage format."""
+
+    home: Home
+    step: int = 0
+    """Counts the changes to this cell's record."""
+    stage: Stage = Stage.SETTLED
+    target: str = ""
+    """At the source of a move."""
+    attempt: int = 0
+    received: int = 0
+    """At its target: the source's latest attempt, and that attempt's latest shipment."""
+
+
+class Summary(Struct, frozen=True):
+    """What a cell stores about a whole partition."""
+
+    residents: int = 0
+    is_adopted: bool = False
+    """Every name that had data before there were cells has a record."""
+    shared: tuple[str, int] = ("", 0)
+    """The store and the revision of the directory's cell up to which characters and lore have been copied here."""
+
+
+class _Rendered(Struct):
+    home: list[Record] = []
+
+
+_decode_record = Decoder(Record).decode
+_decode_rendered = Decoder(_Rendered).decode
+_decode_summary = Decoder(Summary).decode
+
+
+def key_of(name: str) -> DocumentKey:
+    """The prefix keeps the record out of the name's export and erasure."""
+    return DocumentKey(COLLECTION, PREFIXES[partition_of(name)] + name)
+
+
+def summary_key(partition: int) -> DocumentKey:
+    return DocumentKey(COLLECTION, PREFIXES[partition])
+
+
+def read(replica: Replica, key: DocumentKey) -> Record | None:
+    members = replica.document(key).field(_FIELD).entries(Kind.SET)
+    return max((_decode_record(member.key) for member in members), default=None)
+
+
+async def load(service: DocumentService, name: str) -> Record | None:
+    """Read a record from the event loop, usually from memory."""
+    key = key_of(name)
+    if not service.serves(key.partition):
+        raise NotOwnerError
+    rendered, _, _ = await service.read(key)
+    return max(_decode_rendered(rendered.value or b"{}").home, default=None)
+
+
+async def load_summary(service: DocumentService, partition: int) -> Summary:
+    rendered, _, _ = await service.read(summary_key(partition))
+    return _decode_summary(rendered.value or b"{}")
+
+
+def store(replica: Replica, cell: str, name: str, record: Record) -> Record:
+    """Replace the record, and keep the count of the names at home in `cell`, which is this one."""
+    key = key_of(name)
+    former = read(replica, key)
+    record = replace(record, step=former.step + 1 if former else 0)
+    subject = SubjectPrefix.MOVING if record.stage in OUTGOING else ""
+    replica.write(key, Write(partial(_replace, record), subject))
+    was_here = former is not None and former.home.cell == cell
+    if change := int(record.home.cell == cell) - int(was_here):
+        replica.write(summary_key(key.partition), Write(partial(Editor.increment, path=("residents",), by=change)))
+    return record
+
+
+def _replace(record: Record, editor: Editor) -> None:
+    editor.remove(_FIELD)
+    editor.add(_FIELD, record)
+
+
+def set_summary(replica: Replica, partition: int, field: str, value: object) -> None:
+    replica.write(summary_key(partition), Write(partial(Editor.set, path=(field,), value=value)))

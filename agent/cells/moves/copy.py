@@ -1,0 +1,135 @@
+"""Sends a name's documents to the target of a move."""
+
+from collections import deque
+from dataclasses import dataclass
+from functools import partial
+from itertools import islice
+from typing import Final, NamedTuple
+
+from agent.cells.cell import Cell
+from agent.cells.moves import parcels, target
+from agent.cells.moves.parcels import PARCEL_BYTES, PARCEL_ENTRIES, START, Parcel
+from agent.cells.moves.removal import STEP_DOCUMENTS, needs_of
+from agent.cells.moves.target import Attempt, Shipment
+from agent.chat.conversations.changes import touched_between
+from agent.chat.conversations.conversation_model import MESSAGES
+from agent.chat.personas import ids
+from agent.core.clocks.vector import descends
+from agent.core.crdt.editor import EditError
+from agent.core.crdt.entries import EntryId
+from agent.core.crdt.partial import Selection
+from agent.documents.interface.jobs import Need, Replica
+from agent.documents.interface.owners import Operation, Q
+from agent.documents.interface.subjects import erasure_state
+from agent.documents.keys import DocumentKey
+
+CALL_S: Final = 60.0
+Version = dict[str, int]
+
+
+@dataclass
+class Progress:
+    documents: int = 0
+    copied: int = 0
+    problem: str = ""
+    """Why the last attempt failed."""
+
+
+class _Load(NamedTuple):
+    parcels: list[Parcel]
+    rest: EntryId | None
+    """Of the last parcel's document."""
+    clocks: dict[DocumentKey, Version]
+    erasures: dict[str, float]
+
+
+def _load(name: str, keys: list[DocumentKey], after: EntryId, replica: Replica) -> _Load:
+    """Fill one shipment, starting in the first document."""
+    loaded: list[Parcel] = []
+    rest = None
+    for key in keys:
+        parcel, rest = parcels.pack(replica, name, key, START if loaded else after)
+        loaded.append(parcel)
+        is_full = sum(len(one.entries) for one in loaded) >= PARCEL_ENTRIES or sum(map(Parcel.size, loaded)) >= PARCEL_BYTES
+        if rest is not None or is_full:
+            break
+    clocks = {parcel.key: replica.clock(parcel.key.collection).seen for parcel in loaded if parcel.is_first}
+    return _Load(loaded, rest, clocks, _erasures(replica, name, loaded))
+
+
+def _load_update(name: str, key: DocumentKey, messages: list[str], replica: Replica) -> _Load:
+    loaded = [parcels.pack_update(replica, key, messages)]
+    return _Load(loaded, None, {}, _erasures(replica, name, loaded))
+
+
+def _erasures(replica: Replica, name: str, loaded: list[Parcel]) -> dict[str, float]:
+    subjects = {name, *(subject for parcel in loaded for subject in parcel.oldest_stamps(name))}
+    if not subjects.isdisjoint(replica.erasing):
+        raise EditError("conflict", "an erasure has yet to complete")
+    return {subject: erasure_state(replica, subject).requested_at for subject in subjects}
+
+
+class Copy:
+    """One attempt. Methods raise ApiError or NotOwnerError, after which it cannot go on."""
+
+    def __init__(self, cell: Cell, attempt: Attempt, to: str, progress: Progress) -> None:
+        self._cell = cell
+        self._attempt = attempt
+        self._to = to
+        self._progress = progress
+        self._shipments = 0
+        self._clocks: dict[DocumentKey, Version] = {}
+        """For each document, its partition's clock when its copy began."""
+
+    async def tell(self, operation: Operation[Attempt, bool]) -> bool:
+        return await self._call(operation, self._attempt)
+
+    async def _call(self, operation: Operation[Q, bool], query: Q) -> bool:
+        return await self._cell.call(self._to, self._attempt.partition, operation, query, self._cell.now() + CALL_S)
+
+    async def _ship(self, operation: Operation[Shipment, bool], loaded: list[Parcel], erasures: dict[str, float]) -> None:
+        self._shipments += 1
+        await self._call(operation, Shipment(self._attempt, self._shipments, loaded, erasures))
+
+    async def seal(self) -> None:
+        await self._ship(target.SEAL, [], {})
+
+    async def send_changed(self, keys: list[DocumentKey]) -> None:
+        """Send the documents that have changed since this attempt sent them."""
+        service = self._cell.service
+        keys = sorted({*keys, *self._clocks})
+        current = await service.inspect_each(keys, lambda replica, key: replica.version(key), Selection())
+        queue: deque[DocumentKey] = deque()
+        for key, version in zip(keys, current.value, strict=True):
+            is_current = key in self._clocks and (descends(self._clocks[key], version) or await self._send_update(key))
+            if not is_current:
+                queue.append(key)
+        self._progress.documents = len(keys)
+        after = START
+        while queue:
+            group = list(islice(queue, STEP_DOCUMENTS))
+            job = partial(_load, self._attempt.name, group, after)
+            load = await service.on_replica(self._attempt.partition, job, need=needs_of(group), fresh=True)
+            await self._ship(target.INSTALL, load.parcels, load.erasures)
+            self._clocks |= load.clocks
+            for _ in load.parcels:
+                last = queue.popleft()
+            if load.rest is not None:
+                queue.appendleft(last)
+            after = load.rest or START
+            self._progress.copied = len(keys) - len(queue)
+
+    async def _send_update(self, key: DocumentKey) -> bool:
+        """Send only a conversation's changed messages, so that a long one does not keep its user frozen. False if it must go whole."""
+        service = self._cell.service
+        logs = await service.inspect(key, lambda document: list(document.event_counts), Selection())
+        if not ids.conversation_name(key) or logs.value != [MESSAGES]:
+            return False
+        seen = service.state.clock(key.partition, key.collection).seen
+        (touched,) = await self._cell.scanner.run([key.partition], partial(touched_between, key=key, after=self._clocks[key], seen=seen))
+        if touched is None:
+            return False
+        job = partial(_load_update, self._attempt.name, key, sorted(touched.messages))
+        load = await service.on_replica(key.partition, job, need=Need(key, Selection().add(MESSAGES, keys=touched.messages)), fresh=True)
+        await self._ship(target.INSTALL, load.parcels, load.erasures)
+        return True

@@ -1,0 +1,213 @@
+"""Reads, writes and removes the entries of documents that travel between cells. These functions run on the storage thread.
+
+A copy keeps its stamp, and so its place in its log and on its branch. Each job handles a bounded number of entries.
+"""
+
+from collections.abc import Iterator
+from functools import partial
+from itertools import groupby, islice
+from typing import Final, NamedTuple
+
+from msgspec import Struct
+
+from agent.cells import names
+from agent.chat.conversations.conversation_model import MESSAGES, as_announced
+from agent.chat.personas import ids
+from agent.chat.personas.layout import record_spreading
+from agent.chat.personas.model import COLLECTION as PERSONAS
+from agent.chat.personas.ownership import indexing_conversation
+from agent.core.crdt.document import Document
+from agent.core.crdt.editor import Editor
+from agent.core.crdt.entries import Entry, EntryId, Kind
+from agent.core.crdt.partial import Selection
+from agent.core.stored_names import MarkerPath
+from agent.documents.erasure import deletion
+from agent.documents.erasure.ownership import is_content
+from agent.documents.erasure.scrubbing import scrub_document
+from agent.documents.interface.changes import delivered_entries
+from agent.documents.interface.jobs import Replica, Write, decode_entry
+from agent.documents.keys import FIRST_PUBLIC, DocumentKey
+from agent.documents.replica import decode_change
+
+PARCEL_ENTRIES: Final = 128
+PARCEL_BYTES: Final = 1024 * 1024
+REQUESTS_MAX: Final = 32
+REQUESTS_S: Final = 120.0
+START: Final[EntryId] = ("", 0, 0)
+_ENTRIES: Final = (
+    "SELECT data FROM $entries WHERE {scope} AND collection = ? AND document = ? AND (origin, sequence, item) > (?, ?, ?) "
+    "ORDER BY origin, sequence, item LIMIT ?"
+)
+_REQUESTS: Final = (
+    "SELECT data FROM $changes WHERE {scope} AND document = ? AND request != '' AND collection || '' = ? AND stored > ? "
+    "ORDER BY revision + 0 DESC LIMIT ?"
+)
+
+
+class Parcel(Struct, frozen=True, array_like=True):
+    key: DocumentKey
+    entries: list[Entry]
+    is_first: bool = True
+    """It replaces what the receiver has of the document."""
+    requests: list[tuple[str, bytes]] = []
+    """The latest idempotency keys and their fingerprints, so that a retry at the new home has no second effect."""
+    messages: list[str] | None = None
+    """If set, the parcel replaces these messages of a conversation, and all its entries that are no messages."""
+
+    def size(self) -> int:
+        return sum(entry.size() for entry in self.entries)
+
+    def oldest_stamps(self, name: str) -> dict[str, int]:
+        """For each subject whose erasure would remove some of the entries, when the first of those was written."""
+        owners = {name, ids.parse(self.key.id).persona} if self.key.collection == PERSONAS else {name}
+        oldest: dict[str, int] = {}
+        for entry in filter(is_content, self.entries):
+            for subject in {*owners, entry.subject}:
+                if subject >= FIRST_PUBLIC:
+                    stamp = entry.stamp or entry.since  # the parts of an array have no stamp
+                    oldest[subject] = min(stamp, oldest.get(subject, stamp))
+        return oldest
+
+
+class Packed(NamedTuple):
+    parcel: Parcel
+    rest: EntryId | None
+    """Where the next parcel starts, if the document has more."""
+
+
+def _change_of(entry: Entry) -> tuple[str, int]:
+    origin, sequence, _ = entry.id
+    return origin, sequence
+
+
+def _stored_entries(replica: Replica, key: DocumentKey, after: EntryId) -> Iterator[Entry]:
+    document = replica.load(key)
+    count = deletion.events_per_step(document) if document.event_counts else PARCEL_ENTRIES
+    while document.size:  # a read sees an empty document while it is being deleted
+        entries = [decode_entry(data) for (data,) in replica.query(_ENTRIES, *key, *after, count + 1)]
+        yield from entries
+        if len(entries) <= count:
+            return
+        after = entries[-1].id
+
+
+def _may_split(last: Entry, following: Entry) -> bool:
+    """An array needs its parts in one change, and a room needs those of a large update in consecutive changes."""
+    return last.kind == Kind.LOG or (last.kind != Kind.YJS and _change_of(last) != _change_of(following))
+
+
+def pack(replica: Replica, name: str, key: DocumentKey, after: EntryId) -> Packed:
+    """The next entries of one of a name's documents."""
+    entries: list[Entry] = []
+    size = 0
+    rest = None
+    if names.stored_name(replica, key) == name:  # a memory may have been forgotten, or given to another user
+        for entry in _stored_entries(replica, key, after):
+            if (len(entries) >= PARCEL_ENTRIES or size >= PARCEL_BYTES) and _may_split(entries[-1], entry):
+                rest = entries[-1].id
+                break
+            entries.append(entry)
+            size += entry.size()
+    if ids.conversation_name(key):
+        entries = _for_new_conversation(replica, entries)
+    requests = _recent_requests(replica, key) if rest is None else []
+    return Packed(Parcel(key, entries, after == START, requests), rest)
+
+
+def _replaced_by_update(document: Document, messages: list[str]) -> list[Entry]:
+    entries = [entry for entry in document.entries.values() if entry.kind != Kind.LOG and entry.path != MarkerPath.CHAT_OWNER]
+    entries += [entry for message in messages for entry in document.find_event(MESSAGES, message)]
+    return sorted(entries, key=lambda entry: entry.id)
+
+
+def pack_update(replica: Replica, key: DocumentKey, messages: list[str]) -> Parcel:
+    """Brings the copy of a conversation up to date, in which only these messages have changed."""
+    entries = replica.inspect(key, partial(_replaced_by_update, messages=messages))
+    return Parcel(key, _for_new_conversation(replica, entries), is_first=False, requests=_recent_requests(replica, key), messages=messages)
+
+
+def _for_new_conversation(replica: Replica, entries: list[Entry]) -> list[Entry]:
+    """Webhooks do not send a message again. The receiver marks the owner itself, with the first message, so that an erasure finds it."""
+    is_delivered = delivered_entries(replica, PERSONAS)
+    copies = []
+    for entry in entries:
+        if entry.kind == Kind.LOG and is_delivered(entry.id):
+            copies.append(as_announced(entry))
+        elif entry.path != MarkerPath.CHAT_OWNER:
+            copies.append(entry)
+    return copies
+
+
+def _recent_requests(replica: Replica, key: DocumentKey) -> list[tuple[str, bytes]]:
+    rows = replica.query(_REQUESTS, key.id, key.collection, replica.database.now() - REQUESTS_S, REQUESTS_MAX)
+    changes = [decode_change(data) for (data,) in rows]
+    return [(change.request, change.fingerprint) for change in changes]
+
+
+def selection_of(parcel: Parcel) -> Selection:
+    """The events that installing the parcel must load."""
+    selection = Selection()
+    if parcel.messages:
+        selection.add(MESSAGES, keys=parcel.messages)
+    for entry in parcel.entries:
+        if entry.key and entry.kind in (Kind.LOG, Kind.TOMBSTONE):
+            selection.add(entry.path, keys=[entry.key])
+    return selection
+
+
+def _changes(entries: list[Entry]) -> Iterator[list[Entry]]:
+    """Joins the entries of small changes. One that fills a parcel stays alone, since it may be as large as a change can be."""
+    joined: list[Entry] = []
+    size = 0
+    for _, group in groupby(entries, _change_of):
+        written = list(group)
+        written_size = sum(entry.size() for entry in written)
+        if joined and size + written_size > PARCEL_BYTES:
+            yield joined
+            joined = []
+            size = 0
+        joined += written
+        size += written_size
+    if joined:
+        yield joined
+
+
+def _copy(entries: list[Entry], editor: Editor) -> None:
+    for entry in entries:
+        editor.copy(entry)
+
+
+def _drop_replaced(messages: list[str], editor: Editor) -> None:
+    editor.drop(_replaced_by_update(editor.document, messages))
+
+
+def install(replica: Replica, parcel: Parcel) -> None:
+    key = parcel.key
+    if key.collection == PERSONAS:
+        record_spreading(replica)
+    if parcel.messages is not None:
+        replica.write(key, Write(partial(_drop_replaced, parcel.messages)))
+    for entries in _changes(parcel.entries):
+        replica.write(key, Write(indexing_conversation(key, partial(_copy, entries)), unlimited=True))
+    for request, fingerprint in parcel.requests:
+        if not replica.changes_of_request(key, request):
+            replica.write(key, Write(lambda editor: None, request=request, fingerprint=fingerprint))
+
+
+def remove_some(replica: Replica, key: DocumentKey) -> bool:
+    """Take one step towards a document without any entry, as if it had never been written. Returns whether it has none left."""
+    document = replica.load(key)
+    if not document.size:
+        if replica.version(key):
+            scrub_document(replica, key.id)
+        return True
+    if not deletion.needs_steps(replica, document):
+        entries = list(replica.document(key).entries.values())
+        replica.write(key, Write(partial(Editor.drop, entries=entries), stamp=0))
+        scrub_document(replica, key.id)
+        return True
+    if not deletion.drop_derived(replica, key):
+        count = deletion.load_oldest(replica, key)
+        events = (entry for entry in replica.load(key).entries.values() if entry.kind == Kind.LOG)
+        replica.write(key, Write(partial(Editor.drop, entries=list(islice(events, count))), stamp=0))
+    return False

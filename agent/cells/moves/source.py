@@ -1,0 +1,229 @@
+"""Moves names out of this cell. The owner of a name's partition does the work, and the record lets its successor resume.
+
+1. COPYING: the source sends the documents, while requests go on.
+2. FROZEN: writes wait. Once the backup region has stopped writing too, the source sends the documents that have changed.
+3. LEFT: one transaction makes the target the home. The source tells the target, and then removes its own copy.
+
+A failure before step 3 returns to step 1, so a target that is down does not keep the name frozen. At no time do two cells accept writes.
+"""
+
+import asyncio
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from agent.cells.cell import Cell
+from agent.cells.directory import records
+from agent.cells.directory.homes import Homes
+from agent.cells.directory.records import OUTGOING, Home, Record, Stage
+from agent.cells.moves import target
+from agent.cells.moves.copy import Copy, Progress
+from agent.cells.moves.removal import remove_documents
+from agent.cells.moves.target import SYNC_S, Attempt
+from agent.cells.responses import UserMove
+from agent.core.backoff import Backoff
+from agent.core.crdt.editor import EditError
+from agent.core.crdt.partial import Selection
+from agent.core.replication.partitions import partition_of
+from agent.core.stored_names import SubjectPrefix
+from agent.documents.erasure.removal import scrub_log
+from agent.documents.interface.jobs import Replica
+from agent.documents.interface.owners import Operation
+from agent.documents.interface.scans import id_scans
+from agent.documents.interface.service import NotOwnerError
+from agent.documents.interface.subjects import erasure_state
+from agent.documents.keys import DocumentKey, public
+from agent.runtime.api.errors import NO, ApiError
+from agent.runtime.ticks import next_tick
+from agent.scenes.records import COLLECTION as SCENES
+
+RESUME_INTERVAL_S: Final = 1.0
+RETRY_S: Final = (0.2, 5.0)
+COPIES_MAX: Final = 4
+"""How many names an owner copies at a time."""
+IMMOVABLE: Final = "immovable"
+
+
+class MoveQuery(Struct, frozen=True, array_like=True):
+    name: str
+    to: str
+    wait_s: float
+
+
+MOVE: Final = Operation("cells.move", MoveQuery, UserMove)
+"""Starts a move if the name is at home here, or cancels one if `to` is this cell. It reports this cell's part, and can be repeated."""
+
+
+def _check_unchanged(name: str, record: Record, replica: Replica) -> None:
+    if records.read(replica, records.key_of(name)) != record:
+        raise EditError("conflict", "another command has changed the move")
+
+
+class MoveSource:
+    def __init__(self, cell: Cell, homes: Homes) -> None:
+        self.running: dict[str, tuple[asyncio.Task[None], Progress]] = {}
+        self._cell = cell
+        self._service = cell.service
+        self._homes = homes
+        self._copies = asyncio.Semaphore(COPIES_MAX)
+        self._searched: set[int] = set()
+        """The partitions whose unfinished moves are running."""
+        cell.forwarder.handle(MOVE, self._on_request)
+
+    async def resume_all(self) -> None:
+        """Continue the moves of each partition that this owner gains. Runs until cancelled."""
+        scan = partial(id_scans.with_marker, subject=SubjectPrefix.MOVING)
+        try:
+            while True:
+                await next_tick(RESUME_INTERVAL_S)
+                owned = set(self._service.state.owned if self._cell.is_home_region and self._service.has_joined else ())
+                self._searched &= owned
+                if gained := sorted(owned - self._searched):
+                    with suppress(ApiError, NotOwnerError):  # the service logs storage failures
+                        for found in await self._cell.scanner.run(gained, scan):
+                            for document in found:
+                                self._start(public(document))
+                        self._searched.update(gained)
+        finally:
+            for task, _ in self.running.values():
+                task.cancel()
+
+    async def _on_request(self, query: MoveQuery, peer: str) -> UserMove:
+        self._cell.require_authority()
+        name = query.name
+        record = await self._order(name, self._cell.check_member(query.to))
+        progress = Progress()
+        if record.stage in OUTGOING:
+            task, progress = self._start(name)
+            await asyncio.wait([task], timeout=query.wait_s)
+            record = await records.load(self._service, name) or record
+        return UserMove(
+            cell=record.home.cell,
+            source=self._cell.name if record.stage in OUTGOING else "",
+            complete=record.home.cell == query.to and record.stage not in OUTGOING,
+            stage=record.stage.name.lower(),
+            documents=progress.documents,
+            copied=progress.copied,
+            problem=progress.problem,
+        )
+
+    async def _order(self, name: str, to: str) -> Record:
+        """Store the request. A move to another cell is cancelled first."""
+        record = await records.load(self._service, name)
+        if record is None:
+            raise ApiError(503, "catching_up", f"cell {self._cell.name} has no record of {name} yet", NO)
+        if record.stage == Stage.SETTLED and record.home.cell == self._cell.name != to:
+            await self._movable_documents(name)
+        return await self._cell.commit(partition_of(name), partial(self._store_order, name, to))
+
+    def _store_order(self, name: str, to: str, replica: Replica) -> Record:
+        own = self._cell.name
+        record = records.read(replica, records.key_of(name))
+        assert record is not None
+        if record.stage == Stage.SETTLED and record.home.cell == own != to:
+            return records.store(replica, own, name, replace(record, stage=Stage.COPYING, target=to))
+        if record.stage in (Stage.COPYING, Stage.FROZEN) and record.target != to:
+            return records.store(replica, own, name, replace(record, stage=Stage.CANCELLING))
+        return record
+
+    async def _movable_documents(self, name: str) -> list[DocumentKey]:
+        keys = await self._cell.documents_of(name)
+        of_scenes = [key for key in keys if key.collection == SCENES]
+        existing = await self._service.inspect_each(of_scenes, lambda replica, key: replica.load(key).exists, Selection())
+        if any(existing.value):
+            raise ApiError(409, IMMOVABLE, f"{name} has a scene, which is bound to its cell's consensus group", NO)
+        return keys
+
+    # -- the move
+
+    def _start(self, name: str) -> tuple[asyncio.Task[None], Progress]:
+        if name not in self.running:
+            progress = Progress()
+            self.running[name] = asyncio.create_task(self._run(name, progress)), progress
+        return self.running[name]
+
+    async def _run(self, name: str, progress: Progress) -> None:
+        backoff = Backoff(*RETRY_S)
+        try:
+            while self._cell.is_home_region:
+                try:
+                    record = await records.load(self._service, name)
+                    if record is None or record.stage not in OUTGOING:
+                        return
+                    await self._advance(name, record, progress)
+                except ApiError as error:
+                    if error.detail != progress.problem:
+                        self._service.log.warning("cell_move_delayed", reason=error.detail)
+                    progress.problem = error.detail
+                    await asyncio.sleep(backoff.next_s())
+        except NotOwnerError:
+            self._searched.discard(partition_of(name))
+        finally:
+            del self.running[name]
+
+    async def _advance(self, name: str, record: Record, progress: Progress) -> None:
+        if record.stage == Stage.LEFT:
+            await self._hand_over(name, record, progress)
+        elif record.stage == Stage.FROZEN:
+            await self._change(name, record, replace(record, stage=Stage.COPYING))
+        elif record.target not in self._cell.config.members:
+            await self._change(name, record, Record(record.home))
+        elif record.stage == Stage.CANCELLING:
+            record, copy = await self._new_attempt(name, record, progress)
+            await copy.tell(target.CANCEL)
+            await self._change(name, record, Record(record.home))
+        else:
+            async with self._copies:
+                await self._copy(name, record, progress)
+
+    async def _change(self, name: str, record: Record, changed: Record) -> Record:
+        def store(replica: Replica) -> Record:
+            _check_unchanged(name, record, replica)
+            return records.store(replica, self._cell.name, name, changed)
+
+        return await self._cell.commit(partition_of(name), store)
+
+    async def _new_attempt(self, name: str, record: Record, progress: Progress) -> tuple[Record, Copy]:
+        record = await self._change(name, record, record)
+        erasure = await self._service.on_replica(partition_of(name), partial(erasure_state, subject=name))
+        epoch = record.home.epoch - 1 if record.stage == Stage.LEFT else record.home.epoch
+        attempt = Attempt(name, Home(epoch, self._cell.name, erasure.requested_at), record.step)
+        return record, Copy(self._cell, attempt, record.target, progress)
+
+    async def _sync(self, name: str) -> None:
+        await self._cell.sync(partition_of(name), self._cell.now() + SYNC_S)
+
+    async def _copy(self, name: str, record: Record, progress: Progress) -> None:
+        self._cell.require_authority()
+        record, copy = await self._new_attempt(name, record, progress)
+        await copy.tell(target.RESET)
+        await asyncio.gather(self._sync(name), copy.tell(target.SYNC))  # a region that is down must not keep the name frozen
+        progress.problem = ""
+        try:
+            await copy.send_changed(await self._movable_documents(name))
+            record = await self._change(name, record, replace(record, stage=Stage.FROZEN))
+            await self._sync(name)
+            await copy.send_changed(await self._movable_documents(name))
+            await copy.seal()
+        except ApiError as error:
+            stage = Stage.CANCELLING if error.code == IMMOVABLE else Stage.COPYING
+            await self._change(name, record, replace(record, stage=stage))
+            raise
+        await self._change(name, record, replace(record, home=Home(record.home.epoch + 1, record.target), stage=Stage.LEFT))
+
+    async def _hand_over(self, name: str, record: Record, progress: Progress) -> None:
+        await self._sync(name)  # a backup region that takes over must know that the name has left
+        record, copy = await self._new_attempt(name, record, progress)
+        if not await copy.tell(target.ACTIVATE):
+            await copy.tell(target.RESET)
+            await copy.send_changed(await self._cell.documents_of(name))
+            await copy.seal()
+            return
+        progress.problem = ""
+        await self._homes.announce(name, record.home)
+        await remove_documents(self._cell, await self._cell.documents_of(name), partial(_check_unchanged, name, record))
+        await self._cell.commit(partition_of(name), partial(scrub_log, subject=name))  # for the memories that were forgotten earlier
+        await self._change(name, record, Record(record.home))

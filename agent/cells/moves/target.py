@@ -1,0 +1,176 @@
+"""The cell that a name moves to. `source.py` describes the protocol.
+
+The record names the source's latest attempt and shipment. Each transaction checks them, so a repeated or delayed message changes nothing.
+"""
+
+from functools import partial
+from typing import Final
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from agent.cells.cell import Cell
+from agent.cells.directory import records
+from agent.cells.directory.records import OUTGOING, Home, Record, Stage
+from agent.cells.moves import parcels
+from agent.cells.moves.parcels import Parcel
+from agent.cells.moves.removal import in_steps, needs_of, remove_documents
+from agent.core.clocks.hybrid import physical_ms
+from agent.core.crdt.editor import EditError
+from agent.core.replication.partitions import partition_of
+from agent.documents.erasure.records import erasure_state, repeat_erasure
+from agent.documents.interface.jobs import Need, Replica, Write
+from agent.documents.interface.owners import Operation
+from agent.documents.keys import DocumentKey
+
+SYNC_S: Final = 10.0
+
+
+class Attempt(Struct, frozen=True, array_like=True):
+    name: str
+    source: Home
+    number: int
+    """Rises with each attempt to leave that home."""
+
+    @property
+    def partition(self) -> int:
+        return partition_of(self.name)
+
+
+class Shipment(Struct, frozen=True, array_like=True):
+    attempt: Attempt
+    number: int
+    parcels: list[Parcel]
+    erasures: dict[str, float]
+    """When the source last erased each subject of the parcels."""
+
+
+RESET: Final = Operation("cells.move.reset", Attempt, bool)
+"""Begins an attempt, and removes what earlier ones have left."""
+INSTALL: Final = Operation("cells.move.install", Shipment, bool)
+SYNC: Final = Operation("cells.move.sync", Attempt, bool)
+SEAL: Final = Operation("cells.move.seal", Shipment, bool)
+"""The copy is complete. Returns once the target's backup region has it."""
+CANCEL: Final = Operation("cells.move.cancel", Attempt, bool)
+ACTIVATE: Final = Operation("cells.move.activate", Attempt, bool)
+"""Makes the target the home. False if it has lost the copy."""
+
+
+def _current(attempt: Attempt, replica: Replica, before_shipment: int | None = None) -> Record:
+    """The record, if the attempt is the latest. Raises EditError."""
+    record = records.read(replica, records.key_of(attempt.name))
+    if record is None or record.stage not in (Stage.ARRIVING, Stage.ARRIVED):
+        raise EditError("conflict", "the target expects no such move")
+    if (record.home.epoch, record.attempt) != (attempt.source.epoch, attempt.number):
+        raise EditError("conflict", "a later attempt has begun")
+    if before_shipment is not None and record.received >= before_shipment:
+        raise EditError("conflict", "the shipment was repeated")
+    return record
+
+
+def _check_erasures(shipment: Shipment, replica: Replica) -> None:
+    """Refuse entries that an erasure has overtaken on their way. The source tries again, and by then has erased them itself."""
+    erased_here = {subject: erasure_state(replica, subject).requested_at for subject in shipment.erasures}
+    for parcel in shipment.parcels:
+        for subject, stamp in parcel.oldest_stamps(shipment.attempt.name).items():
+            is_missed = erased_here[subject] > shipment.erasures[subject] and physical_ms(stamp) / 1000 <= erased_here[subject]
+            if is_missed or subject in replica.erasing:
+                raise EditError("conflict", "an erasure has yet to complete")
+
+
+def _touch(keys: list[DocumentKey], replica: Replica) -> None:
+    for key in keys:
+        replica.write(key, Write(lambda editor: None))
+
+
+class MoveTarget:
+    def __init__(self, cell: Cell) -> None:
+        self._cell = cell
+        cell.forwarder.handle(RESET, self._reset)
+        cell.forwarder.handle(INSTALL, self._install)
+        cell.forwarder.handle(SYNC, self._sync)
+        cell.forwarder.handle(SEAL, self._seal)
+        cell.forwarder.handle(CANCEL, self._cancel)
+        cell.forwarder.handle(ACTIVATE, self._activate)
+
+    async def _reset(self, attempt: Attempt, peer: str) -> bool:
+        cell = self._cell
+        cell.require_authority()
+        await cell.commit(attempt.partition, partial(self._begin, attempt))
+        await remove_documents(cell, await cell.documents_of(attempt.name), partial(_current, attempt, before_shipment=1))
+        return True
+
+    def _begin(self, attempt: Attempt, replica: Replica) -> None:
+        record = records.read(replica, records.key_of(attempt.name))
+        if record is not None:
+            if record.stage in OUTGOING or record.home.cell == self._cell.name:
+                raise EditError("conflict", f"cell {self._cell.name} has not finished an earlier move")
+            if (record.home.epoch, record.attempt) >= (attempt.source.epoch, attempt.number):
+                _current(attempt, replica)
+                return
+        repeat_erasure(replica, attempt.name, attempt.source.erased_at)
+        records.store(replica, self._cell.name, attempt.name, Record(attempt.source, stage=Stage.ARRIVING, attempt=attempt.number))
+
+    async def _install(self, shipment: Shipment, peer: str) -> bool:
+        cell = self._cell
+        cell.require_authority()
+        for parcel in shipment.parcels:
+            cell.service.check_collection(parcel.key.collection)
+        replaced = [parcel.key for parcel in shipment.parcels if parcel.is_first]
+        await remove_documents(cell, replaced, partial(_current, shipment.attempt, before_shipment=shipment.number))
+        needs = [Need(parcel.key, parcels.selection_of(parcel)) for parcel in shipment.parcels]
+        await cell.commit(shipment.attempt.partition, partial(self._store, shipment), needs)
+        return True
+
+    def _store(self, shipment: Shipment, replica: Replica) -> None:
+        record = _current(shipment.attempt, replica, shipment.number)
+        if record.received != shipment.number - 1:
+            raise EditError("conflict", "the target has lost a shipment")
+        name = shipment.attempt.name
+        repeat_erasure(replica, name, shipment.erasures.get(name, 0.0))  # arriving later, it would remove what was written since
+        _check_erasures(shipment, replica)
+        for parcel in shipment.parcels:
+            parcels.install(replica, parcel)
+        records.store(replica, self._cell.name, name, replace(record, received=shipment.number))
+
+    async def _sync(self, attempt: Attempt, peer: str) -> bool:
+        await self._cell.sync(attempt.partition, self._cell.now() + SYNC_S)
+        return True
+
+    async def _seal(self, last: Shipment, peer: str) -> bool:
+        """`last` is empty. Its number shows that no shipment is missing."""
+        self._cell.require_authority()
+
+        def seal(replica: Replica) -> None:
+            self._store(last, replica)
+            self._enter(last.attempt, Stage.ARRIVED, replica)
+
+        await self._cell.commit(last.attempt.partition, seal)
+        return await self._sync(last.attempt, peer)
+
+    async def _cancel(self, attempt: Attempt, peer: str) -> bool:
+        await self._reset(attempt, peer)
+        await self._cell.commit(attempt.partition, partial(self._enter, attempt, Stage.SETTLED))
+        return True
+
+    def _enter(self, attempt: Attempt, stage: Stage, replica: Replica) -> None:
+        records.store(replica, self._cell.name, attempt.name, replace(_current(attempt, replica), stage=stage))
+
+    async def _activate(self, attempt: Attempt, peer: str) -> bool:
+        cell = self._cell
+        cell.require_authority()
+        if not await cell.commit(attempt.partition, partial(self._take_over, attempt)):
+            return False
+        # Listings and webhooks have skipped the documents so far.
+        for keys in in_steps(await cell.documents_of(attempt.name)):
+            await cell.commit(attempt.partition, partial(_touch, keys), needs_of(keys))
+        return await self._sync(attempt, peer)
+
+    def _take_over(self, attempt: Attempt, replica: Replica) -> bool:
+        record = records.read(replica, records.key_of(attempt.name))
+        if record is not None and record.home.epoch > attempt.source.epoch:
+            return True
+        if record is None or record.home.epoch < attempt.source.epoch or record.stage != Stage.ARRIVED:
+            return False
+        records.store(replica, self._cell.name, attempt.name, Record(Home(attempt.source.epoch + 1, self._cell.name)))
+        return True

@@ -1,0 +1,92 @@
+"""Builds the parts of a cell that run on an agent that stores documents, and connects them to the store."""
+
+import asyncio
+from typing import Final
+
+from msgspec.msgpack import encode
+
+from agent.cells.api import CellsApi
+from agent.cells.cell import Cell
+from agent.cells.config import CellsConfig
+from agent.cells.directory import records
+from agent.cells.directory.adoption import adopt_all
+from agent.cells.directory.census import Census
+from agent.cells.directory.homes import Homes
+from agent.cells.moves.removal import LogScrubber
+from agent.cells.moves.shared import SharedDocuments
+from agent.cells.moves.source import MoveSource
+from agent.cells.moves.target import MoveTarget
+from agent.cells.names import name_in
+from agent.cells.responses import CellsStatus
+from agent.cells.routing.gathering import Gathering
+from agent.cells.routing.listings import Listings
+from agent.cells.routing.requests import RequestRouter
+from agent.cells.routing.residency import CellResidency
+from agent.cells.routing.rooms import RoomRouter
+from agent.cells.routing.router import Routed, Router, Use
+from agent.cells.routing.scenes import SCENE, SceneRequest, SceneRoutes
+from agent.documents.api.routes import Routes
+from agent.documents.interface.changes import Broadcasts
+from agent.documents.interface.service import Changed, State
+from agent.documents.keys import public
+from agent.runtime.ticks import next_tick
+
+REPORT_INTERVAL_S: Final = 5.0
+
+
+class CellOwner:
+    def __init__(self, cell: Cell, routes: Routes, broadcasts: Broadcasts, scenes: SceneRoutes) -> None:
+        self.cell = cell
+        self.report: CellsStatus | None = None
+        """Only the replica's leader has one."""
+        assert broadcasts.subscriptions is not None
+        self._subscriptions = broadcasts.subscriptions
+        homes = Homes(cell)
+        moves = MoveSource(cell, homes)
+        MoveTarget(cell)
+        shared = SharedDocuments(cell)
+        census = Census(cell, lambda: len(moves.running))
+        router = self._router = Router(cell, homes, census)
+        gathering = Gathering(cell, homes, router)
+        self.api = CellsApi(cell, router, census)
+        routes.handle_in_cell = RequestRouter(cell, routes, router, gathering, Listings(cell, routes, homes), shared).handle
+        RoomRouter(cell, router, broadcasts)
+        router.handlers[SCENE.name] = scenes.serve
+        cell.forwarder.handle(SCENE, self._route_scene)
+        cell.service.residency = CellResidency(cell, gathering)
+        cell.service.change_listeners.insert(0, self._on_changes)
+        work = [cell.spreading.run(), moves.resume_all(), LogScrubber(cell).run(), self._keep_report()]
+        if cell.is_directory:
+            work += [shared.run(), adopt_all(cell)]
+        self._tasks = list(map(asyncio.create_task, work))
+
+    def configure(self, config: CellsConfig) -> None:
+        was_alone = not self.cell.others
+        self.cell.configure(config)
+        if was_alone and self.cell.others:  # a watch of a whole collection now spans cells
+            for partition in self.cell.service.state.owned:
+                self._subscriptions.report_matching(partition, "")
+
+    def _on_changes(self, changed: Changed | None, before: State) -> None:
+        """A name's watchers read again when its record changes, and so follow it before they could see its removal."""
+        for key in changed or ():
+            if key.collection == records.COLLECTION and (name := public(key.id)):
+                self._subscriptions.report_matching(key.partition, name)
+
+    async def _route_scene(self, request: SceneRequest, peer: str) -> bytes:
+        name = name_in(request.name)
+        if not self._router.is_remote(await self._router.run(Routed(name, Use.WATCH, request.timeout_s))):
+            return b""
+        use = Use.WATCH if request.route.startswith("GET") else Use.WRITE
+        answer = await self._router.run(Routed(name, use, request.timeout_s, SCENE.name, encode(request), request.wait_s))
+        return answer.result
+
+    async def _keep_report(self) -> None:
+        while True:
+            await next_tick(REPORT_INTERVAL_S)
+            self.report = await self.api.report(REPORT_INTERVAL_S) if self.cell.service.state.leads else None
+
+    async def stop(self) -> None:
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(self.cell.links.stop(), *self._tasks, return_exceptions=True)

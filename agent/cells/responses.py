@@ -1,0 +1,44 @@
+"""The JSON responses about cells. The OpenAPI description is derived from these types."""
+
+from typing import Final, TypedDict
+
+
+class CellStatus(TypedDict):
+    name: str
+    region: str
+    capacity: int
+    users: int | None
+    headroom: int | None
+    moving: int
+    problem: str
+
+
+class CellsStatus(TypedDict):
+    name: str
+    directory: str
+    cells: list[CellStatus]
+
+
+class CellUsers(TypedDict):
+    users: list[str]
+    cursor: str
+    more: bool
+
+
+class UserCell(TypedDict):
+    cell: str
+    region: str
+    url: str
+
+
+class UserMove(TypedDict):
+    cell: str
+    source: str
+    complete: bool
+    stage: str
+    documents: int
+    copied: int
+    problem: str
+
+
+STATUS: Final = {"cells": CellsStatus | None}

@@ -1,0 +1,1 @@
+"""Takes each request to the cell that holds its data."""

@@ -1,0 +1,205 @@
+"""Extends an operation for all partitions to all cells.
+
+A request such as a query or an export already merges one part from each owner. It gets the parts of the other cells' owners too, and
+needs no merge of its own.
+"""
+
+import asyncio
+from collections.abc import Iterable
+from contextvars import ContextVar
+from functools import partial
+from typing import Any, Final
+
+from msgspec import Raw, Struct
+from msgspec.msgpack import encode
+from msgspec.structs import replace
+
+from agent.cells.cell import Cell
+from agent.cells.directory.homes import Homes
+from agent.cells.directory.records import Home
+from agent.cells.names import name_in, name_of
+from agent.cells.routing.router import Routed, Router, Use
+from agent.cells.routing.spans import CHECK_ERASURE, EXPORT, SPANS, Span
+from agent.chat.memories.writes import FIND as FIND_MEMORY
+from agent.chat.memories.writes import Search
+from agent.chat.personas.model import COLLECTION as PERSONAS
+from agent.chat.personas.routing import user_in
+from agent.documents.api.subjects import ErasurePart
+from agent.documents.interface.owners import Operation
+from agent.documents.keys import DocumentKey
+from agent.documents.residency import CELL_UNAVAILABLE
+from agent.runtime.api.errors import ApiError
+
+UNREACHABLE: Final[ContextVar[set[str]]] = ContextVar("unreachable_cells")
+"""Collects the cells that the current request's result lacks."""
+
+
+class _Gather(Struct, frozen=True, array_like=True):
+    operation: str
+    query: bytes
+    names: set[str]
+    """The response has their homes, besides those of its items."""
+    timeout_s: float
+
+
+class _Gathered(Struct, frozen=True, array_like=True):
+    parts: list[Raw]
+    homes: dict[str, Home]
+    is_behind: bool
+
+
+_GATHER: Final = Operation("cells.gather", _Gather, _Gathered)
+_ByCell = dict[str, _Gathered | ApiError]
+
+
+def _newest_homes(by_cell: _ByCell, homes: dict[str, Home]) -> dict[str, Home]:
+    newest = dict(homes)
+    for gathered in by_cell.values():
+        if isinstance(gathered, _Gathered):
+            for name, home in gathered.homes.items():
+                newest[name] = max(home, newest.get(name, home))
+    return newest
+
+
+class Gathering:
+    def __init__(self, cell: Cell, homes: Homes, router: Router) -> None:
+        self._cell = cell
+        self._homes = homes
+        self._router = router
+        cell.forwarder.handle(_GATHER, self._gather_here)
+
+    async def gather(self, operation: Operation[Any, Any], query: Any, deadline: float) -> list[Any]:
+        """One result from each owner. A user token names its group chats, so its requests involve only their cells and the user's."""
+        user = name_in(getattr(query, "user", ""))
+        named = {user, *(name_of(DocumentKey(PERSONAS, one)) for one in getattr(query, "group_chats", ()))} - {""}
+        homes = await self._locate(named, user, deadline)
+        everywhere = self._cell.config.members if getattr(query, "scope", None) is None else {}
+        by_cell: _ByCell = {}
+        while missing := {*everywhere, *(homes[name].cell for name in named & homes.keys())} - by_cell.keys():
+            by_cell |= await self._ask(missing, operation, query, named, deadline)
+            homes = _newest_homes(by_cell, homes)
+        needed: Iterable[str] = by_cell
+        if user or SPANS[operation.name].may_be_partial:
+            needed = [homes[user].cell] if user in homes else []
+        for name in needed:
+            if isinstance(failure := by_cell[name], ApiError):
+                raise failure
+        if operation.name == CHECK_ERASURE:
+            return self._erasure_parts(operation, by_cell)
+        return [part for name, gathered in by_cell.items() for part in self._parts(operation, name, gathered, homes)]
+
+    async def user_of_memory(self, persona: str, memory_id: str, deadline: float) -> str | None:
+        """The user whom a memory is about. None for lore, and for an unknown ID."""
+        cell = self._cell
+        named = user_in(memory_id)
+        homes = await self._locate({named} - {""}, named, deadline)
+        likely = homes[named].cell if homes else cell.name
+        failure = None
+        for cells in ({likely}, cell.config.members.keys() - {likely}):
+            by_cell = await self._ask(cells, FIND_MEMORY, Search(persona, memory_id, []), set(), deadline)
+            for gathered in by_cell.values():
+                if isinstance(gathered, ApiError):
+                    failure = gathered
+                elif places := [place for part in gathered.parts for place in FIND_MEMORY.decode_result(part)]:
+                    return max(places, key=lambda place: place.time).user
+        if failure is not None:
+            raise failure
+        return None
+
+    async def _locate(self, named: set[str], needed: str, deadline: float) -> dict[str, Home]:
+        timeout_s = (deadline - self._cell.now()) / 2
+        lookups = (self._router.run(Routed(name, Use.READ, timeout_s)) for name in named)
+        homes = {}
+        for name, answer in zip(named, await asyncio.gather(*lookups, return_exceptions=True), strict=True):
+            if isinstance(answer, ApiError) and name != needed:
+                UNREACHABLE.get(set()).add(self._cell.config.directory)
+            elif isinstance(answer, BaseException):
+                raise answer
+            elif answer.home is not None:
+                homes[name] = answer.home
+        return homes
+
+    async def _ask(self, cells: set[str], operation: Operation[Any, Any], query: Any, named: set[str], deadline: float) -> _ByCell:
+        """Another cell gets half of the remaining time, which leaves some to go on without it."""
+        now = self._cell.now()
+
+        async def ask(name: str) -> _Gathered | ApiError:
+            until = deadline if name == self._cell.name else (now + deadline) / 2
+            try:
+                return await self._cell.call_nearest(name, None, _GATHER, _Gather(operation.name, encode(query), named, until - now), until)
+            except ApiError as error:
+                if name == self._cell.name or error.status < 500:
+                    raise
+                return (
+                    error
+                    if error.code == CELL_UNAVAILABLE
+                    else ApiError(503, CELL_UNAVAILABLE, f"cell {name}: {error.detail}", error.applied)
+                )
+
+        return dict(zip(cells, await asyncio.gather(*map(ask, cells)), strict=True))
+
+    def _parts(self, operation: Operation[Any, Any], cell: str, gathered: _Gathered | ApiError, homes: dict[str, Home]) -> list[Any]:
+        if isinstance(gathered, ApiError) or gathered.is_behind:
+            UNREACHABLE.get(set()).add(cell)
+        if isinstance(gathered, ApiError):
+            return []
+        is_own = cell == self._cell.name
+
+        def counts(name: str) -> bool:
+            if not name:
+                return is_own
+            return name not in homes or homes[name].cell == cell
+
+        parts = [SPANS[operation.name].select(operation.decode_result(part), counts) for part in gathered.parts]
+        if is_own or not hasattr(parts[0], "version"):
+            return parts
+        return [replace(part, version={}) for part in parts]  # only its own cell could keep a session token short
+
+    def _erasure_parts(self, operation: Operation[Any, ErasurePart], by_cell: _ByCell) -> list[ErasurePart]:
+        """A cell without the request may have joined later. The caller's check for remaining data covers it."""
+        merged = []
+        for cell, gathered in by_cell.items():
+            label = f"cell {cell}"
+            if isinstance(gathered, ApiError):
+                merged.append(ErasurePart(is_known=False, is_done=True, pending=[label]))
+                continue
+            parts = list(map(operation.decode_result, gathered.parts))
+            if not any(part.is_known for part in parts):
+                continue
+            if cell == self._cell.name:
+                merged += parts
+                continue
+            is_done = all(part.is_done and not part.pending for part in parts)
+            is_removing = any(part.is_removing for part in parts)
+            merged.append(ErasurePart(is_known=True, is_done=True, pending=[] if is_done else [label], is_removing=is_removing))
+        return merged
+
+    # -- in each cell
+
+    async def _gather_here(self, request: _Gather, peer: str) -> _Gathered:
+        cell = self._cell
+        deadline = cell.now() + request.timeout_s
+        await cell.service.wait_joined(deadline)
+        is_behind = request.operation == EXPORT and not await self._catch_up(request.timeout_s / 4)
+        operation, _ = cell.forwarder.handler_of(request.operation)
+        share_of = partial(_for_partitions, operation.decode_query(request.query))
+        parts = await cell.forwarder.scatter(cell.service.partitions, operation, share_of, deadline)
+        named = set(request.names)
+
+        def note(name: str) -> bool:
+            named.add(name)
+            return True
+
+        for part in parts:
+            SPANS.get(request.operation, Span()).select(part, note)
+        return _Gathered([Raw(encode(part)) for part in parts], await self._homes.known(named - {""}, deadline), is_behind)
+
+    async def _catch_up(self, timeout_s: float) -> bool:
+        """Whether this replica has what the cell's others have written so far."""
+        cell = self._cell
+        since = cell.service.now()
+        return await cell.service.wait_for(lambda: not cell.requests.status.unsynced_in_any(since), cell.now() + timeout_s)
+
+
+def _for_partitions(query: Any, partitions: list[int]) -> Any:
+    return replace(query, partitions=partitions)

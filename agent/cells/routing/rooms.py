@@ -1,0 +1,124 @@
+"""Lets an agent serve a room of another cell. It holds the room in memory as usual, and the room's cell stores it.
+
+Stored edits arrive by long polls. Presence and unsaved edits are broadcasts: a cell that polls a room is its *guest* for a while, and
+the room's owners in the two cells pass them to each other.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final
+
+from msgspec import Raw, Struct
+from msgspec.msgpack import Decoder, encode
+from msgspec.structs import replace
+
+from agent.cells.cell import Cell
+from agent.cells.names import name_in
+from agent.cells.routing.router import Routed, Router, Use
+from agent.documents.interface.changes import Broadcasts
+from agent.documents.interface.owners import Operation
+from agent.documents.keys import DocumentKey
+from agent.documents.replication.network import Broadcast
+from agent.rooms.storage.documents import POLL_S, TIMEOUT_S, Poll
+from agent.rooms.storage.versions import Query as VersionQuery
+from agent.runtime.api.errors import ApiError
+
+_USES: Final = {
+    "yjs.poll": Use.WATCH,
+    "yjs.append": Use.WRITE,
+    "yjs.remove": Use.WRITE,
+    "yjs.versions": Use.READ,
+    "yjs.save_version": Use.WRITE,
+    "yjs.load_version": Use.READ,
+    "yjs.delete_version": Use.WRITE,
+}
+"""By the name of the operation."""
+BROADCAST_S: Final = 2.0
+SENDING_MAX: Final = 256
+"""Further broadcasts to a slow cell are dropped. Clients renew their presence, and edits also arrive through storage."""
+
+
+class _RoomRequest(Struct, frozen=True, array_like=True):
+    query: bytes
+    cell: str
+    peer: str
+
+
+class _Passed(Struct, frozen=True, array_like=True):
+    broadcast: Broadcast
+    cell: str
+
+
+_BROADCAST: Final = Operation("cells.broadcast", _Passed, bool)
+_decode_request = Decoder(_RoomRequest).decode
+
+
+class RoomRouter:
+    def __init__(self, cell: Cell, router: Router, broadcasts: Broadcasts) -> None:
+        self._cell = cell
+        self._router = router
+        self._broadcasts = broadcasts
+        self._linked: dict[DocumentKey, dict[str, asyncio.TimerHandle]] = {}
+        """By room, its guests or its home."""
+        self._sending: dict[str, set[asyncio.Task[None]]] = {}
+        for name in _USES:
+            operation, handler = cell.forwarder.handler_of(name)
+            router.handlers[name] = partial(self._serve, operation, handler)
+            cell.forwarder.handle(operation, partial(self._route, operation))
+        cell.forwarder.handle(_BROADCAST, self._receive)
+        broadcasts.on_passed = self._pass_on
+
+    async def _route(self, operation: Operation[Any, Any], query: Any, peer: str) -> Any:
+        room = query.room if isinstance(query, VersionQuery) else query.key
+        payload = encode(_RoomRequest(encode(query), self._cell.name, peer))
+        wait_s = query.wait_s if isinstance(query, Poll) else 0.0
+        answer = await self._router.run(Routed(name_in(room.id), _USES[operation.name], TIMEOUT_S, operation.name, payload, wait_s))
+        result = operation.decode_result(Raw(answer.result))
+        if not isinstance(query, Poll) or answer.home is None or not self._router.is_remote(answer):
+            return result
+        self._link(room, answer.home.cell)
+        return replace(result, is_remote=True)
+
+    async def _serve(
+        self, operation: Operation[Any, Any], handler: Callable[[Any, str], Awaitable[Any]], payload: bytes, wait_s: float
+    ) -> bytes:
+        request = _decode_request(payload)
+        query = operation.decode_query(request.query)
+        is_guest = request.cell != self._cell.name
+        if isinstance(query, Poll):
+            query = replace(query, wait_s=wait_s)
+            if is_guest:
+                self._link(query.key, request.cell)
+        return encode(await handler(query, "" if is_guest else request.peer))
+
+    # -- broadcasts
+
+    def _link(self, room: DocumentKey, cell: str) -> None:
+        linked = self._linked.setdefault(room, {})
+        if cell in linked:
+            linked[cell].cancel()
+        linked[cell] = asyncio.get_running_loop().call_later(POLL_S + TIMEOUT_S, self._unlink, room, cell)
+
+    def _unlink(self, room: DocumentKey, cell: str) -> None:
+        del self._linked[room][cell]
+        if not self._linked[room]:
+            del self._linked[room]
+
+    def _pass_on(self, broadcast: Broadcast, source: str) -> None:
+        room = DocumentKey(broadcast.collection, broadcast.topic)
+        for cell in self._linked.get(room, ()):
+            sending = self._sending.setdefault(cell, set())
+            if cell != source and len(sending) < SENDING_MAX:
+                task = asyncio.create_task(self._send(cell, room, broadcast))
+                sending.add(task)
+                task.add_done_callback(sending.discard)
+
+    async def _send(self, cell: str, room: DocumentKey, broadcast: Broadcast) -> None:
+        with suppress(ApiError):
+            await self._cell.call(cell, room.partition, _BROADCAST, _Passed(broadcast, self._cell.name), self._cell.now() + BROADCAST_S)
+
+    async def _receive(self, passed: _Passed, peer: str) -> bool:
+        self._broadcasts.receive(passed.cell, passed.broadcast)
+        return True

@@ -1,0 +1,207 @@
+"""Runs a request in its name's home cell, and follows the name when it moves.
+
+The owner of the name's partition in the receiving cell reads the record. It serves the request itself, or sends it to the home that it
+knows, whose owner serves it or names a newer home. During a move, a write waits while the name is frozen. A read that the move has
+overtaken runs again, since it may have seen the source remove the data.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from enum import IntEnum
+from functools import partial
+from typing import Final
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from agent.cells.cell import Cell
+from agent.cells.directory import records
+from agent.cells.directory.census import Census
+from agent.cells.directory.homes import Homes
+from agent.cells.directory.records import Home, Stage
+from agent.core.replication.partitions import partition_of
+from agent.documents.interface.owners import Operation
+from agent.documents.keys import check_name
+from agent.documents.residency import held_watch
+from agent.runtime.api.errors import NO, ApiError
+
+Serve = Callable[[bytes, float], Awaitable[bytes]]
+"""Handles a request's payload, and may wait for a change for the given seconds."""
+REPORT_S: Final = 0.3
+"""Another cell gives up this much earlier than its caller, so that its reason arrives."""
+
+
+class Use(IntEnum):
+    READ = 0
+    WATCH = 1
+    """A read that gives a new name a home, so that it waits where the first write will go."""
+    WRITE = 2
+    AT_HOME = 3
+    """A read that must neither wait nor leave this cell."""
+
+
+class Routed(Struct, frozen=True, array_like=True):
+    name: str
+    use: Use
+    timeout_s: float
+    kind: str = ""
+    """Selects the handler. Empty: only find the home that this cell knows."""
+    payload: bytes = b""
+    wait_s: float = 0.0
+    near: str = ""
+    """A new name gets the home of this one."""
+    cell: str = ""
+    """A new name gets this home."""
+    home: Home | None = None
+    """Set by the cell that has sent the request to this one."""
+
+    def after(self, elapsed_s: float) -> "Routed":
+        """What is left of its times. It uses up `wait_s` first."""
+        waited_s = min(elapsed_s, self.wait_s)
+        return replace(self, wait_s=self.wait_s - waited_s, timeout_s=self.timeout_s - (elapsed_s - waited_s))
+
+
+class Answer(Struct, frozen=True, array_like=True):
+    home: Home | None
+    result: bytes = b""
+    is_redirect: bool = False
+
+
+_ROUTE: Final = Operation("cells.route", Routed, Answer)
+
+
+def _ignore_outcome(task: "asyncio.Task[bytes]") -> None:
+    """A poll can outlive its cancellation, which `wait_for` drops if its event is set at the same moment."""
+    if not task.cancelled():
+        task.exception()
+
+
+class Router:
+    def __init__(self, cell: Cell, homes: Homes, census: Census) -> None:
+        self.handlers: dict[str, Serve] = {}
+        """By kind."""
+        self._cell = cell
+        self._service = cell.service
+        self._homes = homes
+        self._census = census
+        cell.forwarder.handle(_ROUTE, self._route_here)
+
+    async def run(self, request: Routed) -> Answer:
+        """Raises ApiError."""
+        check_name("ID", request.name)
+        began = self._cell.now()
+        remaining = partial(self._remaining, request, began)
+        deadline = began + request.timeout_s + request.wait_s
+        return await self._cell.forwarder.call_anew(partition_of(request.name), _ROUTE, remaining, deadline)
+
+    def is_remote(self, answer: Answer) -> bool:
+        return answer.home is not None and answer.home.cell != self._cell.name
+
+    def _remaining(self, request: Routed, began: float) -> Routed:
+        return request.after(self._cell.now() - began)
+
+    async def _route_here(self, request: Routed, peer: str) -> Answer:
+        began = self._cell.now()
+        if not self._service.has_joined:
+            await self._service.wait_joined(began + request.timeout_s)
+        home = request.home
+        while True:
+            with self._service.watching(records.key_of(request.name)) as changed:
+                answer = await self._attempt(self._remaining(request, began), home, changed)
+            if not answer.is_redirect or (request.home is not None and self.is_remote(answer)):
+                return answer
+            if self._remaining(request, began).timeout_s <= 0:
+                raise ApiError(503, "moving", f"{request.name} is moving to another cell", NO)
+            home = answer.home
+
+    async def _attempt(self, request: Routed, reported: Home | None, changed: asyncio.Event) -> Answer:
+        """`reported` is the newest home that others have named. `changed` is set when the record may have changed."""
+        record = await records.load(self._service, request.name)
+        if request.use == Use.AT_HOME and (record is None or record.home.cell != self._cell.name):
+            raise held_watch()
+        if record is not None and (reported is None or reported.epoch <= record.home.epoch):
+            home = record.home
+        elif found := reported or await self._first_home(request):
+            home = found
+            await self._homes.learn(request.name, home)
+        else:
+            return Answer(None, await self._handle(request))
+        is_lost = home.cell != self._cell.name and not self._cell.is_connected(home.cell)
+        if is_lost and (newer := await self._homes.search(request.name, beyond=home)):
+            return Answer(newer, is_redirect=True)
+        if not request.kind:
+            return Answer(home)
+        if home.cell != self._cell.name:
+            return Answer(home, is_redirect=True) if request.home is not None else await self._send(request, home)
+        has_arrived = home.epoch == (record.home.epoch if record else 0)
+        is_frozen = record is not None and record.stage == Stage.FROZEN
+        if not has_arrived or (is_frozen and request.use == Use.WRITE):
+            with suppress(TimeoutError):
+                await asyncio.wait_for(changed.wait(), request.timeout_s)
+            return Answer(home, is_redirect=True)
+        if request.use == Use.WRITE:
+            return Answer(home, await self._handle(request))  # its transaction checks the record again
+        return await self._read(request, home, changed)
+
+    async def _handle(self, request: Routed) -> bytes:
+        return await self.handlers[request.kind](request.payload, request.wait_s) if request.kind else b""
+
+    async def _first_home(self, request: Routed) -> Home | None:
+        cell = self._cell
+        deadline = cell.now() + request.timeout_s
+        if request.use == Use.READ:
+            return await self._homes.find(request.name, deadline) if cell.others else None
+        if not cell.others:
+            return Home(0, cell.name)
+        # The directory may be down, or a restore may have lost its latest records.
+        if home := await self._homes.search(request.name):
+            return home
+        wanted = request.cell
+        if request.near not in ("", request.name):
+            neighbour = await self.run(Routed(request.near, Use.WATCH, request.timeout_s))
+            assert neighbour.home is not None
+            wanted = neighbour.home.cell
+        return await self._homes.claim(request.name, wanted or await self._census.choose(), deadline)
+
+    async def _send(self, request: Routed, home: Home) -> Answer:
+        cell = self._cell
+        began = cell.now()
+        sent = replace(request, home=home, timeout_s=max(request.timeout_s - REPORT_S, request.timeout_s / 2))
+        deadline = began + request.timeout_s + request.wait_s
+        try:
+            return await cell.links.call(home.cell, partition_of(request.name), _ROUTE, partial(self._remaining, sent, began), deadline)
+        except ApiError as error:
+            # A former home whose database is down cannot name the next one.
+            if error.code == "storage_unavailable" and (newer := await self._homes.search(request.name, beyond=home)):
+                return Answer(newer, is_redirect=True)
+            raise
+
+    async def _read(self, request: Routed, home: Home, changed: asyncio.Event) -> Answer:
+        result: bytes | None = None
+        try:
+            result = await (self._wait(request, changed) if request.wait_s else self._handle(request))
+        except ApiError:
+            if not await self._has_left(request.name, home, changed):
+                raise
+        if result is None or await self._has_left(request.name, home, changed):
+            return Answer(home, is_redirect=True)
+        return Answer(home, result)
+
+    async def _has_left(self, name: str, home: Home, changed: asyncio.Event) -> bool:
+        if not changed.is_set():
+            return False
+        record = await records.load(self._service, name)
+        return record is not None and record.home.epoch != home.epoch
+
+    async def _wait(self, request: Routed, changed: asyncio.Event) -> bytes | None:
+        """Run a long poll. None if the record changes first."""
+        poll = asyncio.create_task(self._handle(request))
+        change = asyncio.create_task(changed.wait())
+        try:
+            await asyncio.wait([poll, change], return_when=asyncio.FIRST_COMPLETED)
+            return poll.result() if poll.done() else None
+        finally:
+            poll.cancel()
+            change.cancel()
+            poll.add_done_callback(_ignore_outcome)

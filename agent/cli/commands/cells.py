@@ -1,0 +1,148 @@
+"""`pilotfish cells`: show the cells, and place or move users."""
+
+import argparse
+import asyncio
+import json
+import sys
+from collections import Counter
+from collections.abc import AsyncIterator
+from contextlib import suppress
+from hashlib import blake2b
+from typing import Any, Final
+from urllib.parse import quote, unquote
+
+from agent.cli.cluster_text import plain
+from pilotfish import AsyncSidecar, NotConfigured, SidecarError
+from pilotfish.adapters.graph_ids import escape
+
+PARALLEL_MOVES: Final = 8
+PROGRESS_S: Final = 2.0
+
+
+def _share(text: str) -> float:
+    with suppress(ValueError):
+        if text.endswith("%") and 0 < float(text[:-1]) <= 100:
+            return float(text[:-1]) / 100
+    raise argparse.ArgumentTypeError(f"found {text!r}, expected a percentage such as 25%")
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    commands = parser.add_subparsers(dest="command", required=True, metavar="COMMAND")
+
+    def command(name: str, summary: str) -> argparse.ArgumentParser:
+        added = commands.add_parser(name, help=summary, description=summary)
+        added.add_argument("--api", help="the agent's API: host:port or unix:/path (default: $PILOTFISH_API, then the local agent)")
+        return added
+
+    status = command("status", "show each cell's users and headroom; exit 1 if a cell has a problem")
+    status.add_argument("--json", action="store_true", help="print JSON")
+    command("find", "print a user's cell").add_argument("user")
+    place = command("place", "choose a new user's cell")
+    place.add_argument("user")
+    where = place.add_mutually_exclusive_group(required=True)
+    where.add_argument("--cell", default="", help="this cell")
+    where.add_argument("--region", default="", help="a cell in this region")
+    move = command("move", "move users to another cell while they are active; repeat the command to resume")
+    move.add_argument("users", nargs="*", metavar="USER")
+    move.add_argument("--to", required=True, metavar="CELL", help="the target; a user's present cell cancels their move")
+    move.add_argument("--from", dest="source", metavar="CELL", help="move a share of this cell's users")
+    move.add_argument("--share", type=_share, help="such as 25%%; the same share always selects the same users")
+
+
+def run(args: argparse.Namespace) -> int:
+    try:
+        return asyncio.run(_run(args))
+    except (SidecarError, OSError, ValueError) as error:
+        problem = "the agent's configuration has no `cells` section" if isinstance(error, NotConfigured) else str(error)
+        print(f"pilotfish cells {args.command}: {plain(problem)}", file=sys.stderr)
+        return 1
+
+
+async def _run(args: argparse.Namespace) -> int:
+    async with AsyncSidecar(args.api, timeout_s=30.0) as sidecar:
+        if args.command == "move":
+            return await _move(sidecar, args)
+        if args.command == "status":
+            return _print_status(await sidecar.documents.request("GET", "/v1/cells", {}), as_json=args.json)
+        if args.command == "place":
+            print(await sidecar.place_user(args.user, cell=args.cell, region=args.region))
+        else:
+            print((await sidecar.documents.request("GET", _path(args.user, "cell"), {}))["cell"])
+        return 0
+
+
+def _path(user: str, action: str) -> str:
+    return f"/v1/users/{quote(user, safe='')}/{action}"
+
+
+def _print_status(status: dict[str, Any], *, as_json: bool) -> int:
+    rows = [["CELL", "REGION", "USERS", "HEADROOM", "MOVING", "STATUS"]]
+    for cell in status["cells"]:
+        name = cell["name"] + (" (directory)" if cell["name"] == status["directory"] else "")
+        counts = ["-"] * 3 if cell["users"] is None else [f"{cell[field]:,}" for field in ("users", "headroom", "moving")]
+        rows.append([name, plain(cell["region"]), *counts, plain(cell["problem"]) or "ok"])
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    lines = ["  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]
+    print(json.dumps(status) if as_json else "\n".join(lines))
+    return int(any(cell["problem"] for cell in status["cells"]))
+
+
+async def _move(sidecar: AsyncSidecar, args: argparse.Namespace) -> int:
+    if bool(args.users) == bool(args.source) or bool(args.source) != bool(args.share):
+        raise ValueError("expected either users, or both --from and --share")
+    cells = [cell["name"] for cell in (await sidecar.documents.request("GET", "/v1/cells", {}))["cells"]]
+    if args.to not in cells:
+        raise ValueError(f"--to: found {args.to!r}, expected one of {', '.join(cells)}")
+    users = args.users or [user async for user in _users_in_share(sidecar, args)]
+    waiting = iter(users)
+    outcomes: Counter[str] = Counter()
+
+    async def work() -> None:
+        for user in waiting:
+            try:
+                await _move_user(sidecar, user, args.to)
+                outcomes["moved"] += 1
+                print(f"[{outcomes.total()}/{len(users)}] {plain(user)} is in {args.to}", flush=True)
+            except SidecarError as error:
+                outcomes["failed"] += 1
+                print(f"[{outcomes.total()}/{len(users)}] {plain(user)}: {plain(str(error))}", file=sys.stderr)
+
+    await asyncio.gather(*(work() for _ in range(PARALLEL_MOVES)))
+    print(f"{outcomes['moved']} moved, {outcomes['failed']} failed")
+    return int(bool(outcomes["failed"]))
+
+
+async def _users_in_share(sidecar: AsyncSidecar, args: argparse.Namespace) -> AsyncIterator[str]:
+    page: dict[str, Any] = {"cursor": "", "more": True}
+    while page["more"]:
+        page = await sidecar.documents.request("GET", f"/v1/cells/{quote(args.source, safe='')}/users", {"after": page["cursor"]})
+        for user in page["users"]:
+            digest = blake2b(f"{args.source}/{args.to}/{unquote(user)}".encode(), digest_size=4).digest()
+            if int.from_bytes(digest) < args.share * 2**32:
+                yield user
+
+
+async def _move_user(sidecar: AsyncSidecar, user: str, to: str) -> None:
+    """The LangGraph adapter stores the items of a user such as `Zm9v==` under an escaped name, which moves too."""
+    await _move_name(sidecar, user, to)
+    try:
+        if escape(user) != user:
+            await _move_name(sidecar, escape(user), to)
+    except SidecarError as error:
+        if error.code != "user_not_found":
+            raise
+
+
+async def _move_name(sidecar: AsyncSidecar, name: str, to: str) -> None:
+    source = shown = ""
+    while True:
+        move = await sidecar.documents.request("POST", _path(name, "move"), {}, {"cell": to, "source": source}, wait_s=PROGRESS_S)
+        if move["complete"]:
+            return
+        source = move["source"]
+        progress = f"{move['stage']}, {move['copied']} of {move['documents']} documents"
+        if move["problem"]:
+            progress += f"; retrying, because {move['problem']}"
+        if progress != shown:
+            print(plain(f"{name}: {progress}"), flush=True)
+            shown = progress

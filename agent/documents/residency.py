@@ -1,0 +1,41 @@
+"""What the store must ask when it is one of several cells. `agent.cells` answers. Without cells, nothing here runs."""
+
+from collections.abc import Callable
+from typing import Any, Final, Protocol
+
+from agent.core.clocks.vector import Vector
+from agent.documents.keys import DocumentKey
+from agent.documents.replica import Replica
+from agent.runtime.api.errors import NO, ApiError
+
+AT_HOME_PARAMETER: Final = "at_home"
+"""Marks the read of a watch that relies on this cell's change streams."""
+HELD_WATCH: Final = "held_watch"
+CELL_UNAVAILABLE: Final = "cell_unavailable"
+
+
+def held_watch() -> ApiError:
+    """Refuses such a read. Clients never see it: their agent sends the whole long poll to the owner instead."""
+    return ApiError(409, HELD_WATCH, "the watched data may be in another cell", NO)
+
+
+class Residency(Protocol):
+    def check_write(self, replica: Replica, key: DocumentKey, subject: str = "", *, is_routed: bool = True) -> None:
+        """Raise NotOwnerError, which routes the request again, if the document is in another cell or is leaving. Blocks.
+
+        A write that was not routed by its cell also needs a known home.
+        """
+
+    def is_away(self, replica: Replica, key: DocumentKey) -> bool:
+        """Whether the document's home is another cell. Blocks."""
+
+    async def classify(self, session: Vector, deadline: float) -> None:
+        """Find out which of the session's writes other cells have made."""
+
+    def foreign_part(self, session: Vector) -> dict[str, int]:
+        """The writes that are known to be other cells'. A request does not wait for them, and its response repeats them."""
+
+    def spans_cells(self, operation: str) -> bool: ...
+
+    async def gather(self, operation: Any, query: Callable[[list[int]], Any], deadline: float) -> list[Any]:
+        """Run an operation that `spans_cells` for all partitions of all cells."""

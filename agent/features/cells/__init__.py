@@ -1,0 +1,1 @@
+"""Several clusters that each store their own users."""
