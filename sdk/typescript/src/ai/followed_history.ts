@@ -32,7 +32,7 @@ export class FollowedHistory {
 
   async apply({ reset, more, messages, deleted, cursor }: ConversationChange): Promise<void> {
     const changed = await Promise.all(messages.map(async (stored) => ({ stored, converted: await toUIMessage(this.persona, stored) })));
-    this.outbox.settle(changed.map(({ converted }) => converted));
+    for (const { converted } of changed) this.outbox.mark(converted, "stored");
     if (reset) [this.#latest, this.#hasOlder] = [[], more];
     const start = this.#hasOlder ? (this.#latest[0]?.stored.position ?? "") : "";
     const latest = new Map(this.#latest.map((known) => [known.stored.id, known]));
@@ -60,7 +60,7 @@ export class FollowedHistory {
       return copy && answersIn(copy, converted).length ? copy : converted;
     });
     const older = this.#before(shown.filter(({ id }) => !this.#deletedIds.has(id)));
-    return this.outbox.keepFailed(shown, [...older.filter((message) => !this.outbox.hasFailed(message)), ...latest]);
+    return this.outbox.keepFailed(shown, [...older.filter((message) => !this.outbox.isPendingQuestion(message)), ...latest]);
   }
 
   #before(shown: UIMessage[]): UIMessage[] {

@@ -5,7 +5,7 @@
  * parts. So one stored form serves a reload, a resumed stream and the next prompt, however the reply ended.
  */
 
-import { type UIMessage, type UIMessageChunk, isToolUIPart, readUIMessageStream } from "ai";
+import { type UIMessage, type UIMessageChunk, isTextUIPart, isToolUIPart, readUIMessageStream } from "ai";
 import { type Part, orderedParts } from "../parts.js";
 import type { Message, Persona } from "../personas.js";
 
@@ -15,6 +15,11 @@ export type Prose = "text" | "reasoning";
 /** Whether a chunk starts, extends or ends text or reasoning. Others, such as `reasoning-file`, are parts of their own. */
 export function proseOf(type: string): Prose | undefined {
   return /^(text|reasoning)-(?:start|delta|end)$/.exec(type)?.[1] as Prose | undefined;
+}
+
+export function textOf({ parts }: UIMessage): string {
+  const texts = parts.filter(isTextUIPart).map(({ text }) => text);
+  return texts.join("\n");
 }
 
 /** Turns a reply into chunks as it grows. */

@@ -58,6 +58,7 @@ export class Recorder {
 
   #take(chunk: UIMessageChunk): void {
     if (BARRIERS.has(chunk.type)) this.#writeUpdates();
+    else if (chunk.type === "text-start") this.#showProgress(); // so that a stop during the text keeps the progress before it
     if ((chunk.type as string) === "reset-step") this.#placed.clear();
     const slot = slotOf(chunk);
     if (slot === undefined) return this.#write(chunk);
@@ -73,6 +74,7 @@ export class Recorder {
   }
 
   #showProgress(): void {
+    clearTimeout(this.#timer);
     this.#timer = undefined;
     const length = [...this.#updates.values()].join("").length;
     if (this.#progressLength + length > PROGRESS_LENGTH_MAX) return;

@@ -2,11 +2,11 @@
 
 import { type UIMessage, type UIMessageChunk, createUIMessageStreamResponse, isToolUIPart, safeValidateUIMessages } from "ai";
 import { Conflict, InvalidRequest, NotFound, SidecarError } from "../errors.js";
-import { codePoints } from "../parts.js";
+import { type Part, codePoints } from "../parts.js";
 import type { Message, Persona } from "../personas.js";
 import type { ReplyWriter } from "../reply_writer.js";
 import { type FileOptions, storableChunks, storableMessage } from "./files.js";
-import { answersIn, toUIMessage } from "./messages.js";
+import { answersIn, streamOf, toUIMessage } from "./messages.js";
 import { Recorder } from "./recorder.js";
 
 export interface RespondOptions extends Pick<FileOptions, "storeFile"> {
@@ -19,9 +19,11 @@ export interface RespondOptions extends Pick<FileOptions, "storeFile"> {
   limit?: number;
   /** Stored at the start of a chat that is still empty, such as a greeting. Give `useChat` the same `messages`, with the same IDs. */
   initialMessages?: UIMessage[];
+  /** The tools that `generate` uses. The page may answer those without `execute` even if their step was cut off. */
+  tools?: Record<string, { execute?: unknown; inputSchema?: unknown }>;
   /** On a serverless platform, its function that keeps work running after the page has gone. */
   waitUntil?: (work: Promise<void>) => void;
-  /** Receives the errors that occur after the response has begun, and reports of files that were left out. Default: `console.error`. */
+  /** Receives the errors that occur after the response has begun, and reports of files and tool outputs that were left out. Default: `console.error`. */
   onError?: (error: unknown) => void;
 }
 
@@ -34,8 +36,8 @@ interface ChatRequest {
   message?: UIMessage;
   /** The reply to regenerate, if the page has named it. */
   replyId?: string;
-  /** Other questions whose requests failed, and other replies with only their answered tool calls. */
-  unsent?: UIMessage[];
+  /** Set for a question whose request failed, or a reply with answered tool calls. The turn's own request follows. */
+  storeOnly?: boolean;
 }
 
 interface Turn {
@@ -47,22 +49,14 @@ const REGENERATE = "regenerate-message";
 
 const outdated = () => new Conflict("the reply has changed on another device", "conflict", 409);
 
-/** All that `answersIn` relies on. A stricter check would let one odd tool call fail the messages after it. */
-function isReply(message: UIMessage | null): boolean {
-  if (message?.role !== "assistant" || typeof message.id !== "string") return false;
-  return Array.isArray(message.parts) && message.parts.every((part) => typeof part?.type === "string");
-}
-
 async function readRequest(request: Request, user: string): Promise<ChatRequest> {
   const body = (await request.json().catch(() => null)) as ChatRequest | null;
   if (typeof body?.id !== "string" || user.includes("/") || !body.id.startsWith(`${user}/`)) {
     throw new InvalidRequest(`id: expected a chat whose name starts with ${user}/`, "forbidden", 403);
   }
-  if (body.trigger === REGENERATE && body.message === undefined) return { ...body, unsent: [] };
-  const { message, unsent = [] } = body;
-  if (!Array.isArray(unsent)) throw new InvalidRequest("unsent: expected a list of UI messages", "bad_request", 400);
-  const checked = await safeValidateUIMessages({ messages: [message, ...unsent.filter((one) => !isReply(one))] });
-  if (!checked.success || checked.data.some(({ role }) => role === "system")) throw new InvalidRequest("message: expected a UI message", "bad_request", 400);
+  if (body.trigger === REGENERATE && body.message === undefined) return body;
+  const checked = await safeValidateUIMessages({ messages: [body.message] });
+  if (!checked.success || body.message?.role === "system") throw new InvalidRequest("message: expected a UI message", "bad_request", 400);
   return body;
 }
 
@@ -93,15 +87,48 @@ async function storeQuestion(route: Route, chat: string, message: UIMessage): Pr
   else await persona.addMessage(chat, user, null, { id: message.id, payload });
 }
 
-/** Store the approvals and tool outputs of a reply that the page has not continued. */
-async function storeAnswers({ persona }: Route, chat: string, copy: UIMessage): Promise<void> {
+/** Whether the page may give an open call its output. In a step that was cut off, the call may be one that the server was still running. */
+function isLeftToPage({ tools }: Route, { status, parts = [] }: Message, toolCallId: unknown): boolean {
+  if (status === undefined) return true;
+  const chunks: Partial<Part>[] = parts;
+  const index = chunks.map((chunk) => chunk.type === "tool-input-available" && chunk.toolCallId).lastIndexOf(toolCallId);
+  const call = chunks[index];
+  if (!call || call.providerExecuted) return false;
+  const tool = tools?.[String(call.toolName)];
+  if (tool) return !tool.execute;
+  const boundary = chunks.slice(index).find(({ type }) => type === "finish-step" || type === "start-step");
+  return boundary?.type === "finish-step";
+}
+
+/** Reports and leaves out the outputs that a page could have forged. */
+function trustedAnswers(route: Route, reply: Message, answers: Part[]): Part[] {
+  return answers.filter(({ type, toolCallId }) => {
+    if (type !== "tool-output-available" || isLeftToPage(route, reply, toolCallId)) return true;
+    const problem = `the page's output for call ${String(toolCallId)} was not stored, since its tool may be the server's`;
+    route.onError(new InvalidRequest(`${problem}: pass the page's tools to respond as \`tools\``, "bad_request", 400));
+    return false;
+  });
+}
+
+/** Store the approvals and tool outputs of a reply that the page has not continued. The reply keeps its status. */
+async function storeAnswers(route: Route, chat: string, copy: UIMessage): Promise<void> {
+  const { persona } = route;
   const reply = await persona.message(chat, copy.id);
-  if (!reply || reply.status !== undefined) return; // a stopped reply's open calls may be the server's
-  const answers = answersIn(copy, await toUIMessage(persona, reply));
+  if (!reply) return;
+  const stored = await toUIMessage(persona, reply);
+  const answers = trustedAnswers(route, reply, answersIn(copy, stored));
   if (!answers.length) return;
   const writer = await reopen(persona, chat, reply);
   for (const answer of answers) writer.writePart(answer);
-  await writer.finish();
+  if (reply.status === "stopped") await persona.stopMessage(chat, reply.id);
+  await (reply.status === "interrupted" ? writer.interrupt() : writer.finish());
+}
+
+/** Store a message without replying to it. */
+async function storeMessage(route: Route, chat: string, message: UIMessage): Promise<Response> {
+  if (message.role === "user") await storeQuestion(route, chat, message);
+  else await storeAnswers(route, chat, message);
+  return createUIMessageStreamResponse({ stream: streamOf([].values()) });
 }
 
 /** Of two devices that answer the same tool call, only the first can reopen the reply. */
@@ -135,29 +162,27 @@ async function startRegeneration(options: Route, { id: chat, message, replyId }:
   return { history, writer: await persona.streamMessage(chat, persona.name, { alternative_to: id, branch: true, user }) };
 }
 
-/** The AI SDK runs an approved tool only if its reply ends the prompt. Otherwise the prompt also has the messages after the reply. */
+/** The AI SDK runs an approved tool only if its reply ends the prompt. So an earlier reply moves there, with its question. */
 async function startContinuation(options: Route, chat: string, message: UIMessage): Promise<Turn> {
   const { persona, limit = 100 } = options;
   const [earlier, reply] = await historyUpTo(options, chat, message.id);
   const stored = await toUIMessage(persona, reply);
   if (stored.role !== "assistant" || stored.parts.length > message.parts.length) throw outdated();
   const hasApproval = message.parts.filter(isToolUIPart).some(({ state }) => state === "approval-responded");
-  const later = hasApproval || limit < 2 ? [] : await persona.history(chat, { after: reply.id, limit: limit - 1 });
+  const later = limit < 2 ? [] : await persona.history(chat, { after: reply.id, limit: limit - 1 });
   const writer = await reopen(persona, chat, reply);
-  const answers = reply.status === undefined ? answersIn(message, stored) : []; // a stopped reply's open calls may be the server's
+  const answers = trustedAnswers(options, reply, answersIn(message, stored));
   for (const answer of answers) writer.writePart(answer);
   const at = codePoints(reply.content);
   const parts = [...(reply.parts ?? []), ...answers.map((answer) => ({ ...answer, at }))];
-  return { history: [...earlier, { ...reply, parts }, ...later].slice(-limit), writer };
+  const question = earlier.at(-1)?.author === persona.name ? [] : earlier.splice(-1);
+  const exchange = [...question, { ...reply, parts }];
+  const history = hasApproval ? [...earlier, ...later, ...exchange] : [...earlier, ...exchange, ...later];
+  return { history: history.slice(-limit), writer };
 }
 
 async function startTurn(route: Route, request: ChatRequest): Promise<Turn> {
   const { id: chat, trigger, message } = request;
-  await storeInitialMessages(route, chat);
-  for (const other of request.unsent ?? []) {
-    if (other.role === "user") await storeQuestion(route, chat, other);
-    else await storeAnswers(route, chat, other);
-  }
   if (message?.role === "user") return startAnswer(route, request, message);
   return message && trigger !== REGENERATE ? startContinuation(route, chat, message) : startRegeneration(route, request);
 }
@@ -189,7 +214,8 @@ async function run(route: Route, turn: Turn, send: (chunk: UIMessageChunk) => vo
       else send(chunk);
     }
   } catch (error) {
-    if (writer.status !== "stopped") fail(error);
+    const hasEndedElsewhere = writer.status !== "streaming" && error === writer.signal.reason; // a stopped reply may be continued or deleted at once
+    if (writer.status !== "stopped" && !hasEndedElsewhere) fail(error);
   }
   await recorder.end().catch(fail);
   if (failure) send(failure);
@@ -200,7 +226,10 @@ export async function respond(request: Request, options: RespondOptions): Promis
   const route = { ...options, onError: options.onError ?? console.error };
   let turn: Turn;
   try {
-    turn = await startTurn(route, await readRequest(request, options.user));
+    const body = await readRequest(request, options.user);
+    await storeInitialMessages(route, body.id);
+    if (body.storeOnly && body.message) return await storeMessage(route, body.id, body.message);
+    turn = await startTurn(route, body);
   } catch (error) {
     if (!(error instanceof SidecarError)) throw error;
     return new Response(error.message, { status: error.status || 503 });

@@ -1,18 +1,20 @@
 /** Connects the AI SDK's `useChat` to a persona's conversations. A chat's ID is the conversation's name. */
 
 import { type ChatTransport, DefaultChatTransport, type HttpChatTransportInitOptions, type UIMessage, type UIMessageChunk } from "ai";
+import { SidecarError } from "../errors.js";
 import type { ConversationChange, Message, Persona } from "../personas.js";
 import { sleep } from "../transport.js";
 import { FollowedHistory } from "./followed_history.js";
-import { Replay, streamOf } from "./messages.js";
+import { Replay, answersIn, streamOf, toUIMessage } from "./messages.js";
 import { Outbox } from "./outbox.js";
+import { PageEdits } from "./page_edits.js";
 
 export interface TransportOptions extends Pick<HttpChatTransportInitOptions<UIMessage>, "api" | "headers" | "body" | "credentials" | "fetch"> {
   /** Of a `UserClient`. */
   persona: Persona;
   /** The most messages that the page loads at first. Default: 100. */
   limit?: number;
-  /** Receives the errors of stopping and following. Default: `console.error`. */
+  /** Receives the errors of stopping and following, and reports of the page's changes that were not stored. Default: `console.error`. */
   onError?: (error: unknown) => void;
 }
 
@@ -26,6 +28,16 @@ export interface FollowedChat<M> {
 type Chunks = ReadableStream<UIMessageChunk>;
 type Sending<M extends UIMessage> = Parameters<ChatTransport<M>["sendMessages"]>[0];
 
+/** The fields that we add to a request's body. */
+interface Posting {
+  trigger: string;
+  message: UIMessage | undefined;
+  replyId?: string;
+  storeOnly?: boolean;
+}
+
+type Outcome = { chunks: Chunks } | { error: unknown; status: number };
+
 /** A stream that a chat is reading. */
 interface Reading {
   signal: AbortSignal | undefined;
@@ -38,8 +50,12 @@ interface Reading {
 /** How long a message waits for the stop before it. */
 const STOP_PATIENCE_S = 10;
 
-/** Whether the same request could succeed later. */
-const isTemporary = (status: number) => status >= 500 || [401, 408, 409, 429].includes(status);
+/** How long a message waits to learn whether an earlier reply's answers are stored. After that, they are sent anyway. */
+const LOOKUP_PATIENCE_S = 3;
+/** Well within the agent's limit on a user's requests in flight. */
+const LOOKUPS_MAX = 8;
+
+const isRefusal = (status: number) => status >= 400 && status < 500 && status !== 408;
 
 async function waitForStop(earlier: Reading | undefined): Promise<void> {
   if (!earlier?.signal?.aborted) return;
@@ -64,6 +80,8 @@ export class PilotfishChatTransport<M extends UIMessage = UIMessage> implements 
   readonly #outbox = new Outbox();
   /** By chat. */
   readonly #reading = new Map<string, Reading>();
+  /** By followed chat. */
+  readonly #edits = new Map<string, PageEdits>();
   /** Has an event, named like the chat, when such a stream ends. */
   readonly #ends = new EventTarget();
 
@@ -76,24 +94,80 @@ export class PilotfishChatTransport<M extends UIMessage = UIMessage> implements 
 
   /** The request itself is never aborted, since its response names the reply to stop. It follows an earlier stop, so its prompt has the stopped reply. */
   async sendMessages(options: Sending<M>): Promise<Chunks> {
-    const earlier = this.#reading.get(options.chatId);
-    const request = { ...options, messages: [...options.messages], abortSignal: undefined };
-    const open = () => waitForStop(earlier).then(() => this.#post(request));
-    return (await this.#read(options.chatId, open, options.abortSignal))!;
+    const { chatId, messages, messageId, trigger } = options;
+    const last = messages.at(-1);
+    const isEdit = last?.role === "user" && last.id === messageId;
+    if (isEdit || trigger === "regenerate-message") this.#edits.get(chatId)?.observeBranch(last, messageId);
+    else this.#edits.get(chatId)?.observe();
+    const earlier = this.#reading.get(chatId);
+    const request = { ...options, messages: [...messages], abortSignal: undefined };
+    const open = () => waitForStop(earlier).then(() => this.#send(request));
+    return (await this.#read(chatId, open, options.abortSignal))!;
   }
 
-  /** Send the message that the request is about, and whatever the backend lacks of the others. */
-  async #post(request: Sending<M>): Promise<Chunks> {
-    const { messages, messageId: replyId } = request;
+  /** Bring the stored chat up to date with the page, and then send the message that the request is about. */
+  async #send(request: Sending<M>): Promise<Chunks> {
+    const { chatId, messages, messageId: replyId } = request;
     const message = messages.find(({ id }) => id === replyId) ?? messages.at(-1);
-    const others = messages.filter((other) => other !== message);
-    const trigger = message && this.#outbox.hasFailed(message) ? "submit-message" : request.trigger; // `regenerate()` also retries an edit
-    const question = message?.role === "user" && trigger === "submit-message" ? message : undefined;
-    const unsent = this.#outbox.unsent(others);
+    const trigger = message && this.#outbox.isUnstoredQuestion(message) ? "submit-message" : request.trigger; // `regenerate()` also retries an edit
+    const submitted = trigger === "submit-message" ? message : undefined;
+    if (submitted) this.#outbox.mark(submitted, "pending");
+    await this.#deleteRemoved(chatId);
+    const others = messages.filter((other) => other !== submitted);
+    for (const other of await this.#unsent(chatId, others)) await this.#deliver(request, other);
+    const outcome = await this.#post(request, { trigger, message, replyId });
+    if ("error" in outcome) {
+      if (outcome.status === 409 && message?.role === "assistant") this.#ends.dispatchEvent(new Event(chatId)); // catch up with the device that was first
+      throw outcome.error;
+    }
+    for (const other of this.#outbox.unsent(others)) this.#outbox.mark(other, "refused"); // the route works, and throws only on these
+    return outcome.chunks;
+  }
+
+  async #deleteRemoved(chatId: string): Promise<void> {
+    const removedIds = this.#edits.get(chatId)?.removedIds ?? new Set<string>();
+    for (const id of [...removedIds].reverse()) {
+      try {
+        await this.#persona.deleteMessage(chatId, id);
+      } catch (error) {
+        if (!(error instanceof SidecarError && isRefusal(error.status))) throw error;
+        if (error.status !== 404) this.#onError(error);
+      }
+      removedIds.delete(id);
+    }
+  }
+
+  /** The messages to deliver first. The outputs of the server's own tools are stored already, and must cost the route no request. */
+  async #unsent(chatId: string, messages: UIMessage[]): Promise<UIMessage[]> {
+    const replies = this.#outbox.unsent(messages).filter(({ role }) => role === "assistant");
+    const lookUp = async (copy: UIMessage) => {
+      const reply = await this.#persona.message(chatId, copy.id, { timeout_s: LOOKUP_PATIENCE_S });
+      const answers = reply ? answersIn(copy, await toUIMessage(this.#persona, reply)) : [];
+      if (!answers.length) this.#outbox.mark(copy, "stored");
+    };
+    try {
+      while (replies.length) await Promise.all(replies.splice(0, LOOKUPS_MAX).map(lookUp));
+    } catch (error) {
+      this.#onError(error);
+    }
+    return this.#outbox.unsent(messages);
+  }
+
+  /** Store an earlier message. An outage fails the whole turn, which keeps the order. A route that refuses it, or throws, must not block the chat. */
+  async #deliver(request: Sending<M>, message: UIMessage): Promise<void> {
+    const outcome = await this.#post(request, { trigger: "submit-message", message, storeOnly: true });
+    if ("chunks" in outcome) await outcome.chunks.pipeTo(new WritableStream()); // a backend of version 0.5 replies to it
+    else if (isRefusal(outcome.status) || outcome.status === 500) this.#onError(outcome.error);
+    else throw outcome.error;
+  }
+
+  /** Make one request to the route, and record whether it accepted the message. */
+  async #post(request: Sending<M>, posting: Posting): Promise<Outcome> {
+    const submitted = posting.trigger === "submit-message" ? posting.message : undefined;
     let status = 503; // unless a response arrives
     const http = new DefaultChatTransport<M>({
       ...this.#http,
-      prepareSendMessagesRequest: ({ id, body }) => ({ body: { ...body, id, trigger, message, replyId, unsent: unsent.length ? unsent : undefined } }),
+      prepareSendMessagesRequest: ({ id, body }) => ({ body: { ...body, id, ...posting } }),
       fetch: async (url, init) => {
         const response = await (this.#http.fetch ?? fetch)(url, init);
         status = response.status;
@@ -101,12 +175,12 @@ export class PilotfishChatTransport<M extends UIMessage = UIMessage> implements 
       },
     });
     try {
-      return await http.sendMessages(request);
-    } finally {
-      if (status < 300) this.#outbox.settle(others);
-      else if (!isTemporary(status)) this.#outbox.suspect(others);
-      if (question && isTemporary(status)) this.#outbox.fail(question);
-      else if (question) this.#outbox.settle([question]);
+      const chunks = await http.sendMessages(request);
+      if (submitted) this.#outbox.mark(submitted, "stored");
+      return { chunks };
+    } catch (error) {
+      if (submitted && isRefusal(status)) this.#outbox.mark(submitted, "refused");
+      return { error, status };
     }
   }
 
@@ -123,9 +197,12 @@ export class PilotfishChatTransport<M extends UIMessage = UIMessage> implements 
   /** Load the chat, and keep it up to date with other devices. Returns the function that ends this, as `useEffect` expects. */
   follow(chat: FollowedChat<M>): () => void {
     const ending = new AbortController();
-    this.#follow(chat, ending.signal).catch((error) => ending.signal.aborted || this.#onError(error));
+    const edits = new PageEdits((update) => chat.setMessages((shown) => update(shown) as M[]), this.#outbox, this.#onError);
+    this.#edits.set(chat.id, edits);
+    this.#follow(chat, edits, ending.signal).catch((error) => ending.signal.aborted || this.#onError(error));
     return () => {
       ending.abort();
+      if (this.#edits.get(chat.id) === edits) this.#edits.delete(chat.id);
       const reading = this.#reading.get(chat.id);
       if (reading) reading.isDetached = true; // `useChat` aborts its stream when the user leaves the chat, and the reply must go on
       this.#reading.delete(chat.id);
@@ -133,14 +210,14 @@ export class PilotfishChatTransport<M extends UIMessage = UIMessage> implements 
   }
 
   /** When the page's own stream ends, the watch may lag behind it. So the watch starts again, after a request that catches up. */
-  async #follow(chat: FollowedChat<M>, ending: AbortSignal): Promise<void> {
+  async #follow(chat: FollowedChat<M>, edits: PageEdits, ending: AbortSignal): Promise<void> {
     const history = new FollowedHistory(this.#persona, this.#outbox);
     let round = new AbortController();
     let resumed: Message | undefined;
     const show = async (change: ConversationChange) => {
       await history.apply(change);
       if (round.signal.aborted || this.#reading.has(chat.id)) return;
-      chat.setMessages((shown) => history.merge(shown) as M[]);
+      edits.show((shown) => history.merge(shown));
       if (history.last?.status !== "streaming" || history.last === resumed) return; // a lease that runs out is no change
       resumed = history.last;
       chat.resumeStream().catch(this.#onError);
@@ -184,6 +261,7 @@ export class PilotfishChatTransport<M extends UIMessage = UIMessage> implements 
       const piped = all.pipeTo(writable, { signal: abortSignal }).catch(() => {}); // the chat reports a broken stream
       const replyId = await replyIdIn(opening);
       await piped;
+      this.#edits.get(chatId)?.observe(); // the page now has the reply, and may remove it at once
       if (abortSignal?.aborted && !reading.isDetached && replyId) await this.#persona.stopMessage(chatId, replyId);
     };
     void relay().catch(this.#onError).finally(end);

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { after, test } from "node:test";
+import { after, afterEach, test } from "node:test";
 import { setTimeout } from "node:timers/promises";
 
 import type { UIMessage, UIMessageChunk } from "ai";
@@ -16,8 +16,10 @@ const token = await sidecar.userToken("una", { conversations: { sage: "write" } 
 const client = new UserClient({ url: `http://${process.env.BROWSER_LISTENER}`, token, timeout_s: 60 });
 const page = client.persona("sage");
 const devices: Device[] = [];
+afterEach(() => {
+  for (const device of devices.splice(0)) device.leave(); // a user's watches are limited
+});
 after(async () => {
-  for (const device of devices) device.leave();
   client.close();
   await sidecar.close();
 });
@@ -71,10 +73,14 @@ const plain = (value: unknown) => JSON.parse(JSON.stringify(value));
 
 class Device extends Page {
   leave = () => {};
+  readonly reports: unknown[];
 
   constructor(id: string, { follows = true, backend = route(), limit = 100, initial = [] as UIMessage[] } = {}) {
-    const transport = new PilotfishChatTransport({ api: "http://localhost/chat", fetch: backend, persona: page, limit });
+    const reports: unknown[] = [];
+    const onError = (error: unknown) => reports.push(error);
+    const transport = new PilotfishChatTransport({ api: "http://localhost/chat", fetch: backend, persona: page, limit, onError });
     super({ id, transport, messages: initial });
+    this.reports = reports;
     if (follows) this.leave = transport.follow(this);
     devices.push(this);
   }
@@ -276,8 +282,11 @@ test("a greeting survives, reaches the model and can be regenerated", async () =
 });
 
 test("a failed message or edit is delivered later, unless the backend has refused it", async () => {
-  const statuses = [503, 422];
-  const backend: typeof fetch = async (url, init) => (statuses.length ? new Response("No", { status: statuses.shift() }) : sending(says("Yes"))(url, init));
+  const statuses = [503, undefined, 429];
+  const backend: typeof fetch = async (url, init) => {
+    const status = statuses.shift();
+    return status ? new Response("No", { status }) : sending(says("Yes"))(url, init);
+  };
   const phone = new Device("una/tunnel", { backend });
   await phone.sendMessage({ text: "Delayed" });
   await persona.addMessage("una/tunnel", "una", "From afar");
@@ -291,16 +300,110 @@ test("a failed message or edit is delivered later, unless the backend has refuse
   await new Device("una/tunnel").shows("From afar|Edited|Yes");
 });
 
-test("a delayed message that the backend keeps refusing does not block the chat", async () => {
-  const statuses = [503];
-  const backend: typeof fetch = async (url, init) => {
-    return String(init?.body).includes("Huge") ? new Response("No", { status: statuses.shift() ?? 413 }) : sending(says("Yes"))(url, init);
+test("a route that checks `message` also checks a delayed one, whose refusal does not block the chat", async () => {
+  for (const status of [422, 500, 200]) {
+    let isOffline = true;
+    const backend: typeof fetch = async (url, init) => {
+      if (isOffline) throw new TypeError("fetch failed");
+      const { message } = JSON.parse(String(init?.body));
+      return message.parts[0].text === "Rude" ? new Response("", { status }) : sending(says("Yes"))(url, init);
+    };
+    const phone = new Device(`una/moderated${status}`, { backend });
+    for (const text of ["Kind", "Rude"]) await phone.sendMessage({ text });
+    isOffline = false;
+    await phone.sendMessage({ text: "There?" });
+    for (const device of [phone, new Device(phone.id)]) await device.shows("Kind|There?|Yes");
+  }
+});
+
+/** A page with a greeting and two exchanges. */
+async function filledPage(name: string): Promise<Device> {
+  const messages = [0, 1, 2, 3, 4].map((n) => ({ id: `m${n}`, author: n % 2 ? "una" : "sage", content: `${n}`, time: n }));
+  await persona.importMessages(`una/${name}`, messages, { user: "una" });
+  const phone = new Device(`una/${name}`, { backend: sending(says("Yes")) });
+  await phone.shows("0|1|2|3|4");
+  return phone;
+}
+
+test("a removed message is deleted with the next request, unless the page has put it back", async () => {
+  const phone = await filledPage("removed");
+  const restored = phone.messages[4];
+  phone.setMessages((shown) => shown.filter(({ id }) => id !== "m2" && id !== "m4"));
+  await persona.editMessage(phone.id, "m0", { content: "Zero" });
+  await phone.shows("Zero|1|3");
+  phone.setMessages((shown) => [...shown, restored]);
+  await phone.sendMessage({ text: "Next" });
+  await new Device(phone.id).shows("Zero|1|3|4|Next|Yes");
+});
+
+test("clearing, trimming or refilling the page deletes nothing", async () => {
+  const updates: Record<string, (shown: UIMessage[]) => UIMessage[]> = {
+    cleared: () => [],
+    reset: (shown) => shown.slice(0, 1),
+    trimmed: (shown) => shown.slice(-2),
+    cached: (shown) => plain(shown.slice(0, 3)),
   };
-  const phone = new Device("una/blocked", { backend, follows: false });
-  for (const text of ["Huge", "Small"]) await phone.sendMessage({ text });
+  for (const [name, update] of Object.entries(updates)) {
+    const phone = await filledPage(name);
+    phone.setMessages(update);
+    await phone.sendMessage({ text: "Next" });
+    await phone.shows("0|1|2|3|4|Next|Yes");
+  }
+});
+
+test("a question that is rewritten and regenerated starts a branch, and other rewrites are reported", async () => {
+  const phone = await filledPage("rewritten");
+  phone.setMessages((shown) => shown.slice(0, 2).map((message) => ({ ...message, parts: [{ type: "text", text: "New" }] })));
   await phone.regenerate();
-  await phone.regenerate();
-  await new Device("una/blocked").shows("Small|Yes");
+  await phone.shows("0|New|Yes");
+  assert.match(String(phone.reports), /m0.*editMessage/);
+  await persona.editMessage(phone.id, "m1", { selected: "m1" });
+  await phone.shows("0|1|2|3|4");
+});
+
+test("a stopped reply takes the outputs of the page's tools, but not of the server's", async () => {
+  const call = (toolName: string) => ({ type: "tool-input-available", toolCallId: toolName, toolName, input: {} });
+  const cutOff = ["locate", "research", "unknown"];
+  const chunks: object[] = [call("ask"), { type: "finish-step" }, ...cutOff.map(call), new Promise(() => {})];
+  const errors: unknown[] = [];
+  const backend = sending(chunks, { tools: { ...tools, locate: { inputSchema } }, onError: (error) => errors.push(error) });
+  const phone = new Device("una/cut", { backend });
+  const laptop = new Device(phone.id);
+  void phone.sendMessage({ text: "Go" });
+  for (const device of [phone, laptop]) await device.shows(`Go${"|input-available".repeat(4)}`, "streaming");
+  await phone.stop();
+  for (const tool of ["ask", ...cutOff]) await phone.addToolOutput({ tool, toolCallId: tool, output: 1 });
+  chunks.splice(0, Infinity, ...says("Yes"));
+  await phone.sendMessage({ text: "Next" });
+  await laptop.shows("Go|output-available|output-available|input-available|input-available|Next|Yes");
+  assert.equal((await persona.history(phone.id))[1].status, "stopped");
+  assert.equal(errors.length, 2);
+});
+
+test("an approval in an earlier reply runs its tool, and the prompt has the later messages", async () => {
+  const phone = new Device("una/late");
+  scripts.push([calls("buy")], says("Nine gold"), says("Bought"));
+  for (const text of ["Buy rope", "How much?"]) await phone.sendMessage({ text });
+  await phone.addToolApprovalResponse({ id: phone.messages[1].parts.find(isToolUIPart)!.approval!.id, approved: true });
+  await phone.sendMessage();
+  assert.match(JSON.stringify(model.doStreamCalls.at(-1)?.prompt), /How much.*Nine gold.*Buy rope.*receipt/);
+  await new Device(phone.id).shows("Buy rope|output-available|Bought|How much?|Nine gold");
+});
+
+test("of two pages that continue a reply, the second catches up", async () => {
+  const phone = new Device("una/race");
+  const backend: typeof fetch = async (url, init) => {
+    await phone.sendMessage();
+    await new Device(phone.id).shows("Sing|La|Lo");
+    return route()(url, init);
+  };
+  const laptop = new Device(phone.id, { backend });
+  scripts.push(says("La"), says("Lo"));
+  await phone.sendMessage({ text: "Sing" });
+  await laptop.shows("Sing|La");
+  await laptop.sendMessage();
+  assert.match(String(laptop.error), /another device/);
+  await laptop.shows("Sing|La|Lo", "error");
 });
 
 test("other writers' replies are shown", async () => {
@@ -315,11 +418,10 @@ test("other writers' replies are shown", async () => {
 
 test("another user's chat and a system message are refused", async () => {
   const message = (role: string) => ({ id: "m", role, parts: [{ type: "text", text: "Hi" }] });
-  async function status(id: string, role: string, unsent?: unknown) {
-    const body = JSON.stringify({ id, message: message(role), unsent });
+  async function status(id: string, role: string) {
+    const body = JSON.stringify({ id, message: message(role) });
     return (await route()("http://localhost/chat", { method: "POST", body })).status;
   }
   assert.deepEqual([await status("unas/1", "user"), await status("una/1", "system"), await status("una/1", "assistant")], [403, 400, 404]);
-  for (const unsent of [null, {}, [null], [message("system")]]) assert.equal(await status("una/1", "user", unsent), 400);
   assert.deepEqual(await persona.history("una/1"), []);
 });

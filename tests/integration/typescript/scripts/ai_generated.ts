@@ -71,12 +71,11 @@ class Play {
       chunks.push(approval.approved ? { type: "tool-output-available", toolCallId, output: "receipt" } : { type: "tool-output-denied", toolCallId });
     }
     const text = prose("text", `${this.pick(TEXTS)} Reply ${this.#step}.`);
-    chunks.push({ type: "start-step" }, ...text.slice(0, 2));
+    const extras = ["a", "b"].flatMap((name) => this.pick(EXTRAS)(`${name}${this.#step}`));
+    chunks.push({ type: "start-step" });
+    if (this.#fate === "finish") chunks.push(...text, ...extras, { type: "finish-step" }, { type: "finish" });
+    else chunks.push(...extras, ...text.slice(0, 2));
     if (this.#fate === "error") chunks.push({ type: "error", errorText: "overloaded" });
-    if (this.#fate === "finish") {
-      const extras = ["a", "b"].flatMap((name) => this.pick(EXTRAS)(`${name}${this.#step}`));
-      chunks.push(text[2], ...extras, { type: "finish-step" }, { type: "finish" });
-    }
     const start = (controller: ReadableStreamDefaultController) => {
       for (const chunk of chunks) controller.enqueue(chunk);
       if (this.#fate === "stop") abortSignal.addEventListener("abort", () => controller.error(abortSignal.reason));
@@ -97,6 +96,17 @@ class Play {
     }
   }
 
+  /** Sometimes removes an exchange other than the first. */
+  #remove(page: Page): void {
+    const questions = page.messages.filter(({ role }) => role === "user");
+    const question = this.pick([undefined, undefined, ...questions.slice(1).slice(-2)]);
+    if (!question) return;
+    const start = page.messages.indexOf(question);
+    const end = start + (page.messages[start + 1]?.role === "assistant" ? 2 : 1);
+    this.log.push(`remove ${start} to ${end}`);
+    page.setMessages((shown) => [...shown.slice(0, start), ...shown.slice(end)]);
+  }
+
   #request(page: Page, action: string): Promise<void> {
     const text = `${this.#step} ${this.pick(TEXTS)}`;
     const parts = [...this.pick([[], [], [], [PHOTO]]), { type: "text" as const, text }];
@@ -113,8 +123,7 @@ class Play {
       await this.#answer(page);
       const isPlain = this.#step % STEPS === 0;
       const action = isPlain ? "send" : this.pick(["send", "send", "send", "continue", "continue", "regenerate", "edit"]);
-      const earlierTools = page.messages.slice(0, -1).flatMap(({ parts }) => parts.filter(isToolUIPart));
-      if (action === "continue" && earlierTools.some(({ state }) => state === "approval-responded")) continue; // see the guide's differences
+      if (action === "send" && page.status === "ready") this.#remove(page);
       const mishaps = { send: ["error", "stop", "offline"], edit: ["error", "offline"], regenerate: ["error", "stop"], continue: ["offline"] };
       this.#fate = isPlain ? "finish" : this.pick(["finish", "finish", "finish", ...mishaps[action as keyof typeof mishaps]]);
       this.log.push(`${this.#step}: ${action}, ${this.#fate}`);
@@ -136,6 +145,10 @@ async function playDefault(seed: number) {
     const { messages, messageId } = (await request.json()) as { messages: UIMessage[]; messageId?: string };
     const { id, role, parts } = messages.find((message) => message.id === messageId) ?? messages.at(-1)!;
     const replyId = role === "user" ? JSON.stringify(parts.at(-1)).slice(0, 40) : id; // as with us, a regenerated reply keeps its ID
+    if (parts.filter(isToolUIPart).some(({ state }) => state === "approval-responded")) {
+      const index = messages.findIndex((message) => message.id === id);
+      messages.push(...messages.splice(index - 1, 2)); // any route must end the prompt with an approval, or the AI SDK does not run the tool
+    }
     return createUIMessageStreamResponse({ stream: play.generate({ messages, abortSignal: request.signal }, replyId) });
   });
   const page = new Page({ transport: new DefaultChatTransport({ api: "http://localhost/chat", fetch }) });
@@ -151,7 +164,7 @@ async function compare(sidecar: Sidecar, seed: number): Promise<void> {
   const persona = sidecar.persona("sage");
   const token = await sidecar.userToken(user, { conversations: { sage: "write" } });
   const client = new UserClient({ url: `http://${process.env.BROWSER_LISTENER}`, token, timeout_s: 60 });
-  const fetch = play.network((request) => respond(request, { persona, user, generate: play.generate }));
+  const fetch = play.network((request) => respond(request, { persona, user, generate: play.generate, tools: { act: {} } }));
   const leaving: (() => void)[] = [];
   function open(): Page {
     const transport = new PilotfishChatTransport({ api: "http://localhost/chat", fetch, persona: client.persona("sage") });
