@@ -4,6 +4,7 @@ import asyncio
 import json
 from collections.abc import AsyncGenerator, Mapping
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final, Protocol
 
 import aiohttp
@@ -84,10 +85,9 @@ class OpenAiModel:
         last = {**last, "content": "\n".join([*notes, last["content"]])}  # so that the earlier turns stay in the server's prompt cache
         messages = [{"role": "system", "content": prompt.instructions}, *_alternating([*earlier, last])]
         body = {"model": self.name, "messages": messages, "max_tokens": REPLY_TOKENS_MAX, "stream": True}
-        timeout = aiohttp.ClientTimeout(sock_connect=10, sock_read=120)
         is_complete = False
         try:
-            async with self._http.post(self._url, json=body, headers=self._headers, proxy=self._proxy, timeout=timeout) as response:
+            async with await self._post(body) as response:
                 if response.status != 200:
                     raise ModelError(f"status {response.status}: {(await response.text(errors='replace'))[:200]}")
                 async for line in response.content:
@@ -111,6 +111,24 @@ class OpenAiModel:
             raise ModelError(repr(error)) from error
         if not is_complete:
             raise ModelError("the stream ended early")
+
+    async def _post(self, body: Mapping[str, object]) -> aiohttp.ClientResponse:
+        """Calls the server directly if its URL is none of the sidecar's services."""
+        timeout = aiohttp.ClientTimeout(sock_connect=10, sock_read=120)
+        post = partial(self._http.post, self._url, json=body, headers=self._headers, timeout=timeout)
+        try:
+            response = await post(proxy=self._proxy)
+            if not _has_no_route(response.headers) or self._url.startswith(MODEL_URL):
+                return response
+            response.release()
+        except aiohttp.ClientHttpProxyError as error:  # for an https:// URL
+            if not _has_no_route(error.headers or {}):
+                raise
+        return await post()
+
+
+def _has_no_route(headers: Mapping[str, str]) -> bool:
+    return headers.get("X-Pilotfish-Reason") == "NR"
 
 
 def _alternating(turns: list[dict[str, str]]) -> list[dict[str, str]]:

@@ -22,7 +22,7 @@ from tests.harness.documents.live import LiveClient
 from tests.harness.documents.regions import DocumentRegions
 from tests.harness.proxy.model_server import END, STREAM_HEAD, chunk, stream, token
 from tests.harness.proxy.upstream import Upstream
-from tests.harness.roleplay import running_app
+from tests.harness.roleplay import running_app, single_tavern
 from tests.harness.wait import wait_until
 
 
@@ -92,6 +92,17 @@ def test_replies_stream_through_the_sidecar(sign_up, prompts):
     assert prompts[-1] == prompts[-2] and (last["content"], len(last["alternatives"])) == (f"Reply {len(prompts)}", 2)
     reply(ann, say(ann, "Hello all", "common"))
     assert "tea" not in str(prompts[-1])
+
+
+def test_a_model_that_is_no_service_is_called_directly(tmp_path):
+    with (
+        Upstream(lambda request: stream("Direct")) as model,
+        single_tavern(tmp_path, ROLEPLAY_MODEL_URL=f"http://{model.address}/v1") as url,
+        httpx.Client(base_url=f"{url}/api/", timeout=60, trust_env=False) as ann,
+    ):
+        account = ann.post("account", json={"name": "Ann"}).json()
+        ann.headers["Authorization"] = f"Bearer {account['token']}"
+        assert reply(ann, say(ann, "Hello")) == [{"text": "Direct"}, {"done": True}]
 
 
 def test_a_character_remembers_only_the_selected_branch(sign_up, address, prompts):
