@@ -8,6 +8,7 @@ from uuid import UUID
 
 import pytest
 from langgraph.store.base import GetOp, Item, ListNamespacesOp, MatchCondition, PutOp, SearchOp
+from langgraph.store.memory import InMemoryStore
 from langgraph.store.sqlite import SqliteStore
 
 from pilotfish import SidecarError
@@ -32,7 +33,7 @@ FIELDS = {
 FILTERS = [
     {"n": 1},
     {"n": None},
-    {"n": {"$ne": 1, "$gt": 0}},  # alone, our `$ne` also matches a missing field, as in `InMemoryStore`
+    {"n": {"$ne": 1, "$gt": 0}},
     {"n": {"$ne": None}},
     {"n": {"$gt": 0, "$lte": 2.5}},
     {"day": {"$gte": "2025-06-01"}},
@@ -82,6 +83,24 @@ def test_a_store_agrees_with_sqlite(sidecar, seed):
                 is_same = comparable(found) == comparable(expected)  # too long for pytest's diff
                 assert is_same, operation
             theirs.conn.execute("UPDATE store SET updated_at = datetime(updated_at, '-1 day')")  # its times are whole seconds
+
+
+@pytest.mark.parametrize("seed", sampled(range(4)))
+def test_where_langgraphs_stores_disagree_the_results_of_0_5_stay(sidecar, seed):
+    """`$ne` matches a missing field, "10" is above "9", and a namespace's children follow it, all as in `InMemoryStore`."""
+    random = Random(seed)
+    ours, theirs = PilotfishStore(sidecar, f"disputed{seed}"), InMemoryStore()
+    numerals = ["9", "10", "-1", "2.5", "100"]
+    for key in range(25):
+        namespace = tuple(random.choices(["a", "a b", "a-b", "ab"], k=random.randint(1, 2)))
+        value = {"n": random.choice(numerals), **random.choice([{}, {"done": None}, {"done": True}, {"done": False}])}
+        for store in (ours, theirs):
+            store.put(namespace, str(key), value)
+    orderings = [{"n": {random.choice(["$gt", "$gte", "$lt", "$lte"]): numeral}} for numeral in numerals]
+    for wanted in [{"done": {"$ne": True}}, *orderings]:
+        found = {item.key for item in ours.search((), filter=wanted, limit=100)}
+        assert found == {item.key for item in theirs.search((), filter=wanted, limit=100)}, wanted
+    assert ours.list_namespaces() == theirs.list_namespaces()
 
 
 @pytest.mark.parametrize(("key", "length"), [("k" * 600, 1), ("new", 3_000_000)], ids=["long key", "large value"])
