@@ -25,7 +25,9 @@ T = TypeVar("T")
 class Cell:
     """Methods raise ApiError, or NotOwnerError for another owner's partition. Deadlines are in event loop time."""
 
-    def __init__(self, config: CellsConfig, requests: Requests, scanner: Scanner, links: Links) -> None:
+    def __init__(self, config: CellsConfig, requests: Requests, scanner: Scanner, links: Links, scene_group: str) -> None:
+        self.scene_group = scene_group
+        """The label of this region's consensus group, or empty without one."""
         self.name = config.name
         self.requests = requests
         self.service = requests.service

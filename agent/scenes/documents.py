@@ -28,6 +28,12 @@ HOME_KEY: Final = b"pilotfish/documents/_scenes/home"
 GLOBAL_KEYS_MAX: Final = 30_000
 LOCAL_KEYS_MAX: Final = 300_000
 """Below the store's limits, so that scenes cannot stop other writes."""
+GLOBAL_GROUP: Final = "global"
+
+
+def group_label(region: str, group: str) -> str:
+    """How the IDs of its scenes name a region's consensus group."""
+    return quote(f"{region}.{group}", safe="")
 
 
 class DocumentScenes:
@@ -51,7 +57,7 @@ class DocumentScenes:
             command = c.Txn((absent,), (c.OpPut(HOME_KEY, self._region.encode()),), (c.OpGet(HOME_KEY),))
             is_first, (item,) = value_of(await self.ordering.store.submit(command, deadline))
             self._home = self._region if is_first else item[1].decode()
-        return document_id(name, quote(f"{self._home}.{self._group}", safe="") if self._home else "global"), self._home
+        return document_id(name, group_label(self._home, self._group) if self._home else GLOBAL_GROUP), self._home
 
     async def check_capacity(self, deadline: float) -> None:
         limit = LOCAL_KEYS_MAX if self._region else GLOBAL_KEYS_MAX

@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from hashlib import blake2b
 from typing import Final, Generic, TypeVar
 
@@ -9,10 +10,11 @@ from msgspec import Struct
 from msgspec.json import Decoder
 
 from agent.core.clocks.session_token import decode_token
+from agent.core.crdt.editor import EditError
 from agent.documents.interface.jobs import Need, Phase, Replica
 from agent.documents.interface.owners import Forwarder, Operation
 from agent.documents.interface.routes import Requests, Requirement
-from agent.documents.interface.service import DISCOVERING, Versioned
+from agent.documents.interface.service import DISCOVERING, NotOwnerError, Versioned
 from agent.documents.keys import DocumentKey
 from agent.runtime.api.errors import NO, ApiError
 from agent.scenes import records
@@ -130,6 +132,7 @@ class SceneStorage:
             raise ApiError(409, "conflict", "the scene's key in the consensus store holds a foreign value", NO) from None
 
         def run(replica: Replica) -> Versioned[R]:
+            self._check_home(replica, key, phase)
             result = job(replica, key)
             version = replica.version(key) if phase is Phase.READ else dict(replica.clock(COLLECTION).heads)
             return Versioned(result, version)
@@ -143,6 +146,18 @@ class SceneStorage:
             lambda: service.on_replica(partition, run, phase, Need(key, None, request), fresh=phase is Phase.WRITE),
         )
         return served.value, served.session
+
+    def _check_home(self, replica: Replica, key: DocumentKey, phase: Phase) -> None:
+        """Refuse a request that a move between cells has overtaken. Its client's retry goes to the new cell."""
+        residency = self._service.residency
+        if residency is None:
+            return
+        with suppress(NotOwnerError):
+            if phase is Phase.WRITE:
+                residency.check_write(replica, key)
+            if not residency.is_away(replica, key):
+                return
+        raise EditError("moving", "the scene is moving to another cell")
 
     async def _load(self, query: Query[Load], peer: str) -> tuple[Loaded, str]:
         load, pointer = query.argument, query.argument.pointer

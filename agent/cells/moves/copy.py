@@ -6,8 +6,10 @@ from functools import partial
 from itertools import islice
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
+
 from agent.cells.cell import Cell
-from agent.cells.moves import parcels, target
+from agent.cells.moves import parcels, scene_keys, target
 from agent.cells.moves.parcels import PARCEL_BYTES, PARCEL_ENTRIES, START, Parcel
 from agent.cells.moves.removal import STEP_DOCUMENTS, needs_of
 from agent.cells.moves.target import Attempt, Shipment
@@ -89,6 +91,7 @@ class Copy:
 
     async def _ship(self, operation: Operation[Shipment, bool], loaded: list[Parcel], erasures: dict[str, float]) -> None:
         self._shipments += 1
+        loaded = [replace(parcel, key=scene_keys.outgoing(parcel.key, self._cell.scene_group)) for parcel in loaded]
         await self._call(operation, Shipment(self._attempt, self._shipments, loaded, erasures))
 
     async def seal(self) -> None:

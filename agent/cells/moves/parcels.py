@@ -28,6 +28,7 @@ from agent.documents.interface.changes import delivered_entries
 from agent.documents.interface.jobs import Replica, Write, decode_entry
 from agent.documents.keys import FIRST_PUBLIC, DocumentKey
 from agent.documents.replica import decode_change
+from agent.scenes.records import COLLECTION as SCENES
 
 PARCEL_ENTRIES: Final = 128
 PARCEL_BYTES: Final = 1024 * 1024
@@ -139,6 +140,8 @@ def _for_new_conversation(replica: Replica, entries: list[Entry]) -> list[Entry]
 
 
 def _recent_requests(replica: Replica, key: DocumentKey) -> list[tuple[str, bytes]]:
+    if key.collection == SCENES:  # a scene answers a retry from the change itself, which a bare key lacks
+        return []
     rows = replica.query(_REQUESTS, key.id, key.collection, replica.database.now() - REQUESTS_S, REQUESTS_MAX)
     changes = [decode_change(data) for (data,) in rows]
     return [(change.request, change.fingerprint) for change in changes]

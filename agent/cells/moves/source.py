@@ -19,14 +19,13 @@ from agent.cells.cell import Cell
 from agent.cells.directory import records
 from agent.cells.directory.homes import Homes
 from agent.cells.directory.records import OUTGOING, Home, Record, Stage
-from agent.cells.moves import target
+from agent.cells.moves import scene_keys, target
 from agent.cells.moves.copy import Copy, Progress
 from agent.cells.moves.removal import remove_documents
 from agent.cells.moves.target import SYNC_S, Attempt
 from agent.cells.responses import UserMove
 from agent.core.backoff import Backoff
 from agent.core.crdt.editor import EditError
-from agent.core.crdt.partial import Selection
 from agent.core.replication.partitions import partition_of
 from agent.core.stored_names import SubjectPrefix
 from agent.documents.erasure.removal import scrub_log
@@ -35,16 +34,14 @@ from agent.documents.interface.owners import Operation
 from agent.documents.interface.scans import id_scans
 from agent.documents.interface.service import NotOwnerError
 from agent.documents.interface.subjects import erasure_state
-from agent.documents.keys import DocumentKey, public
+from agent.documents.keys import public
 from agent.runtime.api.errors import NO, ApiError
 from agent.runtime.ticks import next_tick
-from agent.scenes.records import COLLECTION as SCENES
 
 RESUME_INTERVAL_S: Final = 1.0
 RETRY_S: Final = (0.2, 5.0)
 COPIES_MAX: Final = 4
 """How many names an owner copies at a time."""
-IMMOVABLE: Final = "immovable"
 
 
 class MoveQuery(Struct, frozen=True, array_like=True):
@@ -116,7 +113,8 @@ class MoveSource:
         if record is None:
             raise ApiError(503, "catching_up", f"cell {self._cell.name} has no record of {name} yet", NO)
         if record.stage == Stage.SETTLED and record.home.cell == self._cell.name != to:
-            await self._movable_documents(name)
+            for key in await self._cell.documents_of(name):
+                scene_keys.outgoing(key, self._cell.scene_group)
         return await self._cell.commit(partition_of(name), partial(self._store_order, name, to))
 
     def _store_order(self, name: str, to: str, replica: Replica) -> Record:
@@ -128,14 +126,6 @@ class MoveSource:
         if record.stage in (Stage.COPYING, Stage.FROZEN) and record.target != to:
             return records.store(replica, own, name, replace(record, stage=Stage.CANCELLING))
         return record
-
-    async def _movable_documents(self, name: str) -> list[DocumentKey]:
-        keys = await self._cell.documents_of(name)
-        of_scenes = [key for key in keys if key.collection == SCENES]
-        existing = await self._service.inspect_each(of_scenes, lambda replica, key: replica.load(key).exists, Selection())
-        if any(existing.value):
-            raise ApiError(409, IMMOVABLE, f"{name} has a scene, which is bound to its cell's consensus group", NO)
-        return keys
 
     # -- the move
 
@@ -203,14 +193,13 @@ class MoveSource:
         await asyncio.gather(self._sync(name), copy.tell(target.SYNC))  # a region that is down must not keep the name frozen
         progress.problem = ""
         try:
-            await copy.send_changed(await self._movable_documents(name))
+            await copy.send_changed(await self._cell.documents_of(name))
             record = await self._change(name, record, replace(record, stage=Stage.FROZEN))
             await self._sync(name)
-            await copy.send_changed(await self._movable_documents(name))
+            await copy.send_changed(await self._cell.documents_of(name))
             await copy.seal()
-        except ApiError as error:
-            stage = Stage.CANCELLING if error.code == IMMOVABLE else Stage.COPYING
-            await self._change(name, record, replace(record, stage=stage))
+        except ApiError:
+            await self._change(name, record, replace(record, stage=Stage.COPYING))
             raise
         await self._change(name, record, replace(record, home=Home(record.home.epoch + 1, record.target), stage=Stage.LEFT))
 

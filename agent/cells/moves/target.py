@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from agent.cells.cell import Cell
 from agent.cells.directory import records
 from agent.cells.directory.records import OUTGOING, Home, Record, Stage
-from agent.cells.moves import parcels
+from agent.cells.moves import parcels, scene_keys
 from agent.cells.moves.parcels import Parcel
 from agent.cells.moves.removal import in_steps, needs_of, remove_documents
 from agent.core.clocks.hybrid import physical_ms
@@ -116,6 +116,8 @@ class MoveTarget:
         cell.require_authority()
         for parcel in shipment.parcels:
             cell.service.check_collection(parcel.key.collection)
+        renamed = [replace(parcel, key=scene_keys.incoming(parcel.key, cell.scene_group)) for parcel in shipment.parcels]
+        shipment = replace(shipment, parcels=renamed)
         replaced = [parcel.key for parcel in shipment.parcels if parcel.is_first]
         await remove_documents(cell, replaced, partial(_current, shipment.attempt, before_shipment=shipment.number))
         needs = [Need(parcel.key, parcels.selection_of(parcel)) for parcel in shipment.parcels]

@@ -42,6 +42,7 @@ EDIT_STATUS: Final = {
     "compare_failed": 412,
     "too_large": 413,
     "idempotency_mismatch": 422,
+    "moving": 503,
     "full": 507,
 }
 ISOLATION_S: Final = 0.5

@@ -51,13 +51,16 @@ class CellsFeature(Feature):
         from agent.cells.cell import Cell
         from agent.cells.links import Links
         from agent.cells.owner import CellOwner
+        from agent.scenes.documents import group_label
 
         agent = self.agent
         if self._config.keyring_file:
             self._keyring = KeyringFile("cells.keyring_file", self._config.keyring_file)
             agent.tasks.append(agent.loop.create_task(self._keyring.watch(agent.log)))
         links = Links(self._config, self._keys, requests.forwarder, agent.log)
-        cell = Cell(self._config, requests, agent.require(DOCUMENT_SCANNER), links)
+        consensus = agent.settings.consensus
+        scene_group = group_label(requests.service.region, consensus.group) if consensus else ""
+        cell = Cell(self._config, requests, agent.require(DOCUMENT_SCANNER), links, scene_group)
         return CellOwner(cell, agent.require(DOCUMENT_ROUTES), agent.require(BROADCASTS), scenes)
 
     def _keys(self) -> tuple[bytes, ...]:

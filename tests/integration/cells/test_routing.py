@@ -189,8 +189,17 @@ def test_scene_is_played_across_cells(cells, eu, us, user):
     us.scene(user).act("bob", "answer")
     assert next(events).data == "answer"
     assert cells.holders(f"move of {user}") == {"us"}
-    refused = cells.command("move", user, "--to", "eu")
-    assert refused.returncode == 1 and "has a scene" in refused.stderr
+
+
+def test_scene_moves_with_its_watchers(cells, eu, us, user):
+    us.scene(f"{user}/inn").post("ann", f"0 in {user}")
+    watches = [client.scene(f"{user}/inn").events(after=0) for client in (eu, us)]
+    for number, cell in enumerate(("eu", "us"), 1):
+        assert [next(watch).sequence for watch in watches] == [number, number]
+        cells.move(user, cell)
+        eu.scene(f"{user}/inn").post("ann", f"{number} in {user}")
+        assert cells.holders(f" in {user}") == {cell}
+    assert [event.data for event in us.scene(f"{user}/inn").history()] == [f"{number} in {user}" for number in range(3)]
 
 
 def test_status_counts_each_cells_users(cells, user):
