@@ -2,7 +2,7 @@
 
 import type { UIMessage } from "ai";
 import type { ConversationChange, Message, Persona } from "../personas.js";
-import { answersIn, toUIMessage } from "./messages.js";
+import { answersIn, textOf, toUIMessage } from "./messages.js";
 import type { Outbox } from "./outbox.js";
 
 interface Known {
@@ -24,6 +24,7 @@ export class FollowedHistory {
   constructor(
     private readonly persona: Persona,
     private readonly outbox: Outbox,
+    private readonly onError: (error: unknown) => void,
   ) {}
 
   get last(): Message | undefined {
@@ -54,6 +55,7 @@ export class FollowedHistory {
 
   /** What a page should show instead of `shown`. It keeps its older pages, and the messages, approvals and outputs that it has not sent yet. */
   merge(shown: UIMessage[]): UIMessage[] {
+    this.#reportUnstored(shown);
     const copies = new Map(shown.map((message) => [message.id, message]));
     const latest = this.#latest.map(({ converted }) => {
       const copy = copies.get(converted.id);
@@ -61,6 +63,16 @@ export class FollowedHistory {
     });
     const older = this.#before(shown.filter(({ id }) => !this.#deletedIds.has(id)));
     return this.outbox.keepFailed(shown, [...older.filter((message) => !this.outbox.isPendingQuestion(message)), ...latest]);
+  }
+
+  /** A message that the page has put among the stored ones is in no prompt, and is about to disappear. */
+  #reportUnstored(shown: UIMessage[]): void {
+    const start = shown.findIndex(({ id }) => id === this.#latest[0]?.stored.id);
+    if (start < 0) return;
+    for (const message of shown.slice(start)) {
+      const isKnown = this.#storedIds.has(message.id) || this.#deletedIds.has(message.id) || this.outbox.wasSent(message);
+      if (!isKnown && textOf(message)) this.onError(new Error(`message ${message.id} is only in this page: store it with the persona's addMessage`));
+    }
   }
 
   #before(shown: UIMessage[]): UIMessage[] {

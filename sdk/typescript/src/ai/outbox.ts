@@ -23,6 +23,10 @@ export class Outbox {
     this.#deliveries.set(message, delivery);
   }
 
+  wasSent(message: UIMessage): boolean {
+    return this.#deliveries.has(message);
+  }
+
   isPendingQuestion(message: UIMessage): boolean {
     return message.role === "user" && this.#deliveries.get(message) === "pending";
   }

@@ -28,6 +28,7 @@ export class PageEdits {
     private readonly setMessages: (update: Update) => void,
     private readonly outbox: Outbox,
     private readonly onError: (error: unknown) => void,
+    private readonly mayDelete: boolean,
   ) {}
 
   /** Update the page, without bringing back the messages that it has removed. */
@@ -61,13 +62,17 @@ export class PageEdits {
     const current = new Map(shown.map((message) => [message.id, message]));
     for (const id of current.keys()) this.removedIds.delete(id);
     let followsKeptQuestion = false;
+    let keptCount = 0;
     for (const former of this.#former) {
       const message = current.get(former.id);
-      if (!message && followsKeptQuestion && !this.outbox.isUnstoredQuestion(former)) this.removedIds.add(former.id);
+      const isRemoved = !message && !this.outbox.isUnstoredQuestion(former);
+      if (isRemoved && followsKeptQuestion && this.mayDelete) this.removedIds.add(former.id);
+      else if (isRemoved) keptCount++;
       if (message && isRewritten(former, message)) {
         this.onError(new Error(`setMessages changed message ${former.id} only in this page: store the change with the persona's editMessage`));
       }
       followsKeptQuestion ||= message === former && former.role === "user";
     }
+    if (keptCount) this.onError(new Error(`setMessages removed ${keptCount} messages only in this page: delete them with the persona's deleteMessage`));
   }
 }

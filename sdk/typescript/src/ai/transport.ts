@@ -14,6 +14,8 @@ export interface TransportOptions extends Pick<HttpChatTransportInitOptions<UIMe
   persona: Persona;
   /** The most messages that the page loads at first. Default: 100. */
   limit?: number;
+  /** Delete the stored messages that `setMessages` removes after a question that stays. Otherwise they return. It needs `follow`. */
+  deleteRemoved?: boolean;
   /** Receives the errors of stopping and following, and reports of the page's changes that were not stored. Default: `console.error`. */
   onError?: (error: unknown) => void;
 }
@@ -75,6 +77,7 @@ export class PilotfishChatTransport<M extends UIMessage = UIMessage> implements 
   readonly resumeStreamIsReplay = true;
   readonly #persona: Persona;
   readonly #limit: number | undefined;
+  readonly #mayDelete: boolean;
   readonly #onError: (error: unknown) => void;
   readonly #http: HttpChatTransportInitOptions<M>;
   readonly #outbox = new Outbox();
@@ -85,9 +88,10 @@ export class PilotfishChatTransport<M extends UIMessage = UIMessage> implements 
   /** Has an event, named like the chat, when such a stream ends. */
   readonly #ends = new EventTarget();
 
-  constructor({ persona, limit, onError = console.error, ...http }: TransportOptions) {
+  constructor({ persona, limit, deleteRemoved = false, onError = console.error, ...http }: TransportOptions) {
     this.#persona = persona;
     this.#limit = limit;
+    this.#mayDelete = deleteRemoved;
     this.#onError = onError;
     this.#http = http;
   }
@@ -197,7 +201,7 @@ export class PilotfishChatTransport<M extends UIMessage = UIMessage> implements 
   /** Load the chat, and keep it up to date with other devices. Returns the function that ends this, as `useEffect` expects. */
   follow(chat: FollowedChat<M>): () => void {
     const ending = new AbortController();
-    const edits = new PageEdits((update) => chat.setMessages((shown) => update(shown) as M[]), this.#outbox, this.#onError);
+    const edits = new PageEdits((update) => chat.setMessages((shown) => update(shown) as M[]), this.#outbox, this.#onError, this.#mayDelete);
     this.#edits.set(chat.id, edits);
     this.#follow(chat, edits, ending.signal).catch((error) => ending.signal.aborted || this.#onError(error));
     return () => {
@@ -211,7 +215,7 @@ export class PilotfishChatTransport<M extends UIMessage = UIMessage> implements 
 
   /** When the page's own stream ends, the watch may lag behind it. So the watch starts again, after a request that catches up. */
   async #follow(chat: FollowedChat<M>, edits: PageEdits, ending: AbortSignal): Promise<void> {
-    const history = new FollowedHistory(this.#persona, this.#outbox);
+    const history = new FollowedHistory(this.#persona, this.#outbox, this.#onError);
     let round = new AbortController();
     let resumed: Message | undefined;
     const show = async (change: ConversationChange) => {

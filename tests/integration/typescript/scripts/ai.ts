@@ -75,10 +75,10 @@ class Device extends Page {
   leave = () => {};
   readonly reports: unknown[];
 
-  constructor(id: string, { follows = true, backend = route(), limit = 100, initial = [] as UIMessage[] } = {}) {
+  constructor(id: string, { follows = true, backend = route(), limit = 100, initial = [] as UIMessage[], deleteRemoved = false } = {}) {
     const reports: unknown[] = [];
     const onError = (error: unknown) => reports.push(error);
-    const transport = new PilotfishChatTransport({ api: "http://localhost/chat", fetch: backend, persona: page, limit, onError });
+    const transport = new PilotfishChatTransport({ api: "http://localhost/chat", fetch: backend, persona: page, limit, deleteRemoved, onError });
     super({ id, transport, messages: initial });
     this.reports = reports;
     if (follows) this.leave = transport.follow(this);
@@ -317,10 +317,10 @@ test("a route that checks `message` also checks a delayed one, whose refusal doe
 });
 
 /** A page with a greeting and two exchanges. */
-async function filledPage(name: string): Promise<Device> {
+async function filledPage(name: string, deleteRemoved = true): Promise<Device> {
   const messages = [0, 1, 2, 3, 4].map((n) => ({ id: `m${n}`, author: n % 2 ? "una" : "sage", content: `${n}`, time: n }));
   await persona.importMessages(`una/${name}`, messages, { user: "una" });
-  const phone = new Device(`una/${name}`, { backend: sending(says("Yes")) });
+  const phone = new Device(`una/${name}`, { backend: sending(says("Yes")), deleteRemoved });
   await phone.shows("0|1|2|3|4");
   return phone;
 }
@@ -334,6 +334,16 @@ test("a removed message is deleted with the next request, unless the page has pu
   phone.setMessages((shown) => [...shown, restored]);
   await phone.sendMessage({ text: "Next" });
   await new Device(phone.id).shows("Zero|1|3|4|Next|Yes");
+  assert.deepEqual(phone.reports, []);
+});
+
+test("by default, a removed message and an added one are reported, and the stored chat stays", async () => {
+  const phone = await filledPage("default", false);
+  const note: UIMessage = { id: "note", role: "assistant", parts: [{ type: "text", text: "Note" }] };
+  phone.setMessages((shown) => [...shown.filter(({ id }) => id !== "m2"), note]);
+  await phone.sendMessage({ text: "Next" });
+  await phone.shows("0|1|2|3|4|Next|Yes");
+  assert.match(String(phone.reports), /removed 1 .*deleteMessage.*note .*addMessage/);
 });
 
 test("clearing, trimming or refilling the page deletes nothing", async () => {
@@ -348,6 +358,7 @@ test("clearing, trimming or refilling the page deletes nothing", async () => {
     phone.setMessages(update);
     await phone.sendMessage({ text: "Next" });
     await phone.shows("0|1|2|3|4|Next|Yes");
+    assert.match(String(phone.reports), /deleteMessage/);
   }
 });
 

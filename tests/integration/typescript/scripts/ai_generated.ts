@@ -167,7 +167,7 @@ async function compare(sidecar: Sidecar, seed: number): Promise<void> {
   const fetch = play.network((request) => respond(request, { persona, user, generate: play.generate, tools: { act: {} } }));
   const leaving: (() => void)[] = [];
   function open(): Page {
-    const transport = new PilotfishChatTransport({ api: "http://localhost/chat", fetch, persona: client.persona("sage") });
+    const transport = new PilotfishChatTransport({ api: "http://localhost/chat", fetch, persona: client.persona("sage"), deleteRemoved: true });
     const page = new Page({ id, transport });
     leaving.push(transport.follow(page));
     return page;
