@@ -58,6 +58,13 @@ class Erasure:
     """Replicas that have not confirmed yet. They erase the data as soon as they reconnect."""
     written_again: bool = False
     """The subject has data again, which was written after the erasure. Erase again if that was not intended."""
+    not_covered: list[str] = field(default_factory=list, compare=False)
+    """What even a complete erasure leaves, such as backups and SQL tables."""
+
+
+def _erasure_of(result: dict[str, Any]) -> Erasure:
+    written_again = result.get("written_again", False)
+    return Erasure(result["complete"], result["confirmed"], result["pending"], written_again, result.get("not_covered", []))
 
 
 @dataclass(frozen=True, slots=True)
@@ -244,12 +251,12 @@ class Documents:
         """
         query = {} if repeat_after_s is None else {"repeat_after": duration(repeat_after_s)}
         result = await self.request("DELETE", f"/v1/subjects/{segment(subject)}", query, wait_s=wait_s)
-        return Erasure(result["complete"], result["confirmed"], result["pending"], result.get("written_again", False))
+        return _erasure_of(result)
 
     async def erasure(self, subject: str, *, wait_s: float = 0.0) -> Erasure:
         """The progress of an earlier `erase`."""
         result = await self.request("GET", f"/v1/subjects/{segment(subject)}/erasure", {}, wait_s=wait_s)
-        return Erasure(result["complete"], result["confirmed"], result["pending"], result.get("written_again", False))
+        return _erasure_of(result)
 
     async def upgrade(self) -> dict[str, Any]:
         """Start the irreversible conversion to the partitioned storage format, and return the status. Needs the admin role."""

@@ -73,6 +73,7 @@ class SubjectErasure(TypedDict):
     confirmed: list[str]
     pending: list[str]
     written_again: NotRequired[bool]
+    not_covered: NotRequired[list[str]]
 
 
 class ReplicaRetired(TypedDict):

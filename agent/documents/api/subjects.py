@@ -36,6 +36,15 @@ from agent.runtime.ticks import next_tick
 
 T = TypeVar("T")
 STEP_PARTITIONS: Final = 2
+NOT_COVERED: Final = (
+    "existing backups, and PostgreSQL's WAL and unvacuumed rows",
+    "the application's SQL tables",
+    "keys, objects and cached responses",
+    "text in rooms and documents that the subject does not own",
+    "what models, webhooks and brokers have received",
+    "IDs, audit records and logs",
+)
+"""What even a complete erasure leaves."""
 RESUME_INTERVAL_S: Final = 2.0
 RESUME_AFTER_S: Final = 3.0
 RESUME_TIMEOUT_S: Final = 60.0
@@ -261,6 +270,7 @@ class SubjectApi:
                 break
             await asyncio.sleep(HEARTBEAT_S)
         response: Response = {"complete": not pending, "confirmed": sorted({own, *labels} - pending), "pending": sorted(pending)}
+        response["not_covered"] = list(NOT_COVERED)
         if not pending and await self._has_data(call, subject):
             response |= {"complete": False, "written_again": True}
         return response

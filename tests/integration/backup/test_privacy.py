@@ -53,7 +53,7 @@ def test_a_restore_repeats_only_the_erasures_that_followed_the_backup(tmp_path, 
         assert sidecar.documents.erase("returned", wait_s=BOUND_S).complete
         say(sidecar, "returned", "I am back")
         assert backup("save", file, "--admin", agent.addresses["admin"]) == 0
-        sidecar.documents.erase("erased")
+        assert "backups" in str(sidecar.documents.erase("erased").not_covered)
         if known_from == "a later backup":
             assert backup("save", tmp_path, "--admin", agent.addresses["admin"]) == 0
         elif known_from == "the list alone":

@@ -8,6 +8,7 @@ from msgspec.msgpack import decode, encode
 from agent.core.replication.partitions import PARTITIONS
 from agent.documents import queries
 from agent.documents.api import subjects as api
+from agent.documents.api.subjects import NOT_COVERED
 from agent.documents.config import DocumentCollection
 from agent.documents.erasure import intents, records, sweeper
 from agent.documents.erasure.intents import Intent
@@ -21,8 +22,9 @@ from tests.unit.erasure.stores import HOME, OWN, TAVERN, append, count_rows, nam
 from tests.unit.tokens.requests import refused
 
 EVERYWHERE = sorted(DocumentKey("chats", name_in(partition)) for partition in range(PARTITIONS))
-COMPLETE = {"complete": True, "confirmed": ["eu/1"], "pending": []}
-INCOMPLETE = {"complete": False, "confirmed": [], "pending": ["eu/1"]}
+LIMITS = {"not_covered": list(NOT_COVERED)}
+COMPLETE = {"complete": True, "confirmed": ["eu/1"], "pending": [], **LIMITS}
+INCOMPLETE = {"complete": False, "confirmed": [], "pending": ["eu/1"], **LIMITS}
 
 
 def ids_of(page):
@@ -209,20 +211,20 @@ def test_an_erasure_is_pending_until_the_other_regions_confirm_it(serve, old_nod
     start_peer(old_node)
     world.isolate("us/1")
     agent = serve(old_node)
-    waiting = {"complete": False, "confirmed": ["eu/1"], "pending": ["us/1"]}
+    waiting = {"complete": False, "confirmed": ["eu/1"], "pending": ["us/1"], **LIMITS}
     assert agent.erase() == waiting
     assert agent.took_s < 0.1
     assert agent.erasure_status("ann?wait=1s") == waiting
     assert 1 <= agent.took_s < 1.3
     world.cut.clear()
-    assert agent.erasure_status("ann?wait=30s") == {"complete": True, "confirmed": ["eu/1", "us/1"], "pending": []}
+    assert agent.erasure_status("ann?wait=30s") == {"complete": True, "confirmed": ["eu/1", "us/1"], "pending": [], **LIMITS}
     assert agent.took_s < 10
 
 
 def test_an_erasure_is_pending_while_a_region_is_undiscovered(serve, old_node):
     agent = serve(old_node)
     agent.status.undiscovered = lambda collection: ["region us"]
-    assert agent.erase() == {"complete": False, "confirmed": ["eu/1"], "pending": ["region us"]}
+    assert agent.erase() == {"complete": False, "confirmed": ["eu/1"], "pending": ["region us"], **LIMITS}
 
 
 def test_an_erasure_is_pending_until_an_external_index_has_followed(serve, old_node):
