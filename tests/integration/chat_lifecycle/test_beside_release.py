@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from tests.compat.builds import each_release
+from loadtest.users.builds import release_build
 from tests.harness.documents.networks import BesideRelease
 from tests.harness.postgres.server import PostgresServer
 from tests.integration.chat_lifecycle.deployment import ChatRegions, Deployment
@@ -16,10 +16,9 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("agents", [("eu", "eu-2", "eu-client"), ("eu", "us")], ids=["one_region", "two_regions"])
-@each_release("0.5.0")
-def test_chats_agree_with_the_model_beside_a_released_owner(release, agents, tmp_path):
+def test_chats_agree_with_the_model_beside_a_released_owner(agents, tmp_path):
     random = Random(int(os.environ.get("CHAT_SEED", 4)))
-    network = BesideRelease(release, released=[agents[1]])
+    network = BesideRelease(release_build(compiled=False), released=[agents[1]])
 
     async def drive(regions):
         async with Deployment(regions, None, random) as deployment:
