@@ -17,9 +17,9 @@ import jwt
 from agent.documents.storage.postgres import NAMESPACE
 from loadtest.completions.chat_client import ChatClient, Generate
 from loadtest.cost import chat_server
-from loadtest.documents.fleet import Client, database_server
+from loadtest.documents.fleet import Client, database_server, total_cpu_s
 from loadtest.harness.builds import ROOT
-from loadtest.harness.processes import Process, cpu_s, free_port, get, until
+from loadtest.harness.processes import Process, free_port, get, until
 from loadtest.users.crowd import PERSONAS
 from loadtest.users.deliveries import Deliveries
 from loadtest.users.readers import LiveReader, Participant, Reader
@@ -57,7 +57,7 @@ class System(ABC):
 
     def cpu_s(self) -> dict[str, float]:
         """By kind of process."""
-        return {kind: sum(map(cpu_s, pids)) for kind, pids in self._pids.items()}
+        return {kind: sum(map(total_cpu_s, pids)) for kind, pids in self._pids.items()}
 
     async def cores(self, seconds: float) -> dict[str, float]:
         """What each kind of process uses while the caller waits."""

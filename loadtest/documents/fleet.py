@@ -6,6 +6,8 @@ import os
 import time
 from typing import Any
 
+import psutil
+
 from loadtest.harness.builds import installed_release
 from loadtest.harness.processes import cpu_s
 from tests.compat.builds import CURRENT, Agent, Build
@@ -28,6 +30,12 @@ def database_server(**more: str) -> PostgresServer:
     return PostgresServer(wal_init_zero="off", **settings, **more)
 
 
+def total_cpu_s(pid: int) -> float:
+    """Includes the children that have exited, such as PostgreSQL's vacuum workers."""
+    times = psutil.Process(pid).cpu_times()
+    return float(cpu_s(pid) + times.children_user + times.children_system)
+
+
 class Fleet(DocumentRegions):
     build: Build
     server: PostgresServer
@@ -38,7 +46,7 @@ class Fleet(DocumentRegions):
 
     def cpu_s(self) -> float:
         """Of the agents and the database."""
-        return sum(map(cpu_s, (self.server.process.pid, *(agent.pid for agent in self.agents.values()))))
+        return total_cpu_s(self.server.process.pid) + sum(cpu_s(agent.pid) for agent in self.agents.values())
 
     def clients(self, region: str = "eu") -> "list[Client]":
         return [Client(self.api(name)) for name in self.hosts if name.startswith(region)]
