@@ -110,20 +110,28 @@ class Pilotfish(System):
     has_turns = True
     """False for release 0.5.0, which needs a request for each part of a turn."""
     follows_tokens = True
+    backup_regions: tuple[str, ...] = ()
+    """Each has one owner, its own PostgreSQL and no users."""
 
     def __init__(self, name: str, stack: AsyncExitStack, folder: Path, build: Build, *, owners: int = 2, history_s: float = 3600.0) -> None:
-        server = self.database = stack.enter_context(database_server())
-        names = *OWNERS[:owners], "eu-0-client", "eu-1-client"
+        self.databases = {region: stack.enter_context(database_server()) for region in ("eu", *self.backup_regions)}
+        self.database = self.databases["eu"]
+        urls = {region: server.url() for region, server in self.databases.items()}
+        names = *OWNERS[:owners], *self.backup_regions, "eu-0-client", "eu-1-client"
         sections = {"documents": {"history": f"{history_s}s"}, **self._sections()}
-        fleet = self._fleet = OneRegion(folder, *names, postgres={"eu": server.url()}, relayed=False, **sections)
+        fleet_class = UserFleet if self.backup_regions else OneRegion
+        fleet = self._fleet = fleet_class(folder, *names, postgres=urls, relayed=False, **sections)
         fleet.build = build
         stack.enter_context(fleet)
         clients = fleet.client_names
         pids = {
             "client agents": [fleet.agents[client].pid for client in clients],
             "owners": [fleet.agents[owner].pid for owner in OWNERS[:owners]],
-            "PostgreSQL": [server.process.pid],
+            "PostgreSQL": [self.database.process.pid],
         }
+        for region in self.backup_regions:
+            pids[f"{region}'s owner"] = [fleet.agents[region].pid]
+            pids[f"{region}'s PostgreSQL"] = [self.databases[region].process.pid]
         super().__init__(name, pids, [fleet.api(client) for client in clients])
         self._owner = Client(fleet.api(OWNERS[0]))
         self._listeners = [f"{fleet.hosts[client]}:{BROWSER_PORT}" for client in clients]
