@@ -51,6 +51,8 @@ class Passage(Struct, frozen=True):
     author_name: str = ""
     has_document: bool = False
     """The message seems to start with an attached file, so these may not be its author's own words."""
+    on_other_branch: bool = False
+    """Its branch is not the selected one, but the user's client may keep it as a chat of its own."""
 
 
 class SimilarChat(Struct, frozen=True):

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec import Raw, Struct
 
@@ -56,19 +56,28 @@ class Match(Struct, frozen=True, array_like=True):
         return {"persona": persona, "conversation": name, "score": self.score, "message": Raw(self.message)}
 
 
+class Shown(NamedTuple):
+    """A message that a search may return."""
+
+    versions: list[Entry]
+    on_other_branch: bool
+
+
 def _version_and_count(replica: Replica, key: DocumentKey) -> tuple[dict[str, int], int]:
     return replica.version(key), replica.inspect(key, lambda document: document.event_counts.get(MESSAGES, 0))
 
 
-def _shown(document: Document, entry_ids: list[EntryId]) -> dict[EntryId, list[Entry]]:
+def _shown(document: Document, entry_ids: list[EntryId]) -> dict[EntryId, Shown]:
     """The messages of those entries that the selected branch still has, or one that is also in use."""
     path = branches.selected_path(document)
     shown = {}
     for entry_id in entry_ids:
         if (entry := document.entries.get(entry_id)) is not None:
             versions = document.find_event(MESSAGES, entry.key)
-            if versions and (branches.is_on(path, versions) or recalled_branches.includes(document, versions)):
-                shown[entry_id] = versions
+            if versions and branches.is_on(path, versions):
+                shown[entry_id] = Shown(versions, on_other_branch=False)
+            elif versions and recalled_branches.includes(document, versions):
+                shown[entry_id] = Shown(versions, on_other_branch=True)
     return shown
 
 
@@ -186,24 +195,24 @@ class MessageSearch:
         matches: dict[tuple[str, bytes], Match] = {}  # concurrent versions of a message are separate hits
         count = limit
         while len(matches) < limit and (batch := list(islice(hits, count))):
-            for hit, versions in await self.read_shown(batch):
+            for hit, (versions, _) in await self.read_shown(batch):
                 match = Match(hit.key.id, hit.score, bytes(conversation.render(versions)))
                 matches.setdefault((match.document, match.message), match)
             count = min(2 * count, HITS_PER_READ_MAX)
         return list(matches.values())[:limit]
 
-    async def read_shown(self, hits: "list[Hit]") -> "list[tuple[Hit, list[Entry]]]":
+    async def read_shown(self, hits: "list[Hit]") -> "list[tuple[Hit, Shown]]":
         """The hits that their conversations still show, with the versions of their messages."""
         entry_ids = defaultdict(list)
         for hit in hits:
             entry_ids[hit.key].append(hit.entry)
         keys = list(entry_ids)
-        shown: dict[DocumentKey, dict[EntryId, list[Entry]]] = {}
+        shown: dict[DocumentKey, dict[EntryId, Shown]] = {}
         for start in range(0, len(keys), PREFETCH_DOCUMENTS):
             shown |= await self._read_entries({key: entry_ids[key] for key in keys[start : start + PREFETCH_DOCUMENTS]})
         return [(hit, shown[hit.key][hit.entry]) for hit in hits if hit.entry in shown[hit.key]]
 
-    async def _read_entries(self, entry_ids: dict[DocumentKey, list[EntryId]]) -> dict[DocumentKey, dict[EntryId, list[Entry]]]:
+    async def _read_entries(self, entry_ids: dict[DocumentKey, list[EntryId]]) -> dict[DocumentKey, dict[EntryId, Shown]]:
         """One job, so that the conversations load in one batch."""
         needs = []
         for key, wanted in entry_ids.items():
@@ -211,7 +220,7 @@ class MessageSearch:
             selection.ids.update(wanted)
             needs.append(Need(key, selection))
 
-        def read(first: Replica) -> dict[DocumentKey, dict[EntryId, list[Entry]]]:
+        def read(first: Replica) -> dict[DocumentKey, dict[EntryId, Shown]]:
             replicas = {key: first.store.replica(key.partition) for key in entry_ids}
             return {key: replicas[key].inspect(key, partial(_shown, entry_ids=wanted)) for key, wanted in entry_ids.items()}
 

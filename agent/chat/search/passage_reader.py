@@ -45,8 +45,9 @@ class PassageReader:
         """Those that a prompt may quote, in the same order."""
         unread = [hit for hit in hits if (hit.key, hit.entry) not in self._passages]
         self._passages |= {(hit.key, hit.entry): None for hit in unread}
-        for hit, versions in await self._search.read_shown(unread):
-            self._passages[hit.key, hit.entry] = passage_of(ids.conversation_name(hit.key), versions)
+        for hit, shown in await self._search.read_shown(unread):
+            conversation = ids.conversation_name(hit.key)
+            self._passages[hit.key, hit.entry] = passage_of(conversation, shown.versions, on_other_branch=shown.on_other_branch)
         return [passage for hit in hits if (passage := self._passages[hit.key, hit.entry]) is not None]
 
     async def fill(self, candidates: "Iterator[tuple[Hit, int]]", budget_bytes: int) -> list[Passage]:

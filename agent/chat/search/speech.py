@@ -20,7 +20,7 @@ def _may_have_document(text: str) -> bool:
     return text.rfind("\n\n\n") >= max(FILE_LENGTH_MIN, len(text) // 2) or text.rfind("\n\n") > TYPED_LENGTH_MAX
 
 
-def passage_of(conversation: str, versions: list[Entry]) -> Passage | None:
+def passage_of(conversation: str, versions: list[Entry], *, on_other_branch: bool = False) -> Passage | None:
     """None for a tool's result or an instruction, which neither side has said, and for a message that is set aside."""
     message = merge_versions(versions)
     role = (message.payload or {}).get("role")
@@ -32,4 +32,5 @@ def passage_of(conversation: str, versions: list[Entry]) -> Passage | None:
     if not content.strip():
         return None
     has_document = is_users and _may_have_document(content)
-    return Passage(conversation, message.id, message.author, content, message.time, order, message.author_name or "", has_document)
+    name = message.author_name or ""
+    return Passage(conversation, message.id, message.author, content, message.time, order, name, has_document, on_other_branch)

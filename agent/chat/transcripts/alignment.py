@@ -9,7 +9,7 @@ take the place of a rule for each client. `continuation.py` applies the first tw
    and the place in it. Greetings and examples do not, since many chats share them.
 3. **Speech comes back in its place, and scaffolding moves.** The next request therefore confirms a turn. A line that has moved is removed
    from the stored message, and from later messages when they arrive. See `scaffolding.py`.
-4. **Stored speech changes only on positive evidence.** A shorter copy of a reply, a summary or a missing start is none. When two readings
+4. **Stored speech changes only on positive evidence.** A trimmed reply, a summary or a missing start is none. When two readings
    remain, both texts are kept.
 5. **Nothing is destroyed.** An edit becomes a version or a branch. A message that is narrowed or set aside keeps its text in its payload,
    which search and recall do not read.
@@ -115,7 +115,7 @@ class Alignment:
         """
         shown = {message_id for message_id, index in self._differences.shown.items() if index >= dropped}
         changed = [switch.kept for switch in self.switches] + [rewrite.kept for rewrite in self.rewrites]
-        return shown | {kept.message.id for kept in self.place.abandoned + changed}
+        return shown | {kept.message.id for kept in self.place.abandoned + changed + self._differences.withheld}
 
     # -- principle 1
 

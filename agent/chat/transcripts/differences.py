@@ -16,6 +16,8 @@ SHOWN_SHARE: Final = 0.8
 """A message need not be recalled if the prompt has this much of it."""
 QUOTED_LENGTH: Final = 200
 """A message is looked for in the rest of the prompt by this much of its start."""
+CUT_NEIGHBOURS_MAX: Final = 4
+"""How many of the latest replies show whether the client cuts them all."""
 
 
 class Switch(NamedTuple):
@@ -42,6 +44,8 @@ class Differences:
         self.rewrites: list[Rewrite] = []
         self.shown: dict[str, int] = {}
         """The IDs of the stored messages that the transcript has, with their indexes in it."""
+        self.withheld: list[KeptMessage] = []
+        """The user seems to have deleted or cut these. They stay stored for now, but this prompt must not recall them."""
         self.unconfirmed: list[int] = []
         self.omitted: dict[str, int] = {}
         """These two are for `ClientNotes`."""
@@ -94,10 +98,11 @@ class Differences:
         previous = self._place.previous.omitted
         if len(self._place.abandoned) > 1:  # the user has gone back, so the notes are not those of the previous request
             previous = {name: length for name, length in previous.items() if length == omissions.TRIMMED}
+        verdict = omissions.judge(stretches, previous)
+        self.withheld += verdict.deleted + verdict.suspected
         if self._place.newest == len(self._messages):  # without a new message, a client's window need not have moved
             self.omitted = replaced | previous
             return
-        verdict = omissions.judge(stretches, previous)
         self.omitted = replaced | verdict.notes
         self.rewrites += [Rewrite(kept, "", is_deletion=True) for kept in verdict.deleted if not self._is_quoted(kept)]
         self.rewrites += [Rewrite(kept, kept.text) for kept in verdict.restored]
@@ -177,6 +182,8 @@ class Differences:
         revision = revisions.classify(sent, kept, is_recent=index >= self._place.newest - 1)
         if revision is Revision.NONE or (revision is Revision.SHORTENING and not self._is_users_shortening(index, place)):
             return
+        if revision is Revision.CUT and not self._is_users_cut(index, place):
+            return
         if self._is_before_greeting(place):  # a definition that changes
             self.rewrites.append(Rewrite(kept, ""))
         elif revision is not Revision.ADDITION or (index and self._is_confirmed(index, place)):
@@ -190,6 +197,26 @@ class Differences:
         if not whole or len(whole) < generated - 1:
             return False
         return whole[0].kept < place or self._is_confirmed(index, place)
+
+    def _is_users_cut(self, index: int, place: int) -> bool:
+        """A client cuts every reply, or the old ones. A user cuts the newest, and leaves another whole.
+
+        If there is no whole one yet, as after the first reply, the next request is asked.
+        """
+        kept = self._history[place]
+        key = key_of(kept.message.id, self._messages[index].text)
+        is_newest = index == self._place.newest - 1
+        if not kept.is_generated or not (is_newest or key in self._place.previous.unconfirmed):
+            return False
+        self.withheld.append(kept)
+        for other in self._place.anchors[-CUT_NEIGHBOURS_MAX:]:
+            stored = self._history[other.kept]
+            is_whole = revisions.classify(self._messages[other.sent], stored, is_recent=True) is Revision.NONE
+            if is_whole:
+                return True
+        if is_newest:
+            self.unconfirmed.append(key)
+        return False
 
     def _edit(self, sent: SentMessage, kept: KeptMessage, *, is_removal: bool) -> None:
         """Another version of a message that has branches would hide the later messages, which the client has kept."""

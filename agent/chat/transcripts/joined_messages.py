@@ -5,18 +5,29 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from agent.chat.transcripts.messages import KeptMessage, SentMessage
-from agent.chat.transcripts.wording import Wording
+from agent.chat.transcripts.messages import ASSISTANT, KeptMessage, SentMessage
+from agent.chat.transcripts.wording import Wording, without_label
 
 START_LENGTH: Final = 200
 """Of a paragraph, within which its first sentence is looked for."""
 PARAGRAPHS_MAX: Final = 64
+GUESSED_BREAKS_MAX: Final = 8
 WHOLE_SHARE: Final = 0.75
 """The client may have trimmed the earlier message."""
 
 
 def _start_of(text: str) -> str:
     return next(iter(Wording(text.strip()[:START_LENGTH].partition("\n\n")[0]).sentences), "")
+
+
+def possible_parts(text: str) -> list[str]:
+    """The texts on both sides of each of the first paragraph breaks, by which the index can find a joined message's chat."""
+    paragraphs = text.split("\n\n", GUESSED_BREAKS_MAX)
+    parts = []
+    for place in range(1, len(paragraphs)):
+        parts.append("\n\n".join(paragraphs[:place]))
+        parts.append(without_label("\n\n".join(paragraphs[place:])))
+    return parts
 
 
 def separate(transcript: list[SentMessage], start: int, history: list[KeptMessage]) -> list[SentMessage]:
@@ -31,7 +42,7 @@ def separate(transcript: list[SentMessage], start: int, history: list[KeptMessag
         for wording in (kept.wording, *kept.version_wordings.values()):
             starts[kept.role, _start_of(wording.text)] = kept
     shown = [kept for kept in history if not kept.is_set_aside]
-    next_replies = {first: second for first, second in pairwise(shown) if first.is_generated and second.is_generated}
+    next_replies = {first: second for first, second in pairwise(shown) if first.role == ASSISTANT and second.is_generated}
     parts = {index: _parts(transcript[index], starts, next_replies) for index in suspects}
     return [part for index, sent in enumerate(transcript) for part in parts.get(index, [sent])]
 
@@ -57,7 +68,7 @@ def _parts(
 
 
 def _begins_like(paragraph: str, kept: KeptMessage) -> bool:
-    """The user may have corrected the first sentence of a group's next reply."""
+    """The user may have corrected the first sentence of a reply that follows another, or the greeting."""
     return Wording(paragraph).resembles(Wording(kept.wording.text.strip().partition("\n\n")[0]))
 
 

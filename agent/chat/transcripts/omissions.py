@@ -26,6 +26,8 @@ class Stretch(NamedTuple):
 
 class Verdict(NamedTuple):
     deleted: list[KeptMessage]
+    suspected: list[KeptMessage]
+    """Those that count as deleted unless the stretch grows with the next turn."""
     restored: list[KeptMessage]
     """Those that were taken for deleted before the stretch grew."""
     notes: dict[str, int]
@@ -34,7 +36,7 @@ class Verdict(NamedTuple):
 
 def judge(stretches: list[Stretch], previous: dict[str, int]) -> Verdict:
     """`previous` has the notes of the previous turn."""
-    verdict = Verdict([], [], {})
+    verdict = Verdict([], [], [], {})
     for stretch in stretches:
         name = stretch.messages[0].message.id
         length = len(stretch.messages)
@@ -48,6 +50,8 @@ def judge(stretches: list[Stretch], previous: dict[str, int]) -> Verdict:
         elif visible and not stretch.has_substitute:
             if stretch.follows_speech or earlier_length == length:
                 verdict.deleted.extend(visible)
+            else:
+                verdict.suspected.extend(visible)
             if earlier_length is None:
                 verdict.notes[name] = length
     return verdict

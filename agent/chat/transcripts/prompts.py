@@ -5,7 +5,7 @@ from typing import Any, Final, NamedTuple
 from msgspec.json import encode
 
 from agent.chat.conversations.payloads import PAYLOAD_BYTES_MAX
-from agent.chat.transcripts import closings, roles, scaffolding
+from agent.chat.transcripts import closings, joined_messages, roles, scaffolding
 from agent.chat.transcripts.messages import ASSISTANT, USER, SentMessage, newest_start
 from agent.chat.transcripts.single_prompt import SinglePrompt
 from agent.chat.transcripts.wording import key_of
@@ -34,8 +34,11 @@ class Prompt(NamedTuple):
         return next(iter(self.instructions), "")
 
     def likely_texts(self) -> list[str]:
-        """Of its messages, or of the turns that its only message may hold."""
+        """Of its messages, and of the turns that its only message or its only reply may hold."""
         texts = [message.text for message in self.messages]
+        replies = [message.text for message in self.messages if message.role == ASSISTANT]
+        if len(replies) == 1 and len(replies[0]) <= QUERY_LENGTH_MAX:
+            texts = joined_messages.possible_parts(replies[0]) + texts
         return texts if self.single is None else texts + self.single.likely_turns()
 
     def query(self) -> str:

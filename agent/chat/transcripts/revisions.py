@@ -1,5 +1,6 @@
 """Explains why a client's copy differs from the stored message: the client has shortened or wrapped it, or the user has edited it."""
 
+import re
 from enum import Enum, auto
 from typing import Final
 
@@ -10,11 +11,14 @@ SUMMARY_SHARE: Final = 0.6
 """An older reply that is rewritten to less than this share of its length may be the client's summary."""
 OWN_WORDS_SHARE: Final = 0.7
 """A paragraph with fewer of its words from the stored message has been added to it."""
+_LAST_SENTENCE_END: Final = re.compile(r".*[.!?…。！？]", re.DOTALL)
 
 
 class Revision(Enum):
     NONE = auto()
     """The client has labelled or trimmed the message, which stays as it is."""
+    CUT = auto()
+    """A reply has lost finished sentences at its end, which trimming would have left."""
     SHORTENING = auto()
     """A reply has become a summary, or has lost text in its middle. That is the client's work, unless the other replies are whole."""
     ADDITION = auto()
@@ -39,10 +43,19 @@ def classify(sent: SentMessage, kept: KeptMessage, *, is_recent: bool) -> Revisi
         return Revision.REMOVAL if is_excerpt and not has_addition else Revision.EDIT
     is_summary = not is_recent and len(sent.wording.letters) < SUMMARY_SHARE * len(kept.wording.letters)
     if core.letters in kept.wording.letters and (is_summary or not has_addition):
-        return Revision.NONE
+        return Revision.CUT if not has_addition and _lacks_last_sentence(core, kept.wording) else Revision.NONE
     if is_summary or (is_excerpt and not has_addition):
         return Revision.SHORTENING
     return Revision.ADDITION if is_excerpt else Revision.EDIT
+
+
+def _lacks_last_sentence(sent: Wording, kept: Wording) -> bool:
+    """Whether the copy ends with a whole sentence before the last finished one. A client's length limit cuts anywhere."""
+    finished = _LAST_SENTENCE_END.match(kept.text)
+    if finished is None or not sent.sentences or not kept.has_sentence(sent.sentences[-1]):
+        return False
+    end = kept.letters.rindex(sent.letters) + len(sent.letters)
+    return end < len(Wording(finished[0]).letters)
 
 
 def _without_added_paragraphs(sent: Wording, kept: Wording) -> Wording:

@@ -166,12 +166,12 @@ class _Beginning:
         return chat, await self._calls.query(Context, "context.gather", replace(query, conversation=chat.conversation))
 
     def _quotable(self, context: Context, prompt: Prompt, chat: Chat) -> Context:
-        """Without the passages that the prompt has, and those that the client has just replaced or deleted."""
+        """Without the passages that the prompt has, and those that the client has replaced, deleted or branched away from."""
         request = self._request
         shown_messages = self._shown(prompt).messages
         unquotable = chat.alignment.unquotable_ids(len(prompt.messages) - len(shown_messages))
         texts = (payload.get("content") for payload in request.messages[request.dropped :])
         shown = {line for text in texts if isinstance(text, str) for line in lines_of(text)}
         passages = [one for one in context.passages if one.conversation != chat.conversation or one.id not in unquotable]
-        passages = [_without_shown_lines(one, shown) for one in passages]
+        passages = [_without_shown_lines(one, shown) for one in passages if not chat.has_left(one)]
         return Context(context.lore, context.memories, [one for one in passages if one.content])

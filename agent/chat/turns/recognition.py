@@ -8,7 +8,7 @@ from typing import Final, NamedTuple, TypeVar
 from agent.chat.conversations.recalled_branches import Transcripts
 from agent.chat.conversations.stored_message import StoredMessage
 from agent.chat.personas.stories import story_of
-from agent.chat.search.context_model import ALIGNED_MESSAGES, SimilarChat
+from agent.chat.search.context_model import ALIGNED_MESSAGES, Passage, SimilarChat
 from agent.chat.transcripts import hidden_branches, matching, scaffolding, side_calls
 from agent.chat.transcripts.alignment import Alignment, Transcript
 from agent.chat.transcripts.continuation import STRONG_SHARE
@@ -35,6 +35,17 @@ class Chat(NamedTuple):
     """They lead to the branch that the alignment is about."""
     also_recalled: Transcripts | None = None
     """Changes to the conversation's recalled branches."""
+    branch_ids: frozenset[str] = frozenset()
+    """Of the messages that `selections` lead through."""
+
+    def has_left(self, passage: Passage) -> bool:
+        """Whether the passage is from another branch of this chat. Deleted or kept elsewhere, the user does not want it here."""
+        if passage.conversation != self.conversation:
+            return False
+        if not self.selections:
+            return passage.on_other_branch
+        is_fork = any(selection.message == passage.id for selection in self.selections)  # it still shows the other branch's version
+        return is_fork or passage.id not in self.branch_ids
 
 
 class Recognition:
@@ -154,13 +165,14 @@ class Recognition:
         is_better = bool(chat.alignment.place.anchors) and chat.alignment.place.fit() > shown.alignment.place.fit()
         if not is_better:
             return None
+        chat = chat._replace(selections=tuple(selections), branch_ids=frozenset(message.id for message in history))
         if self._request.conversation:
-            return chat._replace(selections=tuple(selections))
+            return chat
         # A client without a header can only return to a transcript that it has kept as a chat of its own. So it has both.
-        left_ids = shown_ids - {message.id for message in history}
+        left_ids = shown_ids - chat.branch_ids
         also_recalled = hidden_branches.still_in_use([placed for placed in log if placed.message.id in left_ids])
         also_recalled[hidden_branches.branch_of(history[-1])] = {}
-        return chat._replace(selections=tuple(selections), also_recalled=also_recalled)
+        return chat._replace(also_recalled=also_recalled)
 
     async def _with_older_part(self, chat: Chat) -> Chat:
         if chat.selections or not chat.alignment.place.has_older_change():

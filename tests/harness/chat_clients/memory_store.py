@@ -84,11 +84,11 @@ class MemoryStore:
         events = [[entry] for entry in document.latest_events(MESSAGES, 10_000)]
         return events if all_branches else [one for one in events if branches.is_on(branches.selected_path(document), one)]
 
-    def _quotable(self, name):
+    def _passages(self, name):
         shown = self._events(name)
-        return [
-            one for one in self._events(name, all_branches=True) if one in shown or recalled_branches.includes(self._documents[name], one)
-        ]
+        for one in self._events(name, all_branches=True):
+            if one in shown or recalled_branches.includes(self._documents[name], one):
+                yield passage_of(name, one, on_other_branch=one not in shown)
 
     def _write(self, name, edit):
         document = self._documents[name]
@@ -135,6 +135,6 @@ class MemoryStore:
                 ranks[name] = len(places), max(places.values()) - len(log), written[name]
                 depths[name] = len(log) - min(places.values())
         names = sorted(ranks, key=ranks.get, reverse=True)[:3] + sorted(written, key=written.get, reverse=True)[:3]
-        passages = [passage_of(name, entries) for name in written for entries in self._quotable(name)]
+        passages = [one for name in written for one in self._passages(name)]
         chats = [SimilarChat(name, depths.get(name, 0)) for name in dict.fromkeys(names)]
         return Context(passages=[one for one in passages if one is not None], chats=chats)

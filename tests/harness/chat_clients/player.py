@@ -24,6 +24,8 @@ class Chat:
     conversation: str = ""
     branches: list[list[Said]] = field(default_factory=list)
     """The transcripts that the user has branched from, and can return to."""
+    words: set[str] = field(default_factory=set)
+    """All that it has ever had."""
 
 
 class Player:
@@ -84,6 +86,9 @@ class Player:
         assert outcome.stored == "true"
         assert chat.conversation in ("", outcome.conversation), "the chat has become another"
         chat.conversation = outcome.conversation
+        dropped = chat.words - _words_of(chat)
+        assert dropped.isdisjoint(WORD.findall(outcome.recalled)), dropped.intersection(WORD.findall(outcome.recalled))
+        chat.words |= _words_of(chat) | {reply.word}
         if nudge == CONTINUE:
             chat.messages[-1].text += f" {reply.text}"
         else:
@@ -181,9 +186,8 @@ class Player:
         self.write(chat)
 
     def branch(self, chat):
-        """It keeps a question and a generated reply, without which the client would seem to open a new chat."""
+        """It keeps a generated reply, without which the client would seem to open a new chat."""
         replies = [place for place, said in enumerate(chat.messages[:-1]) if said.role == "assistant" and said.word]
-        replies = [place for place in replies if any(said.role == "user" for said in chat.messages[:place])]
         if not replies:
             return
         chat.branches.append(deepcopy(chat.messages))

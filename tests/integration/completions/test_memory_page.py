@@ -112,6 +112,21 @@ def test_a_passage_forgotten_at_a_fork_stays_forgotten_on_the_other_branch(agent
     assert "thaws" in model.recalled and "Liv" not in model.recalled
 
 
+def test_messages_dropped_far_back_are_recalled_only_in_other_chats_until_forgotten(agent, sidecar, model):
+    ann = User(agent, sidecar)
+    original = ann.say([], "Hello.", "My address is Harbour Lane.", "It snows.", "It thaws.")
+    address = {"conversation": ann.chat, "message": ann.history()[2].id}
+    branch = original[:2]
+    for question in ("Guess where the address could be.", "Tell me my address."):
+        branch = ann.say(branch, question)
+        assert "Harbour" not in model.recalled
+    ann.say([], "What is my address?")
+    assert "Harbour" in model.recalled
+    assert request(agent, managing_key(sidecar, ann), "forget", address).status_code == 200
+    ann.say([], "Do you know my address?")
+    assert "Harbour" not in model.recalled
+
+
 def test_forgetting_a_missing_chat_is_not_acknowledged(agent, sidecar):
     ann = User(agent, sidecar)
     ann.say([], "Hello.")

@@ -403,3 +403,42 @@ def test_a_nudge_in_the_middle_of_a_single_prompt_does_not_end_it():
     ann = Client()
     ann.send([user_says("\n\n".join(turns))])
     assert ann.questions()[0][-1] == "I keep bees."
+
+
+@pytest.mark.parametrize("earlier", [0, 2])
+def test_sentences_that_the_user_cuts_from_the_newest_reply_are_not_recalled(earlier):
+    ann = Client()
+    transcript = ann.say([GREETING], *DAYS[:earlier])
+    transcript = ann.say(transcript, "I knock.", replies=["The door opens slowly.\n\nA dragon eats your horse."])
+    transcript[-1] = model_says("The door opens slowly.")
+    transcript.append(user_says("I enter."))
+    assert "dragon" not in ann.send(transcript).recalled
+    ann.say([*transcript, model_says(ann.last_reply)], "I sit down.")
+    assert "dragon" not in ann.recalled() and "door opens" in ann.recalled()
+    assert ann.questions() == [[*DAYS[:earlier], "I knock.", "I enter.", "I sit down."]]
+
+
+@pytest.mark.parametrize("whole_messages", [1, 2, 4])
+def test_sentences_that_the_client_cuts_from_all_or_older_replies_are_recalled(whole_messages):
+    def first_paragraphs(transcript):
+        older = [{**one, "content": one["content"].partition("\n")[0]} for one in transcript[:-whole_messages]]
+        return older + transcript[-whole_messages:]
+
+    replies = [f"The road is long on day {day}.\n\nYou find {day} coins." for day in range(6)]
+    ann = Client()
+    ann.say([GREETING], *DAYS[:6], replies=replies, shape=first_paragraphs)
+    assert ann.recalled().count("coins") == 6
+
+
+@pytest.mark.parametrize("colour", ["green", "brown"])
+def test_a_branch_with_only_a_reply_joined_to_the_greeting_stays_in_its_chat(colour):
+    def opening(colour):
+        return model_says(f"{GREETING['content']}\n\nShe pours ale from a {colour} jug.")
+
+    ann = Client()
+    transcript = ann.say([GREETING], *DAYS[:12], replies=["She pours ale from a green jug."])
+    transcript = ann.say([opening("green"), *transcript[3:]], "It rains.", "It snows.")
+    ann.say([opening(colour), *transcript[1:]], "It thaws.", "It blooms.")
+    ann.say([opening(colour)], "Let us sail instead.")
+    assert ann.questions() == [["Let us sail instead."]]
+    assert f"{colour} jug" in ann.recalled()

@@ -12,6 +12,13 @@ def test_an_edited_first_message_without_a_header_opens_another_chat():
     assert ann.questions() == [["My cat is Rex.", "He is grey."], ["My dog is Rex."]]
 
 
+def test_going_back_to_the_greeting_without_a_header_opens_another_chat():
+    ann = Client()
+    transcript = ann.say([model_says("Welcome, traveller.")], "My cat is Rex.", "He is grey.")
+    ann.say(transcript[:1], "It rains.")
+    assert ann.questions() == [["My cat is Rex.", "He is grey."], ["It rains."]]
+
+
 def test_a_named_chat_that_starts_again_with_other_words_keeps_its_past():
     """A bot that has lost its history sends the same as a user who rewrites their first message."""
     ann = Client(chat="main")
@@ -51,10 +58,10 @@ def test_a_long_stretch_that_goes_at_once_is_kept():
     assert "day 4" in ann.recalled()
 
 
-def test_a_reply_that_only_loses_text_is_kept_whole():
-    """Clients trim replies far more often than users do."""
+def test_a_reply_that_only_loses_an_unfinished_sentence_is_kept_whole():
+    """Clients trim those far more often than users do."""
     ann = Client()
-    transcript = ann.say([], "Tell me a secret.", replies=["The key is under the mat. The code is heron."])
+    transcript = ann.say([], "Tell me a secret.", replies=["The key is under the mat. The code is heron and"])
     ann.say([transcript[0], model_says("The key is under the mat.")], "Thank you.", "Good night.")
     assert "heron" in ann.recalled()
 
