@@ -58,7 +58,7 @@ class _Handler(BaseHTTPRequestHandler):
         self.wfile.write(b"%x\r\n%b\r\n" % (len(data), data))
 
     def _stream(self, steps):
-        self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nTransfer-Encoding: chunked\r\n\r\n")
+        self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Type: %b\r\nTransfer-Encoding: chunked\r\n\r\n" % self.server.stream_type)
         for step in steps:
             if step is BREAK:
                 self.close_connection = True
@@ -82,6 +82,7 @@ class ScriptedModel(ThreadingHTTPServer):
         self.replies = deque()
         self.refuse = None
         """Takes a request's body and headers, and may return the status and body of an error."""
+        self.stream_type = b"text/event-stream"
         self.calls = 0
         self.request = self.headers = None
         threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True).start()

@@ -86,7 +86,7 @@ class ModelCaller:
         while True:
             async with self._post(attempt, request_id) as response:
                 status = response.head.status
-                is_stream = status == 200 and (response.head.get(b"content-type") or b"").lower().startswith(b"text/event-stream")
+                is_stream = status == 200 and await relay.has_events(response)
                 body = await (relay.read_start(response, turn) if is_stream else response.read())
                 if not relay.is_from_proxy(response.head) and attempt.adjust(status, body):
                     continue

@@ -144,6 +144,12 @@ async def relay_body(call: Call, head: ResponseHead, body: bytes, turn: Turn, re
     call.reply(head.status, kind, body, _fields(head, turn, request_id))
 
 
+async def has_events(response: LocalRequest) -> bool:
+    """Clients also read a stream that its server has labelled as plain text or JSON. Raises ResponseError."""
+    kind = response.head.get(b"content-type") or b""
+    return kind.lower().startswith(b"text/event-stream") or (await response.peek()).startswith((b"data:", b":"))
+
+
 async def read_start(response: LocalRequest, turn: Turn) -> bytes:
     """A stream's first bytes, if they could be a refusal of the block. Raises ResponseError."""
     return await response.peek() if turn.quotes else b""

@@ -182,3 +182,12 @@ def test_a_refused_attempt_costs_the_user_no_tokens(server, tmp_path):
                 assert http.post(url, json={"model": "mira", "user": "ann", "messages": [user_says(text)]}).status_code == 200
         finally:
             server.refuse = None
+
+
+@pytest.mark.parametrize("kind", [b"text/plain", b"application/json"])
+def test_a_stream_with_another_content_type_is_streamed_and_stored(post, model, monkeypatch, kind):
+    monkeypatch.setattr(model, "stream_type", kind)
+    model.replies.append(["The walrus ", "sings."])
+    assert post([user_says("Tell me a tale.")], stream=True).headers["Content-Type"] == "text/event-stream"
+    post([user_says("What does the walrus do?")])
+    assert "The walrus sings." in model.recalled
