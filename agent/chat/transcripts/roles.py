@@ -113,7 +113,8 @@ def with_stored_roles(messages: list[SentMessage], start: int, history: list[Kep
         sent = messages[index]
         likely = _OTHER[following] if sent.is_role_guessed else sent.role
         may_be_echo = index == doubtful[-1] and len(sent.wording.letters) < DISTINCTIVE_LETTERS // 2
-        role = likely if may_be_echo else stored.role_of(sent, likely)
+        is_quote = index > 0 and sent.wording.letters in messages[index - 1].wording.letters
+        role = likely if may_be_echo else stored.role_of(sent, likely, may_be_cut=not is_quote)
         if role != sent.role:
             corrected[index] = replace(sent, role=role, payload=None)
         if sent.is_role_guessed:
@@ -139,10 +140,10 @@ class _StoredTexts:
                 for text in (wording.letters, *wording.sentences):
                     self._texts[kept.role, text] = place, wording.letters
 
-    def role_of(self, sent: SentMessage, likely: str) -> str:
+    def role_of(self, sent: SentMessage, likely: str, *, may_be_cut: bool) -> str:
         """That of its stored copy, or of the message in its place if the user has corrected that."""
         for role in (likely, _OTHER[likely]):
-            if (place := self._find(sent, role)) is not None:
+            if (place := self._find(sent, role, may_be_cut=may_be_cut)) is not None:
                 self._place = place
                 return role
         expected = next((place for place in reversed(range(self._place)) if not self._history[place].is_deleted), None)
@@ -152,9 +153,11 @@ class _StoredTexts:
         kept = self._history[expected]
         return kept.role if kept.role in _OTHER and sent.wording.resembles(kept.wording) else likely
 
-    def _find(self, sent: SentMessage, role: str) -> int | None:
-        """The client may have trimmed the message to half."""
+    def _find(self, sent: SentMessage, role: str, *, may_be_cut: bool) -> int | None:
+        """The client may have trimmed the message to half, and the user may have cut it down to its start."""
         letters = sent.wording.letters
         longest_sentence = max(sent.wording.sentences, key=len, default="")
         place, stored = self._texts.get((role, letters)) or self._texts.get((role, longest_sentence), (0, ""))
-        return place if stored and letters in stored and 2 * len(letters) >= len(stored) else None
+        is_trimmed = letters in stored and 2 * len(letters) >= len(stored)
+        is_cut = may_be_cut and len(letters) >= DISTINCTIVE_LETTERS and stored.startswith(letters)
+        return place if stored and (is_trimmed or is_cut) else None

@@ -173,16 +173,21 @@ class Player:
         said = self._random.choice([one for one in chat.messages if one.word])
         word = self._word()
         said.text, said.word = said.text.replace(said.word, word), word
-        chat.branches.clear()
-        self.write(chat)
-        self.write(chat)
+        self._go_on_after_change(chat)
 
     def delete(self, chat):
         """The second turn shows that the client is not trimming the chat. Without the very first message, it would seem to be."""
         start = self._random.randrange(1, len(chat.messages) - 3)
         del chat.messages[start : start + self._random.choice([1, 2])]
+        self._go_on_after_change(chat)
+
+    def _go_on_after_change(self, chat):
+        """Until it moves on, a note can pass for a summary of the gap that it stands in, or for the end of examples."""
         chat.branches.clear()
+        excused = chat.words - _words_of(chat) if self.preset.note_role else set()
+        chat.words -= excused
         self.write(chat)
+        chat.words |= excused
         self.write(chat)
 
     def branch(self, chat):

@@ -442,3 +442,19 @@ def test_a_branch_with_only_a_reply_joined_to_the_greeting_stays_in_its_chat(col
     ann.say([opening(colour)], "Let us sail instead.")
     assert ann.questions() == [["Let us sail instead."]]
     assert f"{colour} jug" in ann.recalled()
+
+
+@pytest.mark.parametrize("is_quote", [False, True])
+def test_the_start_of_a_reply_in_marked_turns_is_the_users_only_beside_the_whole(is_quote):
+    def marked(*texts):
+        return [user_says(f"<Mira's Message>\n{text}\n</Mira's Message>") for text in texts]
+
+    start = "The door of the cellar opens slowly."
+    reply = f"{start} A dragon comes out, looks around, and eats your horse."
+    ann = Client()
+    ann.send(marked("I knock."), reply)
+    if is_quote:
+        ann.send(marked("I knock.", reply, start))
+    else:
+        ann.send([*marked("I knock.", start), system_says("[Continue the last response]")])
+    assert ann.questions() == [["I knock.", start] if is_quote else ["I knock."]]

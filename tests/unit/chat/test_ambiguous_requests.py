@@ -115,3 +115,15 @@ def test_an_unmarked_file_stays_in_its_message():
     text = "Call me Ishmael. " * 20 + "\n\n\nWho wrote it?"
     ann.say([], text, "Thank you.")
     assert ann.questions() == [[text, "Thank you."]]
+
+
+def test_a_note_in_the_place_of_deleted_messages_is_their_summary_until_it_moves():
+    def with_note(transcript):
+        return [*transcript[:-3], system_says("[It is night.]"), *transcript[-3:]]
+
+    ann = Client()
+    transcript = ann.say([], "Hello there.", "My address is Harbour Lane.", "It rains.")
+    transcript = ann.say(transcript[:2] + transcript[4:], "It snows.", shape=with_note)
+    assert "Harbour" in ann.recalled()
+    ann.say(transcript, "It thaws.", shape=with_note)
+    assert "Harbour" not in ann.recalled()
