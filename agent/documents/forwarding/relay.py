@@ -70,8 +70,8 @@ class Relay:
         self._stalled: set[str] = set()
         self._working: dict[str, str] = {}
         """The agent through which each owner was last reached."""
-        self._subscriptions: Counter[str] = Counter()
-        """By owner, the direct calls that wait for notifications."""
+        self._waiting: Counter[str] = Counter()
+        """By peer, the number of calls in flight."""
         self._watch: asyncio.TimerHandle | None = None
         rpc.listeners[_NOTIFY] = self._pass_notification
 
@@ -82,6 +82,12 @@ class Relay:
             self._check_connection(owner, now)
             return True
         return owner in self._stalled or now - self._missed_since.setdefault(owner, now) > RELAY_AFTER_S
+
+    def _has_working_link(self, peer: str) -> bool:
+        if peer not in self._network.connected:
+            return False
+        self._check_connection(peer, self._loop.time())
+        return peer not in self._stalled
 
     def _check_connection(self, owner: str, now: float) -> None:
         if now - self._checked_at.get(owner, 0.0) < CHECK_S:
@@ -99,10 +105,9 @@ class Relay:
         """Directly if possible. If the call `subscribes`, the owner's notifications take the same path back. Raises PeerLostError."""
         is_worth_trying = self.can_reach(owner)
         if not is_worth_trying or (owner in self._network.connected and owner not in self._stalled):
-            call = self._subscribe_directly if subscribes else self._rpc.call
-            return await call(owner, operation, payload)
+            return await self._call_directly(owner, operation, payload)
         relay = self._choose(owner)
-        response = await self._rpc.call(relay, OPERATION, encode(_Request(owner, operation, payload, subscribes)))
+        response = await self._call_directly(relay, OPERATION, encode(_Request(owner, operation, payload, subscribes)))
         with suppress(DecodeError):  # an older agent does not know the operation
             if (result := _decode_response(response).payload) is not None:
                 self._working[owner] = relay
@@ -110,23 +115,23 @@ class Relay:
         self._working.pop(owner, None)
         raise PeerLostError
 
-    async def _subscribe_directly(self, owner: str, operation: str, payload: bytes) -> bytes:
-        """A subscriber may send nothing further, so a timer must notice that its connection has stalled."""
-        self._subscriptions[owner] += 1
+    async def _call_directly(self, peer: str, operation: str, payload: bytes) -> bytes:
+        """No further request may follow this one, so a timer must notice that its connection has stalled."""
+        self._waiting[peer] += 1
         if self._watch is None:
-            self._watch = self._loop.call_later(WATCH_S, self._check_subscriptions)
+            self._watch = self._loop.call_later(WATCH_S, self._check_waiting_calls)
         try:
-            return await self._rpc.call(owner, operation, payload)
+            return await self._rpc.call(peer, operation, payload)
         finally:
-            self._subscriptions[owner] -= 1
+            self._waiting[peer] -= 1
 
-    def _check_subscriptions(self) -> None:
-        """Keepalives are too slow when only one direction is broken, because each of the owner's retransmissions restarts their timer."""
-        self._subscriptions = +self._subscriptions
-        for owner in self._subscriptions:
-            self._rpc.ping(owner)
-            self.can_reach(owner)
-        self._watch = self._loop.call_later(WATCH_S, self._check_subscriptions) if self._subscriptions else None
+    def _check_waiting_calls(self) -> None:
+        """Keepalives are too slow when only one direction is broken, because each of the peer's retransmissions restarts their timer."""
+        self._waiting = +self._waiting
+        for peer in self._waiting:
+            self._rpc.ping(peer)
+            self.can_reach(peer)
+        self._watch = self._loop.call_later(WATCH_S, self._check_waiting_calls) if self._waiting else None
 
     def notify(self, route: str, operation: str, payload: bytes) -> None:
         peer, _, relay = route.partition(_VIA)
@@ -142,10 +147,11 @@ class Relay:
 
     def _choose(self, owner: str) -> str:
         connected = self._network.connected
-        if self._working.get(owner) in connected:
+        if owner in self._working and self._has_working_link(self._working[owner]):
             return self._working[owner]
         neighbours = [name for name in connected if name != owner and region_of(name) == region_of(owner)]
         neighbours = [name for name in neighbours if not is_member(name)]  # a relay sees all that it carries
+        neighbours = list(filter(self._has_working_link, neighbours))
         if not neighbours:
             raise PeerLostError
         return choice(neighbours)
@@ -153,10 +159,12 @@ class Relay:
     async def serve(self, sender: str, payload: bytes) -> bytes:
         """Pass another agent's request on, over a direct connection only."""
         request = _decode_request(payload)
+        if not self._has_working_link(request.peer):
+            return encode(_Response(None))
         operation, content = request.operation, request.payload
         if request.subscribes or is_member(sender):
             operation, content = RELAYED, encode(_Request(sender, operation, content))
         try:
-            return encode(_Response(await self._rpc.call(request.peer, operation, content)))
+            return encode(_Response(await self._call_directly(request.peer, operation, content)))
         except PeerLostError:
             return encode(_Response(None))
