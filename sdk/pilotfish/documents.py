@@ -191,7 +191,7 @@ class Documents:
         self, collection: str, *, conflicts: bool = False, consistency: Level | None = None, prefix: str = ""
     ) -> AsyncIterator[Snapshot]:
         """All documents, or those with conflicts or an ID prefix. One that changes during the scan may appear twice."""
-        query = {**level_options(consistency), "conflicts": str(int(conflicts)), "prefix": prefix}
+        query = {**level_options(consistency), "conflicts": str(int(conflicts)), "prefix": prefix, "skip_deleted": "1"}
         while True:
             page = await self.request("GET", _collection_path(collection), query, collection=collection)
             for document in page["documents"]:
@@ -223,12 +223,17 @@ class Documents:
                 return
             body["after"], limit = page["cursor"], limit and limit - len(page["documents"])
 
-    def watch(self, collection: str, *, after: str = "", consistency: Level | None = None, prefix: str = "") -> AsyncIterator[Snapshot]:
+    def watch(
+        self, collection: str, *, after: str = "", consistency: Level | None = None, prefix: str = "", skip_deleted: bool = False
+    ) -> AsyncIterator[Snapshot]:
         """The current state of every document, or of those with an ID prefix, then their changes.
 
-        Survives restarts of the agent. Rapid changes may be coalesced.
+        Survives restarts of the agent. Rapid changes may be coalesced. `skip_deleted` leaves out the deletions from before the watch began.
         """
-        return _watch(self, collection, {**level_options(consistency), "prefix": prefix}, after)
+        options = {**level_options(consistency), "prefix": prefix}
+        if skip_deleted:
+            options["skip_deleted"] = "1"
+        return _watch(self, collection, options, after)
 
     async def status(self) -> dict[str, Any]:
         """The local replica's lag, backlog and conflicts, and its view of the other replicas."""

@@ -73,12 +73,16 @@ class Documents:
             self.asynchronous.query(collection, where, order_by=order_by, descending=descending, limit=limit, consistency=consistency)
         )
 
-    def watch(self, collection: str, *, after: str = "", consistency: Level | None = None, prefix: str = "") -> Iterator[Snapshot]:
+    def watch(
+        self, collection: str, *, after: str = "", consistency: Level | None = None, prefix: str = "", skip_deleted: bool = False
+    ) -> Iterator[Snapshot]:
         """The current state of every document, or of those with an ID prefix, then their changes.
 
-        Survives restarts of the agent. Rapid changes may be coalesced.
+        Survives restarts of the agent. Rapid changes may be coalesced. `skip_deleted` leaves out the deletions from before the watch began.
         """
-        return self._portal.iterate(self.asynchronous.watch(collection, after=after, consistency=consistency, prefix=prefix))
+        return self._portal.iterate(
+            self.asynchronous.watch(collection, after=after, consistency=consistency, prefix=prefix, skip_deleted=skip_deleted)
+        )
 
     def status(self) -> dict[str, Any]:
         """The local replica's lag, backlog and conflicts, and its view of the other replicas."""

@@ -14,6 +14,7 @@ from agent.core.clocks.vector import merge
 from agent.documents.api.documents import PAGE_MAX
 from agent.documents.api.routes import ForwardedRequest, Reply, Routes
 from agent.documents.api.watches import Listed
+from agent.documents.changes.listing import FROM_START
 from agent.documents.config import LEVELS, Level
 from agent.documents.interface.owners import Operation
 from agent.documents.interface.routes import wait_time
@@ -62,7 +63,8 @@ class Listings:
         """Fails while a cell is down, since a part would pass for the whole."""
         config = self._cell.config
         given = _parse_cursor(call.plan.text("after"), config.directory)
-        cursors = {cell: given.get(cell, "") for cell in config.members}
+        unread = FROM_START if call.plan.text("after") else ""  # a new cell may have deleted what the reader got from another
+        cursors = {cell: given.get(cell, unread) for cell in config.members}
         end = self._cell.now() + wait_time(call)
         while True:
             page = await self._read_all(request, cursors, max(call.plan.number("limit", 100, PAGE_MAX), 1))
@@ -88,7 +90,7 @@ class Listings:
             more |= page.more
             restarted |= page.restarted
         if restarted:  # the reader starts again, and needs the other cells' documents again too
-            cursors.update(dict.fromkeys(cursors, ""))
+            cursors.update(dict.fromkeys(cursors, FROM_START))
             return replace(await self._read_all(request, cursors, limit), restarted=True)
         return _Page(
             documents,

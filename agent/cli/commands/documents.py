@@ -66,6 +66,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     watch = command("watch", "print documents as they change", "collection")
     watch.add_argument("id", nargs="?", help="document ID (default: the whole collection)")
     watch.add_argument("--after", default="", metavar="CURSOR", help="resume an earlier watch")
+    watch.add_argument("--skip-deleted", action="store_true", help="leave out a collection's earlier deletions")
     command("export", "print a user's or persona's data; exit 1 if it may be incomplete", "subject")
     command("erase", "irreversibly erase a user's or persona's data; exit 1 until every replica confirms", "subject")
     command("erasure", "check an earlier erase; exit 1 until every replica confirms", "subject")
@@ -146,6 +147,8 @@ def _lacks_data(args: argparse.Namespace) -> bool:
 
 
 def _use(documents: Documents, args: argparse.Namespace) -> int:
+    if args.command == "watch" and args.skip_deleted and args.id is not None:
+        raise ValueError("--skip-deleted applies only to a whole collection")
     is_known = _check_collection(documents, args)
     if args.command == "list":
         snapshots = documents.scan(args.collection, conflicts=args.conflicts, consistency=args.level)
@@ -155,7 +158,7 @@ def _use(documents: Documents, args: argparse.Namespace) -> int:
         options = {"order_by": args.order_by, "descending": args.descending, "limit": args.limit}
         snapshots = documents.query(args.collection, where, consistency=args.level, **options)
     elif args.id is None:
-        snapshots = documents.watch(args.collection, after=args.after, consistency=args.level)
+        snapshots = documents.watch(args.collection, after=args.after, consistency=args.level, skip_deleted=args.skip_deleted)
     else:
         document = documents.document(args.collection, args.id, consistency=args.level)
         if is_known and args.command in ("delete", "watch"):

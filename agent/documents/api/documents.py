@@ -131,12 +131,11 @@ class DocumentApi:
                 if only
                 else self._requests.listing_requirement(call, collection)
             )
-            served = await self._consistency.read(
-                DocumentKey(collection, only), required, partial(self._listing.page, query, cursor, required.deadline)
-            )
+            read_page = partial(self._listing.page, query, cursor, required.deadline, skip_deleted=plan.flag("skip_deleted"))
+            served = await self._consistency.read(DocumentKey(collection, only), required, read_page)
             documents, cursor, more, restarted = served.value
             listed = [document for document in documents if only or layout.is_listed(DocumentKey(collection, document.id), prefix)]
-            if listed or restarted or (documents and more) or loop.time() >= end:
+            if listed or restarted or more or loop.time() >= end:
                 page = {"documents": [document.response() for document in listed], "cursor": cursor, "more": more}
                 if restarted:
                     page["restarted"] = True

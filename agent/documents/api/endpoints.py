@@ -54,6 +54,7 @@ ID: Final = Parameter("id", "Selects one document, memory or message")
 LIMIT: Final = Parameter("limit", "The maximum number of results (default: 100)")
 PREFIX: Final = Parameter("prefix", "Only results whose ID starts with this")
 REPEAT_AFTER: Final = Parameter("repeat_after", "Erase once more after this long, at most 24h, to cover work that is still running")
+SKIP_DELETED: Final = Parameter("skip_deleted", "Leave out the documents that were deleted before the first page")
 SUBJECT: Final = Parameter("subject", "The user whose export and erasure include the written values")
 TTL: Final = Parameter("ttl", "Delete the document after this long, such as 30m; none removes an earlier limit")
 WAIT: Final = Parameter("wait", "How long to wait for changes or other replicas, at most 60s")
@@ -75,7 +76,7 @@ _DOCUMENTS: Final = (
         short_form=ShortForm(
             "documents/{collection}",
             summary="List or watch documents",
-            query=for_browsers(*CONSISTENCY, AFTER, WAIT, LIMIT, ID, PREFIX, CONFLICTS),
+            query=for_browsers(*CONSISTENCY, AFTER, WAIT, LIMIT, ID, PREFIX, CONFLICTS, SKIP_DELETED),
             response=responses.DocumentPage,
         ),
     ),

@@ -47,6 +47,8 @@ class FeedPart(Struct, frozen=True, array_like=True):
     ends: dict[int, int]
     """The revision to continue from once a partition's items have been delivered."""
     version: dict[str, int]
+    latest: dict[int, int] = {}
+    """Each partition's revision when the page was selected. Empty from version 0.5 and earlier."""
 
 
 class ChangedRow(NamedTuple):
@@ -69,7 +71,7 @@ class FeedReader:
         self._query = query
         self._recent = recent
         self._rows: list[ChangedRow] | None = None
-        self._ends: dict[int, int] = {}
+        self._latest: dict[int, int] = {}
         self._items: list[FeedItem] = []
         self._size = 0
 
@@ -81,7 +83,7 @@ class FeedReader:
         query = self._query
         replicas = {partition: store.replica(partition) for partition in query.after}
         if self._rows is None:
-            self._ends = {partition: replica.revision for partition, replica in replicas.items()}
+            self._latest = {partition: replica.revision for partition, replica in replicas.items()}
             changed = (_changed(replica, partition, query) for partition, replica in replicas.items())
             self._rows = sorted(row for rows in changed for row in rows)
         wanted = self._rows[: query.limit]
@@ -123,15 +125,16 @@ class FeedReader:
 
     def _finish(self, replicas: dict[int, Replica], left_out: list[ChangedRow]) -> FeedPart:
         query = self._query
+        ends = dict(self._latest)
         for row in left_out:
-            self._ends[row.partition] = min(self._ends[row.partition], row.revision - 1)
+            ends[row.partition] = min(ends[row.partition], row.revision - 1)
         partitions = {item.partition for item in self._items}
         sources = [replicas[partition] for partition in partitions]
         if query.only:
             versions = [replica.version(DocumentKey(query.collection, query.only)) for replica in sources]
         else:
             versions = [replica.clock(query.collection).heads for replica in sources]
-        return FeedPart(self._items, bool(left_out), self._ends, merge(*versions))
+        return FeedPart(self._items, bool(left_out), ends, merge(*versions), self._latest)
 
 
 def _changed(replica: Replica, partition: int, query: FeedQuery) -> list[ChangedRow]:

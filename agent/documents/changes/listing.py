@@ -20,6 +20,10 @@ from agent.documents.service import DocumentService, Versioned
 from agent.documents.store import NotOwnerError
 from agent.runtime.api.errors import NO, ApiError
 
+FROM_START: Final = "start.0"
+"""A cursor of no replica. It lists everything, deletions included, for a reader that may already hold documents."""
+EXAMINED_MAX: Final = 1000
+"""A page that skips deleted documents ends after this many, even if it is still empty."""
 _READ: Final = Operation("feed", FeedQuery, FeedPart)
 _WAIT: Final = Operation("feed.wait", FeedQuery, bool)
 
@@ -33,7 +37,12 @@ class Page(NamedTuple):
 
 
 class Listing:
-    """A cursor is the replica's ID and each partition's revision. A single revision, as format 1 issues, holds for every partition."""
+    """A cursor is the replica's ID and each partition's revision. A single revision, as format 1 issues, holds for every partition.
+
+    A reader that skips deleted documents must still learn of deletions between its pages. Until it has caught up, its cursor therefore
+    ends with each partition's *baseline*: the revision at its first page. Only deletions up to that one are skipped. An earlier release
+    restarts the feed on such a cursor.
+    """
 
     def __init__(self, service: DocumentService, forwarder: Forwarder) -> None:
         self._service = service
@@ -49,7 +58,7 @@ class Listing:
         if cursor and not (numbers and are_numbers):
             raise ApiError(400, "bad_request", "after: expected the cursor of an earlier response", NO)
         partitions = self._service.partitions
-        if len(numbers) not in (1, len(partitions)):
+        if len(numbers) not in (1, len(partitions), 2 * len(partitions)):
             numbers = ["0"]
         named = query.only or (query.prefix if "/" in query.prefix else "")
         wanted = [partition_of(named) % len(partitions)] if named else partitions
@@ -67,21 +76,50 @@ class Listing:
                 revisions[partition] = 0
         return revisions
 
-    async def page(self, query: FeedQuery, cursor: str, deadline: float) -> Versioned[Page]:
+    def _baselines(self, cursor: str, parts: list[FeedPart], *, skip_deleted: bool) -> dict[int, int]:
+        """By partition, the revision up to which deletions are skipped. A feed that restarts skips none."""
+        latest = {number: revision for part in parts for number, revision in part.latest.items()}
+        if not cursor:
+            return latest if skip_deleted else {}
+        issuer, *numbers = cursor.split(".")
+        count = len(self._service.partitions)
+        if issuer != self._service.state.id or len(numbers) != 2 * count:
+            return {}
+        baselines = enumerate(map(int, numbers[count:]))
+        return {number: baseline for number, baseline in baselines if baseline <= latest.get(number, 0)}
+
+    def _cursor(self, ends: dict[int, int], baselines: dict[int, int]) -> str:
+        partitions = self._service.partitions
+        numbers = [ends.get(number, 0) for number in partitions]
+        if any(end < baselines.get(number, 0) for number, end in ends.items()):
+            numbers += [baselines.get(number, 0) for number in partitions]
+        return ".".join([self._service.state.id, *map(str, numbers)])
+
+    async def page(
+        self, query: FeedQuery, cursor: str, deadline: float, *, skip_deleted: bool = False, examined: int = 0
+    ) -> Versioned[Page]:
+        """The documents that have changed after the cursor. It reads about `examined` documents, by default the query's limit."""
+        examined = examined or query.limit
         issuer = self._service.state.id
         revisions = self._revisions(cursor, query)
         partitions = self._service.partitions
 
         def share(numbers: list[int]) -> FeedQuery:
-            limit = min(query.limit, ceil(query.limit * 1.5 * len(numbers) / len(revisions)) + 2)
+            limit = min(examined, ceil(examined * 1.5 * len(numbers) / len(revisions)) + 2)
             return replace(query, after={number: revisions[number] for number in numbers}, limit=limit)
 
         parts = await self._forwarder.scatter(revisions, _READ, share, deadline)
         if (issuer, partitions) != (self._service.state.id, self._service.partitions):
-            return await self.page(query, cursor, deadline)  # the revisions meant something else before the failover or upgrade
+            # The revisions meant something else before the failover or upgrade.
+            return await self.page(query, cursor, deadline, skip_deleted=skip_deleted)
         horizon = min((part.items[-1].order for part in parts if part.more), default=float("inf"))
         ends = {number: end for part in parts for number, end in part.ends.items()}
-        items = [item for part in parts for item in part.items]
+        baselines = self._baselines(cursor, parts, skip_deleted=skip_deleted)
+        changed = [item for part in parts for item in part.items]
+        items = [item for item in changed if item.document.value is not None or item.revision > baselines.get(item.partition, 0)]
+        is_mostly_skipped = len(items) < min(len(changed), query.limit) / 2
+        if is_mostly_skipped and examined < EXAMINED_MAX and any(part.more for part in parts):
+            return await self.page(query, cursor, deadline, skip_deleted=skip_deleted, examined=min(examined * 10, EXAMINED_MAX))
         items.sort(key=lambda item: (item.order, item.partition, item.revision))
         documents: list[Rendered] = []
         size = 0
@@ -94,7 +132,7 @@ class Listing:
         more = len(documents) < len(items) or any(part.more for part in parts)
         _, claimed = self._parse(cursor, query)
         restarted = any(min(revisions[number], end) < claimed[number] for number, end in ends.items())
-        cursor = ".".join([issuer, *(str(ends.get(number, 0)) for number in partitions)])
+        cursor = self._cursor(ends, baselines)
         return Versioned(Page(documents, cursor, more, restarted), merge(*(part.version for part in parts)))
 
     async def wait(self, query: FeedQuery, cursor: str, wait_s: float) -> None:

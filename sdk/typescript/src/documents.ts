@@ -92,6 +92,12 @@ async function* watch<T>(session: CausalSession, collection: string, query: Quer
   }
 }
 
+export interface ListingOptions {
+  prefix?: string;
+  /** Do not fetch the documents that were deleted before the call. The browser listener of version 0.5 and earlier refuses it. */
+  skip_deleted?: boolean;
+}
+
 /** One causal session: reads include everything that it has written or read before, in any region. */
 export class Documents {
   /** Shared with the personas of this session. */
@@ -124,10 +130,10 @@ export class Documents {
   }
 
   /** All documents, or those with an ID prefix or with conflicts. One that changes during the scan may appear twice. */
-  async *scan<T = Fields>(collection: string, options: CallOptions & LevelOptions & { prefix?: string; conflicts?: boolean } = {}) {
-    const [call, { prefix, conflicts, ...level }] = splitOptions(options);
+  async *scan<T = Fields>(collection: string, options: CallOptions & LevelOptions & ListingOptions & { conflicts?: boolean } = {}) {
+    const [call, { prefix, conflicts, skip_deleted, ...level }] = splitOptions(options);
     for (let after: string | undefined, more = true; more; ) {
-      const query = { ...levelQuery(level), prefix, conflicts, after };
+      const query = { ...levelQuery(level), prefix, conflicts, skip_deleted, after };
       const page = await this.causal.send<Page>(collection, { ...call, method: "GET", path: collectionPath(collection), query });
       yield* snapshots<T>(page).filter((snapshot) => snapshot.value !== null);
       ({ cursor: after, more } = page);
@@ -148,8 +154,9 @@ export class Documents {
   }
 
   /** Every document's current state, then its changes, across restarts of the agent. Rapid changes may be coalesced. */
-  watch<T = Fields>(collection: string, options: WatchOptions & LevelOptions & { prefix?: string } = {}) {
-    return watch<T>(this.causal, collection, { ...levelQuery(options), prefix: options.prefix }, options);
+  watch<T = Fields>(collection: string, options: WatchOptions & LevelOptions & ListingOptions = {}) {
+    const { prefix, skip_deleted } = options;
+    return watch<T>(this.causal, collection, { ...levelQuery(options), prefix, skip_deleted }, options);
   }
 
   /** The local replica's lag, backlog and conflicts, and its view of the other replicas. */

@@ -144,6 +144,25 @@ def test_listings_and_queries_cover_all_cells(cells, eu, us):
         assert next(watch).value == {"points": points}
 
 
+def test_listing_skips_earlier_deletions_in_all_cells(cells, eu, us):
+    lobbies = [(eu, us)[number % 2].documents.document("scores", f"lobby{number}") for number in range(6)]
+    for lobby in lobbies:
+        lobby.put({"open": True})
+    for lobby in lobbies[:4]:
+        lobby.delete()
+
+    def listed(after):
+        page = cells.request("us", "GET", "documents/scores", prefix="lobby", skip_deleted="true", after=after).json()
+        return sorted(one["id"] for one in page["documents"]), page["cursor"]
+
+    names, cursor = listed("")
+    assert names == ["lobby4", "lobby5"]
+    lobbies[4].delete()
+    assert listed(cursor)[0] == ["lobby4"]
+    after_restart, _ = listed("eu:lost-replica.7~us:")
+    assert len(after_restart) == 6
+
+
 def test_emotions_name_their_cell(cells, us):
     us.persona("moody").feel({"joy": 0.5})
     responses = [cells.request(name, "GET", "personas/moody/emotions").json() for name in ("eu", "us")]

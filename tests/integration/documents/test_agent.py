@@ -52,6 +52,22 @@ def test_text_in_any_script_counts_by_its_size_in_utf8(tmp_path):
             mira.add_message("ann/chat", "ann", "half an emoji: \ud83d")
 
 
+def test_watch_can_skip_earlier_deletions(tmp_path):
+    with standalone(tmp_path) as agent, Sidecar(agent.addresses["api"][0], timeout_s=60) as sidecar:
+        documents = sidecar.documents
+        closed, running = (documents.document("lobbies", name) for name in ("eu/closed", "eu/running"))
+        closed.put({"players": 2})
+        closed.delete()
+        running.put({"players": 1})
+        assert next(documents.watch("lobbies")).id == "eu/closed"
+        assert [lobby.id for lobby in documents.scan("lobbies")] == ["eu/running"]
+        watch = documents.watch("lobbies", skip_deleted=True)
+        assert next(watch).value == {"players": 1}
+        running.delete()
+        deletion = next(watch)
+        assert (deletion.id, deletion.value) == ("eu/running", None)
+
+
 def test_guide_examples_run(tmp_path, monkeypatch):
     with standalone(tmp_path, collections={"players": {"indexes": ["score", ["guild", "score"]]}}) as agent:
         monkeypatch.setenv("PILOTFISH_API", agent.addresses["api"][0])

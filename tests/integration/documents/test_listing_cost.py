@@ -4,9 +4,10 @@ import asyncio
 from contextlib import asynccontextmanager
 from unittest.mock import Mock
 
+from agent.core.crdt.editor import Editor
 from agent.documents.changes import feed
 from agent.documents.changes.feed import FeedQuery
-from agent.documents.changes.listing import Listing
+from agent.documents.changes.listing import FROM_START, Listing
 from agent.documents.forwarding.forwarder import Forwarder
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import Write
@@ -73,5 +74,46 @@ def test_prefix_gives_the_same_pages_through_either_index(tmp_path, monkeypatch)
                 rest = await page(listing, first.cursor, prefix="ann/note/")
                 assert [document.id[-1] for document in first.documents + rest.documents] == ["a", "c", "b"]
                 assert (first.more, rest.more) == (True, False)
+
+    asyncio.run(scenario())
+
+
+def delete(service, name):
+    return service.write(DocumentKey("notes", name), Write(Editor.delete))
+
+
+async def skipping_pages(listing, cursor=""):
+    more = True
+    while more:
+        served = await listing.page(FeedQuery("notes", {}, 2), cursor, float("inf"), skip_deleted=True)
+        yield served.value
+        cursor, more = served.value.cursor, served.value.more
+
+
+def test_skipping_reader_gets_only_the_deletions_since_its_first_page(tmp_path, monkeypatch):
+    monkeypatch.setattr("agent.documents.changes.listing.EXAMINED_MAX", 10)
+
+    async def deletions(listing, cursor):
+        pages = [found async for found in skipping_pages(listing, cursor)]
+        return [document.id for found in pages for document in found.documents if document.value is None]
+
+    async def scenario():
+        async with listing_of(tmp_path) as (service, listing):
+            for number in range(60):
+                await put(service, str(number))
+                if number % 20:
+                    await delete(service, str(number))
+            pages = [found async for found in skipping_pages(listing)]
+            assert sorted(document.id for found in pages for document in found.documents) == ["0", "20", "40"]
+            assert len(pages) < 15
+            everything = await page(listing)
+            assert len(everything.documents) == 60
+            assert pages[-1].cursor == everything.cursor
+
+            await delete(service, "0")
+            for earlier in pages:
+                assert await deletions(listing, earlier.cursor) == ["0"]
+            for restarting in (FROM_START, "another-replica" + pages[0].cursor):
+                assert len(await deletions(listing, restarting)) == 58
 
     asyncio.run(scenario())
