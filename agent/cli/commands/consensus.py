@@ -41,8 +41,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "order",
         nargs="?",
         default="list",
-        choices=("list", "add", "remove", "transfer", "recover", "join"),
-        help="operation; after permanent quorum loss, run recover in one region and join in the others",
+        choices=("list", "add", "remove", "retire", "transfer", "recover", "join"),
+        help="retire closes a region for good; after permanent quorum loss, run recover in one region and join in the others",
     )
     regions.add_argument("region", nargs="?", default="", help="region name (default for transfer: the best candidate)")
     regions.add_argument("--yes", action="store_true", help="apply recover or join (default: dry run)")

@@ -8,7 +8,8 @@ from aiohttp import web
 from agent.admin.api import AdminApi, RequestError, json_response
 from agent.cluster.consensus.status import MODE_SETTINGS
 from agent.features.consensus import bodies
-from agent.features.consensus.spec import CONSENSUS, HIERARCHY
+from agent.features.consensus.spec import CONSENSUS, GLOBAL_STATE, HIERARCHY
+from agent.runtime.api.errors import ApiError
 from agent.runtime.bodies import read_json
 
 if TYPE_CHECKING:
@@ -64,10 +65,12 @@ class ConsensusApi(AdminApi):
         hierarchy = self._hierarchy()
         action = request.path.rpartition("/")[2]
         region = await _name(request, bodies.RegionName)
-        if not region and action in ("add", "remove"):
+        if not region and action in ("add", "remove", "retire"):
             raise RequestError(400, "region: expected a region's name")
         try:
-            await hierarchy.admin_commands.execute(action, region)
+            await self._change_region(hierarchy, action, region)
+        except ApiError as error:
+            raise RequestError(409, f"the global group is unavailable: {error.detail}; see `pilotfish consensus regions`") from None
         except hierarchy.admin_commands.Error as error:
             raise RequestError(409, str(error)) from None
         except TimeoutError:
@@ -75,6 +78,28 @@ class ConsensusApi(AdminApi):
                 504, "the leading region did not respond in time; check the outcome with `pilotfish consensus regions`"
             ) from None
         return json_response(bodies.RegionChangeAccepted(status="accepted", order=action, region=region))
+
+    async def _change_region(self, hierarchy: "Hierarchy", action: str, region: str) -> None:
+        """The membership changes last, so that an interrupted command can be repeated."""
+        from agent.state.retired_regions import RetiredRegions
+
+        commands = hierarchy.admin_commands
+        retired = RetiredRegions(self.agent.require(GLOBAL_STATE))
+        if action == "add":
+            await retired.discard(region)
+        if action != "retire":
+            await commands.execute(action, region)
+            return
+        if region == hierarchy.region:
+            raise RequestError(409, f"{region!r} is this agent's region: run the command in a region that stays")
+        was_retired = region in await retired.names()
+        await retired.add(region)
+        try:
+            await commands.execute("remove", region)
+        except commands.Error:
+            if not was_retired:
+                await retired.discard(region)
+            raise
 
     async def snapshot(self, request: web.Request) -> web.StreamResponse:
         consensus = self._consensus()

@@ -38,6 +38,9 @@ PATHS: Final[dict[str, dict[str, dict[str, Any]]]] = {
     "/consensus/regions": {"get": operation("Global group status, as this agent sees it", {200: "ConsensusRegions", 404: "Error"})},
     "/consensus/regions/add": {"post": operation("Add a region", _REGION_ORDER, body="ConsensusRegion")},
     "/consensus/regions/remove": {"post": operation("Remove a region", _REGION_ORDER, body="ConsensusRegion")},
+    "/consensus/regions/retire": {
+        "post": operation("Remove a region, and retire its document replicas once they stop", _REGION_ORDER, body="ConsensusRegion")
+    },
     "/consensus/regions/transfer": {
         "post": operation("Transfer global leadership to the given region, or to the best candidate", _REGION_ORDER, body="ConsensusRegion")
     },

@@ -42,7 +42,7 @@ SPEC = FeatureSpec(
         **{f"POST /consensus/{action}": "change_member" for action in ("add", "remove", "transfer")},
         "POST /consensus/snapshot": "snapshot",
         "GET /consensus/regions": "regions",
-        **{f"POST /consensus/regions/{action}": "change_region" for action in ("add", "remove", "transfer", "recover", "join")},
+        **{f"POST /consensus/regions/{action}": "change_region" for action in ("add", "remove", "retire", "transfer", "recover", "join")},
     },
     openapi="agent.features.consensus.openapi",
     ports=(PeerPort("consensus", 7948, "consensus.bind"), PeerPort("global", 7949, "consensus.hierarchy.bind")),

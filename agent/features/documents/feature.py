@@ -121,6 +121,11 @@ class DocumentsFeature(Feature):
         self._spawn(self._upkeep.run())
         if config.servers:
             self._spawn(self._follow_commits(service))
+        if global_state := agent.get(GLOBAL_STATE):
+            from agent.documents.upkeep.retirement import RegionRetirement
+            from agent.state.retired_regions import RetiredRegions
+
+            self._spawn(RegionRetirement(service, status, RetiredRegions(global_state).names).run())
         if config.webhooks:
             from agent.events.service import Webhooks
 
