@@ -178,12 +178,17 @@ imagePullSecrets: {{- toYaml . | nindent 2 }}
 {{- define "pilotfish.whyNotGlobal" -}}
 {{- $own := dig "consensus" dict (.Values.coordinator.config | default dict) | default dict -}}
 {{- $regions := include "pilotfish.regions" . | fromJsonArray -}}
+{{- /* A global group rules out Byzantine mode, which `auto` can reach only with four voters. Such a group must opt in. */ -}}
+{{- $voters := int ($own.voters | default .Values.coordinator.replicas) -}}
+{{- $mode := $own.mode | default "" -}}
 {{- if eq (toString .Values.platform.globalConsensus) "false" -}}
 platform.globalConsensus is false
 {{- else if and (hasKey $own "hierarchy") (not ($own.hierarchy).adopt_groups) -}}
 coordinator.config has a consensus.hierarchy of its own, without adopt_groups
-{{- else if has ($own.mode | default "") (list "byzantine" "auto") -}}
-the coordinators may use Byzantine consensus
+{{- else if eq $mode "byzantine" -}}
+the coordinators use Byzantine consensus
+{{- else if and (eq $mode "auto") (ge $voters 4) (not ($own.hierarchy).adopt_groups) -}}
+the coordinators may use Byzantine consensus; to give that up, set consensus.hierarchy.adopt_groups in coordinator.config
 {{- else if gt (len $regions) 7 -}}
 a global group starts with at most 7 regions
 {{- else if not (regexMatch "^[a-z0-9-]{1,28}( [a-z0-9-]{1,28})*$" (join " " $regions)) -}}
