@@ -154,7 +154,9 @@ _AGENT.gauge(
     by=("service", "bound"),
 )
 _AGENT.gauge("pilotfish_loop_lag_seconds", "Event loop lag at the last tick", lambda agent: agent.loop_lag_s)
-_AGENT.gauge("pilotfish_loop_lag_max_seconds", "Maximum event loop lag since startup", lambda agent: agent.loop_lag_max_s)
+_AGENT.gauge(
+    "pilotfish_loop_lag_max_seconds", "Longest event loop lag or garbage collection since startup", lambda agent: agent.loop_lag_max_s
+)
 _AGENT.gauge("pilotfish_slow_reader_bytes", "Bytes counted against http.responses_bytes_max", lambda agent: agent.path.buffers.total)
 _AGENT.gauge("pilotfish_memory_pressure", "1 while the agent is close to its memory limit", lambda agent: int(agent.memory.high))
 _AGENT.counter("pilotfish_gc_pause_seconds", "Total garbage collection pause time", lambda agent: agent.collector.pause_s)

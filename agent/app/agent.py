@@ -242,7 +242,7 @@ class Agent(AgentContext):
             now = self.loop.time()
             self.path.set_wall()
             self.loop_lag_s = max(now - before - pause_s, 0.0)
-            self.loop_lag_max_s = max(self.loop_lag_max_s, self.loop_lag_s)
+            self.loop_lag_max_s = max(self.loop_lag_max_s, self.loop_lag_s, self.collector.pause_max_s)
             for cluster in self.path.clusters.values():
                 cluster.tick(now)
                 for event in cluster.drain_events():

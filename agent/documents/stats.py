@@ -126,6 +126,7 @@ class DocumentStats:
         self.identity_changes = 0
         self.reissued_changes = 0
         self.conflicts = 0
+        self.stored_bytes = 0
         self.forwarded = 0
         self.lost_sessions = 0
         self.skewed_writes = 0

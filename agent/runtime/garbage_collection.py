@@ -57,15 +57,15 @@ class Collector:
         """Collect once and freeze the survivors. Call this after a reload."""
         gc.unfreeze()
         gc.collect()
+        pause_max_s = self.pause_max_s
         self.start()
+        self.pause_max_s = pause_max_s
         self._frozen_since = 0.0
 
     def poll(self) -> None:
         """Rescan objects frozen since `settle`, if that is due. Call this periodically."""
         if self._frozen_since and perf_counter() - self._frozen_since >= AGAIN_S:
-            pause_max_s = self.pause_max_s
             self.settle()
-            self.pause_max_s = pause_max_s
 
     def close(self) -> None:
         """Stop watching."""

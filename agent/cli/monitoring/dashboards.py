@@ -372,7 +372,81 @@ MODELS: Final = Dashboard(
     ),
     (f"{_CALLS}_count", "service"),
 )
-DASHBOARDS: Final = (FLEET, SERVICES, MODELS, CACHE, CONSENSUS, COORDINATOR)
+_AGENT: Final = 'instance=~"$instance"'
+_TURNS: Final = f'{_AGENT},operation="turns.begin"'
+_OPERATIONS: Final = "pilotfish_documents_operation_seconds"
+
+
+def _rate_panel(title: str, metric: str, by: str, labels: str = _AGENT) -> Panel:
+    return line(title, rate(metric, by, labels), _legend(by), "ops")
+
+
+def _gauge_panel(title: str, metric: str, by: str, unit: str = "short", combine: str = "max") -> Panel:
+    return line(title, f"{combine} by ({by}) ({metric}{{{_AGENT}}})", _legend(by), unit)
+
+
+def _p99_panel(title: str, metric: str, by: str, labels: str = _AGENT) -> Panel:
+    buckets = rate(f"{metric}_bucket", f"le, {by}", labels)
+    return line(f"{title}, p99", f"histogram_quantile(0.99, {buckets})", _legend(by), "s")
+
+
+def _legend(by: str) -> str:
+    return " ".join("{{" + label + "}}" for label in by.split(", "))
+
+
+DATA: Final = Dashboard(
+    "data",
+    "Pilotfish: chats and data",
+    (
+        (
+            "Chats and documents",
+            (
+                _rate_panel("Turns", f"{_OPERATIONS}_count", "instance", _TURNS),
+                _p99_panel("Time to begin a turn", _OPERATIONS, "instance", _TURNS),
+                _p99_panel("Operations", _OPERATIONS, "operation"),
+                _rate_panel("Requests by consistency", "pilotfish_documents_requests_total", "level, outcome"),
+            ),
+        ),
+        (
+            "Replication",
+            (
+                _gauge_panel("Lag behind each region", "pilotfish_documents_staleness_seconds", "peer_region", "s"),
+                _gauge_panel("Backlog for each region", "pilotfish_documents_backlog_changes", "peer_region"),
+                _p99_panel("Delay of remote writes", "pilotfish_documents_replication_lag_seconds", "instance"),
+                _gauge_panel("Webhook delay", "pilotfish_webhook_delay_seconds", "webhook", "s"),
+            ),
+        ),
+        (
+            "Storage",
+            (
+                _gauge_panel("Store size", "pilotfish_documents_stored_bytes", "instance", "bytes"),
+                _rate_panel("Storage errors", "pilotfish_documents_storage_errors_total", "instance"),
+                _gauge_panel("Partitions without an owner", "pilotfish_documents_partitions_unowned", "instance"),
+                _gauge_panel("Longest pause since startup", "pilotfish_loop_lag_max_seconds", "instance", "s"),
+            ),
+        ),
+        (
+            "Connections and rooms",
+            (
+                _gauge_panel("API connections", "pilotfish_api_connections", "instance"),
+                _gauge_panel("Room connections", "pilotfish_room_connections", "instance"),
+                _rate_panel("Room edits", "pilotfish_room_updates_total", "instance"),
+                _gauge_panel("Unsaved room edits", "pilotfish_room_unsaved_bytes", "instance", "bytes"),
+            ),
+        ),
+        (
+            "SQL",
+            (
+                _rate_panel("Statements", "pilotfish_database_statements_total", "route"),
+                _rate_panel("SQL errors", "pilotfish_database_errors_total", "reason"),
+                _gauge_panel("SQL clients", "pilotfish_database_clients", "instance"),
+                _gauge_panel("Server connections", "pilotfish_database_pool", "shard, state", combine="sum"),
+            ),
+        ),
+    ),
+    ("pilotfish_loop_lag_seconds", "instance"),
+)
+DASHBOARDS: Final = (FLEET, SERVICES, MODELS, DATA, CACHE, CONSENSUS, COORDINATOR)
 
 
 def model(dashboard: Dashboard) -> dict[str, Any]:

@@ -2,6 +2,7 @@
 
 import asyncio
 import secrets
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Final
@@ -10,6 +11,7 @@ from urllib.parse import quote
 from msgspec import Struct
 
 from agent.core.crdt.conditions import Conditions
+from agent.core.histogram import Histogram
 from agent.core.replication.partitions import partition_of
 from agent.documents.api.endpoints import DocumentEndpoint
 from agent.documents.api.extension import Extension
@@ -21,6 +23,7 @@ from agent.documents.changes.streams import ChangeStreams
 from agent.documents.forwarding.forwarder import Forwarder, Operation
 from agent.documents.forwarding.timeouts import serve_causes, timeout_error
 from agent.documents.keys import check_name
+from agent.documents.stats import LAG_BOUNDS_S
 from agent.documents.store import NotOwnerError
 from agent.documents.subjects.external import ExternalStores
 from agent.runtime.api import wire
@@ -106,6 +109,8 @@ class Routes:
         self.external = ExternalStores(forwarder, service)
         watchers = {handler: kind for extension in extensions for handler, kind in extension.watchers.items()}
         self.watches = Watches(streams, watchers)
+        self.durations: dict[str, Histogram] = defaultdict(partial(Histogram, LAG_BOUNDS_S))
+        """By handler, in seconds. Without long polls, and without the routes whose requests mostly travel as records."""
         self._extensions = extensions
         self._forwarder = forwarder
         self._service = service
@@ -256,7 +261,8 @@ class Routes:
         plan = call.plan
         if self._service is not None and not endpoint.needs_data:
             return await self._handle(endpoint, call)
-        deadline = self._loop.time() + plan.timeout_s
+        began = self._loop.time()
+        deadline = began + plan.timeout_s
         key = plan.sender.idempotency
         partition: int | None = None
         has_cells = self._service is not None and self._service.residency is not None
@@ -278,7 +284,11 @@ class Routes:
         def local() -> Awaitable[Reply]:
             return self._handle(endpoint, self._rebuild(request()) if is_copy else call)
 
-        reply = await forwarder.run(target, local, _REQUEST, request, deadline + wait_time(call))
+        try:
+            reply = await forwarder.run(target, local, _REQUEST, request, deadline + wait_time(call))
+        finally:
+            if "wait" not in plan.parameters and not endpoint.has_records:
+                self.durations[endpoint.handler].add(self._loop.time() - began)
         self._heard_of_spreading |= reply.personas_are_spread
         return reply
 

@@ -1,6 +1,7 @@
 """The local store's periodic work: heartbeats, leases, a new store's first steps and a clean departure."""
 
 import asyncio
+import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
@@ -24,6 +25,7 @@ from agent.documents.storage.database import ReadOnlyError, StorageError
 from agent.documents.storage.formats import has_partitions
 from agent.documents.store import FAILOVER, JOINING, NotOwnerError
 from agent.documents.upkeep.format_choice import FormatChoice
+from agent.documents.upkeep.size import stored_bytes
 from agent.runtime.api.errors import ApiError
 from agent.runtime.ticks import IDLE_TICK_S, until_tick
 
@@ -31,6 +33,7 @@ LONE_TICK_S: Final = 1.0
 SETTLING_POLL_S: Final = 0.1
 SKEW_LOG_S: Final = 60.0
 FAILOVER_WAIT_S: Final = 30.0
+MEASURE_S: Final = 60.0
 COLLECT_S: Final = 10.0
 REMOVAL_RETRY_S: Final = 0.1
 REMOVAL_PAUSE_S: Final = 0.003
@@ -69,6 +72,7 @@ class Upkeep:
         self._lone_tick_at = 0.0
         self._purged: object = None
         self._counted: object = None
+        self._measured_at = -MEASURE_S
         self._skew_logged_at = -SKEW_LOG_S
         self._reissues_logged = 0
 
@@ -342,6 +346,16 @@ class Upkeep:
         if erasures != self._purged and store.database.purge():
             self._purged = erasures
         store.database.reclaim()
+        self._measure_store()
+
+    def _measure_store(self) -> None:
+        """Only the leader reports the size, so that a sum counts a shared database once."""
+        store = self._engine.store
+        if not self._service.state.leads:
+            store.stats.stored_bytes = 0
+        elif time.monotonic() - self._measured_at >= MEASURE_S:
+            self._measured_at = time.monotonic()
+            store.stats.stored_bytes = stored_bytes(store)
 
     # -- departure
 

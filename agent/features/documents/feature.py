@@ -53,6 +53,7 @@ class DocumentsFeature(Feature):
     """None on a client."""
     network: Network | None = None
     _requests: Requests | None = None
+    _routes: Routes | None = None
     _subscriptions: Subscriptions | None = None
     _webhooks: "Webhooks | None" = None
 
@@ -85,7 +86,7 @@ class DocumentsFeature(Feature):
             )
         broadcasts = Broadcasts(self._forwarder, service, self._subscriptions, self.network)
         yjs = YjsDocuments(config, region, self._forwarder, self._streams, service, broadcasts)
-        routes = Routes(agent.require(API), self._forwarder, self._streams, self._requests, EXTENSIONS, agent.log)
+        routes = self._routes = Routes(agent.require(API), self._forwarder, self._streams, self._requests, EXTENSIONS, agent.log)
         routes.serve(endpoints.API, apis)
         routes.serve(events.API, apis)
         agent.provide(spec.DOCUMENT_ROUTES, routes)
@@ -214,6 +215,8 @@ class DocumentsFeature(Feature):
 
     def collect(self, families: Families) -> None:
         metrics.collect(families, self._stats, self._report(), self.network, len(self.service.state.owned) if self.service else 0)
+        if self._routes is not None:
+            metrics.ROUTES.collect(families, self._routes)
         if self._webhooks is not None:
             metrics.collect_webhooks(families, self._webhooks)
 

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Final, Literal
 from agent.framework.metrics import Families, MetricDefinitions, MetricSource
 
 if TYPE_CHECKING:
+    from agent.documents.api.routes import Routes
     from agent.documents.replication.network import Network
     from agent.documents.stats import DocumentStats, ReplicaStatus
     from agent.events.service import Webhooks
@@ -24,6 +25,7 @@ def _webhook_requests(webhooks: "Webhooks") -> Iterator[tuple[tuple[str, str], i
 
 
 METRICS: Final[MetricDefinitions] = {}
+ROUTES: MetricSource["Routes"] = MetricSource(METRICS)
 _STATS: MetricSource["DocumentStats"] = MetricSource(METRICS)
 _STATUS: MetricSource["ReplicaStatus"] = MetricSource(METRICS)
 _NETWORK: MetricSource["Network"] = MetricSource(METRICS)
@@ -35,6 +37,17 @@ _STATS.counter(
     "Requests by consistency level: met, degraded or unavailable",
     lambda stats: stats.requests,
     by=("level", "outcome"),
+)
+ROUTES.histogram(
+    "pilotfish_documents_operation_seconds",
+    "Duration of document and chat operations, without long polls and batched message writes; `turns.begin` starts a chat turn",
+    lambda routes: routes.durations,
+    by="operation",
+)
+_STATS.gauge(
+    "pilotfish_documents_stored_bytes",
+    "Size of the store at its leader, and 0 at other agents; on PostgreSQL, as of the last vacuum or analyze",
+    lambda stats: stats.stored_bytes,
 )
 _STATS.histogram(
     "pilotfish_documents_replication_lag_seconds", "From a remote write to its commit here; includes clock skew", lambda stats: stats.lag

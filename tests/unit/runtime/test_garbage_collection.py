@@ -60,3 +60,10 @@ def test_startup_garbage_is_collected_later(collector, monkeypatch):
     monkeypatch.setattr(garbage_collection, "AGAIN_S", 0.0)
     collector.poll()
     assert held() is None
+
+
+def test_longest_pause_includes_the_full_rescan(collector, monkeypatch):
+    collector.start()
+    monkeypatch.setattr(garbage_collection, "AGAIN_S", 0.0)
+    collector.poll()
+    assert collector.pause_max_s > 0
