@@ -178,8 +178,7 @@ imagePullSecrets: {{- toYaml . | nindent 2 }}
 {{- define "pilotfish.whyNotGlobal" -}}
 {{- $own := dig "consensus" dict (.Values.coordinator.config | default dict) | default dict -}}
 {{- $regions := include "pilotfish.regions" . | fromJsonArray -}}
-{{- /* A global group rules out Byzantine mode, which `auto` can reach only with four voters. Such a group must opt in. */ -}}
-{{- $voters := int ($own.voters | default .Values.coordinator.replicas) -}}
+{{- /* A global group rules out Byzantine mode and changes what `strong` documents depend on, so `auto` must opt in. */ -}}
 {{- $mode := $own.mode | default "" -}}
 {{- if eq (toString .Values.platform.globalConsensus) "false" -}}
 platform.globalConsensus is false
@@ -187,7 +186,7 @@ platform.globalConsensus is false
 coordinator.config has a consensus.hierarchy of its own, without adopt_groups
 {{- else if eq $mode "byzantine" -}}
 the coordinators use Byzantine consensus
-{{- else if and (eq $mode "auto") (ge $voters 4) (not ($own.hierarchy).adopt_groups) -}}
+{{- else if and (eq $mode "auto") (not ($own.hierarchy).adopt_groups) -}}
 the coordinators may use Byzantine consensus; to give that up, set consensus.hierarchy.adopt_groups in coordinator.config
 {{- else if gt (len $regions) 7 -}}
 a global group starts with at most 7 regions

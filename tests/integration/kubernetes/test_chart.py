@@ -560,16 +560,17 @@ def test_only_linked_regions_found_a_global_group(values: dict[str, Any], founde
     [
         {"platform": {"enabled": True, "globalConsensus": False}},
         {"region": "EU_West"},
-        {"coordinator": {"enabled": True, "replicas": 5, "config": {"consensus": {"mode": "auto"}}}},
+        {"coordinator": {"enabled": True, "config": {"consensus": {"mode": "auto"}}}},
     ],
 )
 def test_values_that_rule_out_a_global_group_still_install(overrides: dict[str, Any]) -> None:
     assert hierarchies({**LINKED, **overrides}) == [None, None, None]
 
 
-@pytest.mark.parametrize(("replicas", "opt_in"), [(3, {}), (5, {"hierarchy": {"adopt_groups": True}})])
-def test_automatic_mode_gets_a_global_group(replicas: int, opt_in: dict[str, Any]) -> None:
-    coordinator = {"enabled": True, "replicas": replicas, "config": {"consensus": {"mode": "auto", **opt_in}}}
+@pytest.mark.parametrize("replicas", [3, 5])
+def test_automatic_mode_can_opt_in_to_a_global_group(replicas: int) -> None:
+    consensus = {"mode": "auto", "hierarchy": {"adopt_groups": True}}
+    coordinator = {"enabled": True, "replicas": replicas, "config": {"consensus": consensus}}
     values = {**LINKED, "coordinator": coordinator}
     assert hierarchies(values) == hierarchies(LINKED)
     assert agent_config(values, "coordinator")["consensus"]["mode"] == "auto"
