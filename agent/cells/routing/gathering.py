@@ -71,13 +71,17 @@ class Gathering:
     async def gather(self, operation: Operation[Any, Any], query: Any, deadline: float) -> list[Any]:
         """One result from each owner. A user token names its group chats, so its requests involve only their cells and the user's."""
         user = name_in(getattr(query, "user", ""))
-        named = {user, *(name_of(DocumentKey(PERSONAS, one)) for one in getattr(query, "group_chats", ()))} - {""}
+        exported = name_in(query.subject) if operation.name == EXPORT else ""
+        named = {user, exported, *(name_of(DocumentKey(PERSONAS, one)) for one in getattr(query, "group_chats", ()))} - {""}
         homes = await self._locate(named, user, deadline)
         everywhere = self._cell.config.members if getattr(query, "scope", None) is None else {}
         by_cell: _ByCell = {}
         while missing := {*everywhere, *(homes[name].cell for name in named & homes.keys())} - by_cell.keys():
             by_cell |= await self._ask(missing, operation, query, named, deadline)
-            homes = _newest_homes(by_cell, homes)
+            newest = _newest_homes(by_cell, homes)
+            if any(newest[name].epoch > homes[name].epoch for name in named & homes.keys()):
+                by_cell.clear()  # the target may have answered before the copy, and the source after the removal
+            homes = newest
         needed: Iterable[str] = by_cell
         if user or SPANS[operation.name].may_be_partial:
             needed = [homes[user].cell] if user in homes else []

@@ -1,6 +1,6 @@
 """An agent that dies or pauses at a chosen transaction of a move. Use it as an AgentProcess wrapper, with a folder as its argument.
 
-The file `CELL.crash` holds the number of transactions to complete first. While `CELL.STEP.pause` exists, the target waits before that step.
+The file `CELL.crash` holds the number of transactions to complete first. While `CELL.STEP.pause` exists, that cell waits before that step.
 """
 
 import asyncio
@@ -13,6 +13,7 @@ def main():
     sys.path.insert(0, os.getcwd())
     from agent.cells.cell import Cell
     from agent.cells.moves.target import MoveTarget
+    from agent.cells.routing.gathering import Gathering
     from agent.cli.main import main
 
     folder = Path(sys.argv[1])
@@ -30,8 +31,8 @@ def main():
             countdown.write_text(str(left))
         return result
 
-    def pausing(step):
-        handle = getattr(MoveTarget, f"_{step}")
+    def pausing(component, step):
+        handle = getattr(component, f"_{step}")
 
         async def pause_and_handle(target, query, peer):
             flag = folder / f"{target._cell.name}.{step}.pause"
@@ -44,7 +45,8 @@ def main():
 
     Cell.commit = commit_and_crash
     for step in ("install", "seal", "activate"):
-        setattr(MoveTarget, f"_{step}", pausing(step))
+        setattr(MoveTarget, f"_{step}", pausing(MoveTarget, step))
+    Gathering._gather_here = pausing(Gathering, "gather_here")
     return main(sys.argv[sys.argv.index("-m") + 2 :])
 
 

@@ -214,6 +214,22 @@ def test_erasure_during_a_move_wins(cells, eu, user, step):
     assert texts(eu, f"{user}/1") == ["I am back"]
 
 
+@pytest.mark.parametrize("path", ["users/{}/conversations", "subjects/{}"])
+def test_read_that_a_whole_move_overtakes_lacks_nothing(cells, eu, user, path):
+    eu.persona("mira").add_message(f"{user}/1", user, "hello")
+    flag = cells.directory / "eu.gather_here.pause"
+    flag.with_suffix(".reached").unlink(missing_ok=True)
+    flag.touch()
+    with ThreadPoolExecutor() as pool:
+        try:
+            read = pool.submit(cells.request, "eu", "GET", path.format(user))
+            wait_until(flag.with_suffix(".reached").exists, "the read to reach the source")
+            cells.move(user, "us")
+        finally:
+            flag.unlink()
+    assert f"{user}/1" in read.result().text
+
+
 def test_cancelled_move_leaves_nothing_at_its_target(cells, eu, user):
     fill(eu, user)
     with paused_move(cells, user, "seal"):
