@@ -12,6 +12,7 @@ from agent.cells.directory import records
 from agent.cells.directory.adoption import adopt_all
 from agent.cells.directory.census import Census
 from agent.cells.directory.homes import Homes
+from agent.cells.moves.recovery import Recovery
 from agent.cells.moves.removal import LogScrubber
 from agent.cells.moves.shared import SharedDocuments
 from agent.cells.moves.source import MoveSource
@@ -46,7 +47,8 @@ class CellOwner:
         MoveTarget(cell)
         shared = SharedDocuments(cell)
         census = Census(cell, lambda: len(moves.running))
-        router = self._router = Router(cell, homes, census)
+        recovery = Recovery(cell, homes, moves.resume)
+        router = self._router = Router(cell, homes, census, recovery)
         gathering = Gathering(cell, homes, router)
         self.api = CellsApi(cell, router, census)
         routes.handle_in_cell = RequestRouter(cell, routes, router, gathering, Listings(cell, routes, homes), shared).handle
@@ -55,7 +57,7 @@ class CellOwner:
         cell.forwarder.handle(SCENE, self._route_scene)
         cell.service.residency = CellResidency(cell, gathering)
         cell.service.change_listeners.insert(0, self._on_changes)
-        work = [cell.spreading.run(), moves.resume_all(), LogScrubber(cell).run(), self._keep_report()]
+        work = [cell.spreading.run(), moves.resume_all(), recovery.run(), LogScrubber(cell).run(), self._keep_report()]
         if cell.is_directory:
             work += [shared.run(), adopt_all(cell)]
         self._tasks = list(map(asyncio.create_task, work))

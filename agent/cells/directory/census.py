@@ -11,6 +11,7 @@ from msgspec import Struct
 
 from agent.cells.cell import Cell
 from agent.cells.directory import records
+from agent.cells.directory.records import Home
 from agent.cells.responses import CellStatus, CellUsers
 from agent.core.replication.partitions import PARTITIONS
 from agent.documents.interface.owners import Operation
@@ -31,14 +32,20 @@ class Count(Struct, frozen=True, array_like=True):
     problem: str
 
 
-class _Cursor(Struct, frozen=True, array_like=True):
+class Cursor(Struct, frozen=True, array_like=True):
     partition: int
     after: str
 
 
+class RecordPage(Struct, frozen=True, array_like=True):
+    homes: dict[str, Home]
+    last: str
+    """The name after which the next page starts. Empty at the partition's end."""
+
+
 _COUNT_CELL: Final = Operation("cells.count", float, Count)
 _COUNT_SHARE: Final = Operation("cells.count_share", list[int], Count)
-_LIST: Final = Operation("cells.users", _Cursor, CellUsers)
+RECORDS: Final = Operation("cells.records", Cursor, RecordPage)
 
 
 class Census:
@@ -51,7 +58,7 @@ class Census:
         self._counted_at: dict[str, float] = {}
         cell.forwarder.handle(_COUNT_CELL, self._count_cell)
         cell.forwarder.handle(_COUNT_SHARE, self._count_share)
-        cell.forwarder.handle(_LIST, self._list_here)
+        cell.forwarder.handle(RECORDS, self._list_here)
 
     async def choose(self, region: str = "") -> str:
         """The nearest cell with room, or the nearest of all if none has any. Never one outside `region`, if that is given."""
@@ -117,7 +124,12 @@ class Census:
         number, _, after = (cursor or "0/").partition("/")
         if number not in map(str, range(PARTITIONS)) or "\0" in after:
             raise bad("after", cursor, "the cursor of an earlier response")
-        return await self._cell.call(self._cell.check_member(name), int(number), _LIST, _Cursor(int(number), after), deadline)
+        partition = int(number)
+        page = await self._cell.call(self._cell.check_member(name), partition, RECORDS, Cursor(partition, after), deadline)
+        users = [user for user, home in page.homes.items() if home.cell == name]
+        if page.last:
+            return CellUsers(users=users, cursor=f"{partition}/{page.last}", more=True)
+        return CellUsers(users=users, cursor=f"{partition + 1}/", more=partition + 1 < PARTITIONS)
 
     # -- in the counted cell
 
@@ -130,17 +142,12 @@ class Census:
         summaries = await asyncio.gather(*(records.load_summary(self._cell.service, partition) for partition in partitions))
         return Count(sum(summary.residents for summary in summaries), self._moving(), self._cell.obstacle())
 
-    async def _list_here(self, cursor: _Cursor, peer: str) -> CellUsers:
+    async def _list_here(self, cursor: Cursor, peer: str) -> RecordPage:
         cell = self._cell
+        await cell.service.wait_joined(cell.now())
         after = PREFIXES[cursor.partition] + cursor.after
         scan = partial(id_scans.following, collection=records.COLLECTION, after=after, limit=PAGE_RECORDS)
         (found,) = await cell.scanner.run([cursor.partition], scan)
         stored = await cell.service.inspect_each([DocumentKey(records.COLLECTION, one) for one in found], records.read)
-        users = []
-        for one, record in zip(found, stored.value, strict=True):
-            if record is not None and record.home.cell == cell.name:
-                users.append(public(one))
-        if len(found) == PAGE_RECORDS:
-            return CellUsers(users=users, cursor=f"{cursor.partition}/{public(found[-1])}", more=True)
-        following = cursor.partition + 1
-        return CellUsers(users=users, cursor=f"{following}/", more=following < PARTITIONS)
+        homes = {public(one): record.home for one, record in zip(found, stored.value, strict=True) if record is not None}
+        return RecordPage(homes, public(found[-1]) if len(found) == PAGE_RECORDS else "")

@@ -71,6 +71,8 @@ class Summary(Struct, frozen=True):
     """Every name that had data before there were cells has a record."""
     shared: tuple[str, int] = ("", 0)
     """The store and the revision of the directory's cell up to which characters and lore have been copied here."""
+    compared: str = ""
+    """The store whose records have been compared with the other cells'. A restored one has another ID."""
 
 
 class _Rendered(Struct):

@@ -82,7 +82,7 @@ class MoveSource:
                     with suppress(ApiError, NotOwnerError):  # the service logs storage failures
                         for found in await self._cell.scanner.run(gained, scan):
                             for document in found:
-                                self._start(public(document))
+                                self.resume(public(document))
                         self._searched.update(gained)
         finally:
             for task, _ in self.running.values():
@@ -94,7 +94,7 @@ class MoveSource:
         record = await self._order(name, self._cell.check_member(query.to))
         progress = Progress()
         if record.stage in OUTGOING:
-            task, progress = self._start(name)
+            task, progress = self.resume(name)
             await asyncio.wait([task], timeout=query.wait_s)
             record = await records.load(self._service, name) or record
         return UserMove(
@@ -129,7 +129,7 @@ class MoveSource:
 
     # -- the move
 
-    def _start(self, name: str) -> tuple[asyncio.Task[None], Progress]:
+    def resume(self, name: str) -> tuple[asyncio.Task[None], Progress]:
         if name not in self.running:
             progress = Progress()
             self.running[name] = asyncio.create_task(self._run(name, progress)), progress

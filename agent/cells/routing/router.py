@@ -20,6 +20,7 @@ from agent.cells.directory import records
 from agent.cells.directory.census import Census
 from agent.cells.directory.homes import Homes
 from agent.cells.directory.records import Home, Stage
+from agent.cells.moves.recovery import Recovery
 from agent.core.replication.partitions import partition_of
 from agent.documents.interface.owners import Operation
 from agent.documents.keys import check_name
@@ -30,6 +31,8 @@ Serve = Callable[[bytes, float], Awaitable[bytes]]
 """Handles a request's payload, and may wait for a change for the given seconds."""
 REPORT_S: Final = 0.3
 """Another cell gives up this much earlier than its caller, so that its reason arrives."""
+ARRIVAL_S: Final = 2.0
+"""After waiting this long for a name to arrive, a request checks whether any cell still has it."""
 
 
 class Use(IntEnum):
@@ -78,13 +81,14 @@ def _ignore_outcome(task: "asyncio.Task[bytes]") -> None:
 
 
 class Router:
-    def __init__(self, cell: Cell, homes: Homes, census: Census) -> None:
+    def __init__(self, cell: Cell, homes: Homes, census: Census, recovery: Recovery) -> None:
         self.handlers: dict[str, Serve] = {}
         """By kind."""
         self._cell = cell
         self._service = cell.service
         self._homes = homes
         self._census = census
+        self._recovery = recovery
         cell.forwarder.handle(_ROUTE, self._route_here)
 
     async def run(self, request: Routed) -> Answer:
@@ -105,6 +109,8 @@ class Router:
         began = self._cell.now()
         if not self._service.has_joined:
             await self._service.wait_joined(began + request.timeout_s)
+        if request.use != Use.AT_HOME:
+            await self._recovery.check(request.name, request.timeout_s)
         home = request.home
         while True:
             with self._service.watching(records.key_of(request.name)) as changed:
@@ -138,7 +144,9 @@ class Router:
         is_frozen = record is not None and record.stage == Stage.FROZEN
         if not has_arrived or (is_frozen and request.use == Use.WRITE):
             with suppress(TimeoutError):
-                await asyncio.wait_for(changed.wait(), request.timeout_s)
+                await asyncio.wait_for(changed.wait(), min(request.timeout_s, ARRIVAL_S))
+            if not has_arrived and not changed.is_set():
+                await self._recovery.reclaim(request.name, home, request.timeout_s - ARRIVAL_S)
             return Answer(home, is_redirect=True)
         if request.use == Use.WRITE:
             return Answer(home, await self._handle(request))  # its transaction checks the record again

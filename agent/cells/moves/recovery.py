@@ -1,0 +1,146 @@
+"""Makes a cell agree with the others about homes after a restore or a failover has undone some of its records.
+
+Either gives the store a new ID. Each partition then reads the other cells' records once, and until it is done, each request asks about
+its own name. A name that had left is handed over again, which removes the restored copy. One that had arrived is served with what remains.
+"""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from agent.cells.cell import Cell
+from agent.cells.directory import records
+from agent.cells.directory.census import RECORDS, Cursor
+from agent.cells.directory.homes import Homes
+from agent.cells.directory.records import Home, Record, Stage
+from agent.core.replication.partitions import partition_of
+from agent.documents.interface.jobs import Replica
+from agent.documents.interface.owners import Operation
+from agent.documents.interface.service import NotOwnerError
+from agent.runtime.api.errors import ApiError
+from agent.runtime.ticks import next_tick
+
+INTERVAL_S: Final = 1.0
+LOOKUP_S: Final = 3.0
+PAGE_S: Final = 10.0
+PAUSE_S: Final = 0.05
+
+_RECORD: Final[Operation[str, Record | None]] = Operation("cells.record", str, Record | None)  # type: ignore[arg-type]
+
+
+class Recovery:
+    """`resume_move` continues the move that a name's record describes. Call the methods at the name's owner."""
+
+    def __init__(self, cell: Cell, homes: Homes, resume_move: Callable[[str], object]) -> None:
+        self._cell = cell
+        self._service = cell.service
+        self._homes = homes
+        self._resume_move = resume_move
+        self._unread: dict[tuple[str, int], set[str]] = {}
+        """By store and partition, the cells whose records have yet to be compared."""
+        cell.forwarder.handle(_RECORD, self._record_here)
+
+    async def check(self, name: str, timeout_s: float) -> None:
+        """Correct the name's record if it may have been restored. A cell that does not respond cannot stop the request."""
+        unread = await self._unread_cells(partition_of(name))
+        if not unread:
+            return
+        found = await asyncio.gather(*(self._record_in(other, name, timeout_s / 2) for other in unread))
+        if homes := [record.home for record in found if isinstance(record, Record)]:
+            await self._correct(name, max(homes))
+
+    async def reclaim(self, name: str, home: Home, timeout_s: float) -> None:
+        """Become the `home` that another cell has reported, if no cell has the name's data left to hand over."""
+        cell = self._cell
+        if cell.obstacle():
+            return
+        others = cell.others
+        found = await asyncio.gather(*(self._record_in(other, name, timeout_s) for other in others))
+        for other, record in zip(others, found, strict=True):
+            if isinstance(record, ApiError):
+                return
+            if record is not None and (record.stage == Stage.LEFT or record.home.cell == other or record.home.epoch > home.epoch):
+                return
+        if await cell.commit(partition_of(name), partial(self._store_if_newer, name, Record(home))):
+            self._service.log.warning("cell_arrival_lost", user=name)
+
+    async def run(self) -> None:
+        """Runs until cancelled."""
+        while True:
+            await next_tick(INTERVAL_S)
+            for partition in sorted(self._service.state.owned if self._service.has_joined else ()):
+                with suppress(ApiError, NotOwnerError):  # the next tick tries again
+                    await self._compare_partition(partition)
+
+    async def _unread_cells(self, partition: int) -> set[str]:
+        cell = self._cell
+        if not cell.is_home_region or not cell.others:
+            return set()
+        store = self._service.state.id
+        if (store, partition) not in self._unread:
+            summary = await records.load_summary(self._service, partition)
+            self._unread.setdefault((store, partition), set() if summary.compared == store else set(cell.others))
+        return self._unread[store, partition].intersection(cell.others)
+
+    async def _compare_partition(self, partition: int) -> None:
+        cell = self._cell
+        store = self._service.state.id
+        for other in filter(cell.is_connected, await self._unread_cells(partition)):
+            await self._compare_with(other, partition)
+            self._unread[store, partition].discard(other)
+            if not await self._unread_cells(partition):
+                await cell.commit(partition, partial(records.set_summary, partition=partition, field="compared", value=store))
+
+    async def _compare_with(self, other: str, partition: int) -> None:
+        cell = self._cell
+        after = ""
+        while True:
+            page = await cell.call(other, partition, RECORDS, Cursor(partition, after), cell.now() + PAGE_S)
+            for name, home in page.homes.items():
+                if home.epoch or (cell.is_directory and home.cell == other):
+                    await self._correct(name, home)
+            if not page.last:
+                return
+            after = page.last
+            await asyncio.sleep(PAUSE_S)
+
+    async def _correct(self, name: str, home: Home) -> None:
+        """A home is the first to know of the next one, so only a restored home can learn that from another cell."""
+        cell = self._cell
+        record = await records.load(self._service, name)
+        if record is not None and record.home.epoch >= home.epoch:
+            return
+        if home.epoch and home.cell == cell.name:
+            await self.reclaim(name, home, LOOKUP_S)
+        elif home.epoch and await self._was_here(name, record):
+            left = Record(home, stage=Stage.LEFT, target=home.cell)
+            is_member = home.cell in cell.config.members  # otherwise the name has moved on, and its present cell reports that
+            if is_member and await cell.commit(partition_of(name), partial(self._store_if_newer, name, left)):
+                self._service.log.warning("cell_departure_repeated", user=name, cell=home.cell)
+                self._resume_move(name)
+        elif cell.is_directory:
+            await self._homes.learn(name, home)
+
+    async def _was_here(self, name: str, record: Record | None) -> bool:
+        if record is not None:
+            return record.home.cell == self._cell.name
+        return self._cell.is_directory and bool(await self._cell.documents_of(name))  # a backup from before there were cells
+
+    def _store_if_newer(self, name: str, record: Record, replica: Replica) -> bool:
+        stored = records.read(replica, records.key_of(name))
+        if stored is not None and stored.home.epoch >= record.home.epoch:
+            return False
+        records.store(replica, self._cell.name, name, record)
+        return True
+
+    async def _record_in(self, other: str, name: str, timeout_s: float) -> Record | ApiError | None:
+        try:
+            return await self._cell.call(other, partition_of(name), _RECORD, name, self._cell.now() + min(timeout_s, LOOKUP_S))
+        except ApiError as error:
+            return error
+
+    async def _record_here(self, name: str, peer: str) -> Record | None:
+        await self._service.wait_joined(self._cell.now())
+        return await records.load(self._service, name)
