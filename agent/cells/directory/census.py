@@ -24,12 +24,15 @@ FRESH_S: Final = 2.0
 """Placement reuses a count for this long, so a cell can exceed its capacity by the users who arrive meanwhile."""
 COUNT_S: Final = 1.0
 PAGE_RECORDS: Final = 500
+_STORAGE_FAILS: Final = "its storage is failing; see `pilotfish documents status` there"
 
 
 class Count(Struct, frozen=True, array_like=True):
     users: int
     moving: int
     problem: str
+    is_failing: bool
+    """It cannot store a new user's data."""
 
 
 class Cursor(Struct, frozen=True, array_like=True):
@@ -55,13 +58,15 @@ class Census:
         self._cell = cell
         self._moving = moving
         self._users: dict[str, int] = {}
+        self._failing: set[str] = set()
+        """The other cells whose last count has shown that their storage fails."""
         self._counted_at: dict[str, float] = {}
         cell.forwarder.handle(_COUNT_CELL, self._count_cell)
         cell.forwarder.handle(_COUNT_SHARE, self._count_share)
         cell.forwarder.handle(RECORDS, self._list_here)
 
     async def choose(self, region: str = "") -> str:
-        """The nearest cell with room, or the nearest of all if none has any. Never one outside `region`, if that is given."""
+        """The nearest working cell with room, or the nearest of all if none has any. Never one outside `region`, if that is given."""
         cell = self._cell
         members = cell.config.members
         eligible = [name for name, member in members.items() if region in ("", member.region)]
@@ -70,10 +75,10 @@ class Census:
         candidates = [name for name in eligible if members[name].capacity and (name == cell.name or cell.is_connected(name))]
         candidates.sort(key=self._distance)
         for name in candidates:
-            if await self._recent_users(name) < members[name].capacity:
+            if await self._recent_users(name) < members[name].capacity and name not in self._failing:
                 return name
         if candidates:
-            return candidates[0]
+            return min(candidates, key=lambda name: name in self._failing)
         if cell.name in eligible:
             return cell.name
         raise ApiError(503, CELL_UNAVAILABLE, f"no cell in {region} takes new users now; see `pilotfish cells status`", NO)
@@ -99,8 +104,19 @@ class Census:
                 count = await call(name, None, _COUNT_CELL, timeout_s, cell.now() + timeout_s)
         except TimeoutError:
             raise ApiError(503, CELL_UNAVAILABLE, f"cell {name} does not respond", NO) from None
+        except ApiError as error:
+            self._set_failing(name, is_failing=error.code == "storage_unavailable")
+            raise
         self._users[name] = count.users
+        self._set_failing(name, is_failing=count.is_failing)
         return count
+
+    def _set_failing(self, name: str, *, is_failing: bool) -> None:
+        """This cell's own outage must not send its new users to another region for good."""
+        if is_failing and name != self._cell.name:
+            self._failing.add(name)
+        else:
+            self._failing.discard(name)
 
     async def statuses(self, timeout_s: float) -> list[CellStatus]:
         return list(await asyncio.gather(*(self._status_of(name, timeout_s) for name in self._cell.config.members)))
@@ -136,11 +152,15 @@ class Census:
     async def _count_cell(self, timeout_s: float, peer: str) -> Count:
         shares = await self._cell.forwarder.scatter(range(PARTITIONS), _COUNT_SHARE, list, self._cell.now() + timeout_s)
         problem = max(share.problem for share in shares)
-        return Count(sum(share.users for share in shares), sum(share.moving for share in shares), problem)
+        is_failing = any(share.is_failing for share in shares)
+        return Count(sum(share.users for share in shares), sum(share.moving for share in shares), problem, is_failing)
 
     async def _count_share(self, partitions: list[int], peer: str) -> Count:
         summaries = await asyncio.gather(*(records.load_summary(self._cell.service, partition) for partition in partitions))
-        return Count(sum(summary.residents for summary in summaries), self._moving(), self._cell.obstacle())
+        service = self._cell.service
+        is_failing = bool(service.state.down) or not service.health.works  # the summaries may come from memory
+        problem = _STORAGE_FAILS if is_failing else self._cell.obstacle()
+        return Count(sum(summary.residents for summary in summaries), self._moving(), problem, is_failing)
 
     async def _list_here(self, cursor: Cursor, peer: str) -> RecordPage:
         cell = self._cell

@@ -100,6 +100,18 @@ def test_full_cell_passes_new_users_on_and_an_empty_one_can_leave(tmp_path):
         assert texts(us, "ann/1") == ["hello"]
 
 
+def test_cell_without_its_database_is_reported_and_gets_no_new_users(tmp_path):
+    with PostgresServer() as server, Cells(tmp_path, "eu", "us", postgres={"us": server.url()}, members={"eu": {"capacity": 1}}) as cells:
+        eu = cells.client("eu")
+        assert eu.place_user("first") == "eu"
+        server.kill()
+        wait_until(lambda: "storage" in cells.statuses("eu")["us"]["problem"], "the status to show the outage", interval_s=0.2)
+        assert eu.place_user("second") == "eu"
+        server.start()
+        cells.wait_connected()
+        assert eu.place_user("third") == "us"
+
+
 def test_backup_region_follows_a_move_and_takes_over(tmp_path):
     with Cells(tmp_path, "eu", "eu-backup", "us", "us-backup") as cells:
         backup = cells.client("eu-backup")
