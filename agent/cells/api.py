@@ -7,8 +7,9 @@ from msgspec.json import Decoder
 from agent.cells.cell import Cell
 from agent.cells.directory.census import Census
 from agent.cells.endpoints import UserMoveRequest, UserPlacement
+from agent.cells.moves.private_names import PrivateNames
 from agent.cells.moves.source import MOVE, MoveQuery
-from agent.cells.responses import CellsStatus, CellUsers, UserCell, UserMove
+from agent.cells.responses import CellsStatus, CellUsers, UserCell, UserMove, UserNames
 from agent.cells.routing.router import Routed, Router, Use
 from agent.core.replication.partitions import partition_of
 from agent.documents.interface.routes import path_name, wait_time
@@ -37,6 +38,7 @@ class CellsApi:
         self._cell = cell
         self._router = router
         self._census = census
+        self._private = PrivateNames(cell)
         router.handlers[_CONFIRM] = _confirm
 
     async def report(self, timeout_s: float) -> CellsStatus:
@@ -68,6 +70,16 @@ class CellsApi:
         query = MoveQuery(_user_of(call), cell.check_member(request.cell), wait_time(call))
         source = cell.check_member(request.source) if request.source else (await self.find(call))["cell"]
         return await cell.call(source, partition_of(query.name), MOVE, query, cell.requests.deadline(call) + query.wait_s)
+
+    async def names(self, call: Call) -> UserNames:
+        name = _user_of(call)
+        cell = self._cell.check_member(call.plan.text("cell") or (await self.find(call))["cell"])
+        deadline = self._cell.requests.deadline(call)
+        return UserNames(
+            cell=cell,
+            names=await self._private.stored_in(cell, name, deadline),
+            belongs_to=await self._private.user_of(name, cell, deadline),
+        )
 
     async def _locate(self, call: Call, use: Use, wanted: str = "") -> UserCell:
         answer = await self._router.run(Routed(_user_of(call), use, call.plan.timeout_s, _CONFIRM, cell=wanted))

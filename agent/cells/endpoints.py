@@ -63,6 +63,14 @@ _ENDPOINTS: Final = (
         access=needs(RequiredGrant("documents", "write", b"personas/")),
     ),
     DocumentEndpoint(
+        "GET",
+        "users/{name}/names",
+        "cells.names",
+        summary="List the other names in one cell that hold only this user's data, and tell whether this is such a name",
+        query=(Parameter("cell", "The cell to search (default: the user's)"),),
+        response=responses.UserNames,
+    ),
+    DocumentEndpoint(
         "POST",
         "users/{name}/move",
         "cells.move",

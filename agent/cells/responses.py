@@ -31,6 +31,12 @@ class UserCell(TypedDict):
     url: str
 
 
+class UserNames(TypedDict):
+    cell: str
+    names: list[str]
+    belongs_to: str
+
+
 class UserMove(TypedDict):
     cell: str
     source: str

@@ -94,13 +94,18 @@ async def _move(sidecar: AsyncSidecar, args: argparse.Namespace) -> int:
     if args.to not in cells:
         raise ValueError(f"--to: found {args.to!r}, expected one of {', '.join(cells)}")
     users = args.users or [user async for user in _users_in_share(sidecar, args)]
+    is_partial_share = bool(args.share) and args.share < 1
     waiting = iter(users)
     outcomes: Counter[str] = Counter()
 
     async def work() -> None:
         for user in waiting:
             try:
-                await _move_user(sidecar, user, args.to)
+                private = await sidecar.documents.request("GET", _path(user, "names"), {})
+                if private["belongs_to"] and is_partial_share:
+                    outcomes["skipped"] += 1
+                    continue
+                await _move_user(sidecar, user, private, args.to)
                 outcomes["moved"] += 1
                 print(f"[{outcomes.total()}/{len(users)}] {plain(user)} is in {args.to}", flush=True)
             except SidecarError as error:
@@ -122,9 +127,18 @@ async def _users_in_share(sidecar: AsyncSidecar, args: argparse.Namespace) -> As
                 yield user
 
 
-async def _move_user(sidecar: AsyncSidecar, user: str, to: str) -> None:
-    """The LangGraph adapter stores the items of a user such as `Zm9v==` under an escaped name, which moves too."""
-    await _move_name(sidecar, user, to)
+async def _move_user(sidecar: AsyncSidecar, user: str, private: dict[str, Any], to: str) -> None:
+    """The user's private names move first, so that a repeated command finds the rest. Those created meanwhile follow."""
+    for name in (*private["names"], user):
+        await _move_name(sidecar, name, to)
+    left = await sidecar.documents.request("GET", _path(user, "names"), {"cell": private["cell"]})
+    for name in left["names"]:
+        await _move_name(sidecar, name, to)
+    await _move_graph_items(sidecar, user, to)
+
+
+async def _move_graph_items(sidecar: AsyncSidecar, user: str, to: str) -> None:
+    """The LangGraph adapter stores the items of a user such as `Zm9v==` under an escaped name."""
     try:
         if escape(user) != user:
             await _move_name(sidecar, escape(user), to)

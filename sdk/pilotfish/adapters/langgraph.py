@@ -14,7 +14,7 @@ from uuid import UUID
 
 from langgraph.store.base import BaseStore, GetOp, Item, ListNamespacesOp, MatchCondition, Op, PutOp, Result, SearchItem, SearchOp
 
-from pilotfish.adapters.graph_cache import ItemCache
+from pilotfish.adapters.graph_cache import ItemCache, StoredItem
 from pilotfish.adapters.graph_filters import matches
 from pilotfish.adapters.graph_ids import document_id, id_prefix
 from pilotfish.adapters.graph_ranking import rank
@@ -27,15 +27,21 @@ Namespace = tuple[str, ...]
 class PilotfishStore(BaseStore):
     """Works in blocking and asynchronous graphs. It ranks by words instead of embeddings, and has no TTLs.
 
-    Export and erasure cover the namespaces that start with the user's ID. For other namespaces, `user_of` must return their user.
+    Export and erasure cover the namespaces that start with the user's ID. For other namespaces, `user_at` is the position of the
+    user's label, which also stores the items in that user's cell. Or `user_of` returns their user, and leaves them where they are.
     """
 
-    def __init__(self, sidecar: Sidecar, collection: str = "langgraph", *, user_of: Callable[[Namespace], str] | None = None) -> None:
+    def __init__(
+        self, sidecar: Sidecar, collection: str = "langgraph", *, user_of: Callable[[Namespace], str] | None = None, user_at: int = 0
+    ) -> None:
         if not isinstance(sidecar, Sidecar):
             raise TypeError("sidecar: expected a blocking Sidecar, also for asynchronous graphs")
+        if user_at < 0:
+            raise ValueError(f"user_at: found {user_at}, expected a position counted from the start")
         self._documents = sidecar.documents
         self._collection = collection
         self._user_of = user_of
+        self._user_at = user_at
         self._cache = ItemCache(self._documents, collection)
 
     def batch(self, ops: Iterable[Op]) -> list[Result]:
@@ -61,12 +67,21 @@ class PilotfishStore(BaseStore):
             return None
         raise ValueError(f"unknown operation: {type(op).__name__}")
 
+    def _stored(self, namespace: Namespace) -> Namespace:
+        """The labels of the document's ID, whose first one decides its owner and its cell."""
+        return (namespace[self._user_at], *namespace) if 0 < self._user_at < len(namespace) else namespace
+
+    def _items(self, prefix: Namespace) -> list[StoredItem]:
+        if len(prefix) > self._user_at:
+            return self._cache.items(id_prefix(self._stored(prefix)))
+        return [item for item in self._cache.items("") if item.namespace[: len(prefix)] == prefix]
+
     def _get(self, namespace: Namespace, key: str) -> Item | None:
-        snapshot = self._documents.document(self._collection, document_id(namespace, key)).get()
+        snapshot = self._documents.document(self._collection, document_id(self._stored(namespace), key)).get()
         return None if snapshot is None or snapshot.value is None else Item(**_item_fields(snapshot.value["item"]))
 
     def _write(self, namespace: Namespace, key: str, value: str | None) -> None:
-        document = self._documents.document(self._collection, document_id(namespace, key))
+        document = self._documents.document(self._collection, document_id(self._stored(namespace), key))
         if value is None:
             document.delete()
             return
@@ -79,7 +94,7 @@ class PilotfishStore(BaseStore):
 
     def _search(self, op: SearchOp) -> list[SearchItem]:
         """The best matches of `query` come first. Without one, the last written do, as in LangGraph's durable stores."""
-        items = self._cache.items(id_prefix(op.namespace_prefix))
+        items = self._items(op.namespace_prefix)
         found = [item for item in items if matches(item.value, op.filter or {})]
         found.sort(key=lambda item: (-item.fields["updated_at"], item.namespace, item.fields["key"]))
         page = slice(op.offset, op.offset + op.limit)
@@ -92,7 +107,7 @@ class PilotfishStore(BaseStore):
         conditions = op.match_conditions or ()
         pattern = next((condition.path for condition in conditions if condition.match_type == "prefix"), ())
         prefix = tuple(takewhile(lambda label: label != "*", pattern))
-        namespaces = {item.namespace for item in self._cache.items(id_prefix(prefix))}
+        namespaces = {item.namespace for item in self._items(prefix)}
         found = {namespace[: op.max_depth] for namespace in namespaces if all(_fits(namespace, condition) for condition in conditions)}
         return sorted(found)[op.offset : op.offset + op.limit]
 

@@ -1,0 +1,59 @@
+"""A user's data stays with the user also when its name does not start with their ID."""
+
+import pytest
+
+from pilotfish import Update
+from pilotfish.adapters.langgraph import PilotfishStore
+from tests.harness.documents.cells import Cells
+from tests.harness.postgres.server import PostgresServer
+from tests.integration.cells.conftest import texts
+
+
+@pytest.fixture(scope="module")
+def cells(tmp_path_factory):
+    with PostgresServer() as server, Cells(tmp_path_factory.mktemp("cells"), "eu", "us", postgres={"eu": server.url()}) as started:
+        yield started
+
+
+def test_private_chats_follow_their_user_and_others_stay(cells):
+    eu = cells.client("eu")
+    mira = eu.persona("mira")
+    mira.add_message("f3a9", "ann", "private question")
+    mira.add_message("f3a9", "mira", "private reply")
+    eu.documents.document("notes", "77c1").update(Update().set("text", "private note"), subject="ann")
+    mira.add_message("tavern", "ann", "public toast")
+    mira.add_message("tavern", "bob", "public answer")
+    mira.add_message("bob/inbox", "ann", "letter")
+
+    for target in ("us", "eu"):
+        assert cells.command("move", "ann", "--to", target).returncode == 0
+        assert cells.holders("private question") == cells.holders("private note") == {target}
+        assert cells.holders("public toast") == cells.holders("letter") == {"eu"}
+        assert texts(eu, "f3a9") == ["private question", "private reply"]
+
+
+def test_share_never_separates_a_chat_from_its_user(cells):
+    chats = {f"user{number}": f"chat{number}" for number in range(8)}
+    for user, chat in chats.items():
+        cells.client("eu").persona("mira").add_message(chat, user, "hello")
+    assert cells.command("move", "--from", "eu", "--to", "us", "--share", "50%").returncode == 0
+    homes = list(map(cells.home_of, chats))
+    assert set(homes) == {"eu", "us"}
+    assert list(map(cells.home_of, chats.values())) == homes
+
+
+def test_graph_items_are_stored_in_their_users_cell(cells):
+    eu = cells.client("eu")
+    store = PilotfishStore(eu, user_at=1)
+    for user, cell in (("cy", "eu"), ("di", "us")):
+        eu.place_user(user, cell=cell)
+        store.put(("facts", user), "pet", {"text": f"{user} has a cat"})
+        assert cells.holders(f"{user} has a cat") == {cell}
+    store.put(("rules",), "tone", {"text": "kind"})
+
+    assert store.get(("facts", "di"), "pet").value == {"text": "di has a cat"}
+    assert [item.namespace for item in store.search(("facts", "di"))] == [("facts", "di")]
+    assert [item.namespace for item in store.search(("facts",))] == [("facts", "di"), ("facts", "cy")]
+    assert store.search(("di",)) == []
+    assert eu.documents.erase("di", wait_s=30).complete
+    assert store.list_namespaces() == [("facts", "cy"), ("rules",)]
