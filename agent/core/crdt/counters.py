@@ -9,6 +9,9 @@ from msgspec import Struct
 
 from agent.core.crdt.entries import Entry
 
+Amount = int | float
+"""Compiled code converts an integer that is annotated as `float`."""
+
 
 class Share(Struct, frozen=True, array_like=True):
     total: int | float = 0

@@ -8,6 +8,7 @@ import msgspec
 from msgspec.structs import replace
 
 from agent.core.crdt import counters, expiry, owners, sequences
+from agent.core.crdt.counters import Amount
 from agent.core.crdt.document import EMPTY_MARKER, Document, Field
 from agent.core.crdt.entries import CUMULATIVE, FOREVER, Effect, Entry, EntryId, FieldPath, Kind
 from agent.core.crdt.owners import Element, Former
@@ -129,7 +130,7 @@ class Editor:
         self.erase(due)
         return bool(due)
 
-    def increment(self, path: FieldPath, by: float, low: float | None = None, high: float | None = None) -> None:
+    def increment(self, path: FieldPath, by: Amount, low: Amount | None = None, high: Amount | None = None) -> None:
         self._erase_due(path)
         field = self._field(path, Kind.COUNTER)
         key = self._origin + self._subject

@@ -1,4 +1,4 @@
-"""Smoke test of the installed build, run by `make test-compiled`: proxy, native module, cache, consensus, gateways and documents."""
+"""Smoke test of the installed build, run by `make test-compiled`: proxy, native module, cache, consensus, gateways, documents and cells."""
 
 import filecmp
 import os
@@ -10,8 +10,10 @@ from pathlib import Path
 import httpx
 import pytest
 
+from pilotfish import Update
 from tests.harness.agent import ROOT, build_directory
 from tests.harness.command import pilotfish
+from tests.harness.documents.cells import Cells
 from tests.harness.proxy.sidecars import sidecars
 from tests.harness.proxy.upstream import Upstream, response
 from tests.integration.cache.test_coalescing import rig, test_one_request_at_the_upstream_for_many_clients
@@ -100,3 +102,17 @@ def test_a_busy_connection_carries_small_and_large_bodies_over_mtls() -> None:
         for size in (1, 300, 16_384, 20_000, 2_000_000) * 5:
             body = os.urandom(size)
             assert http.post(client.url, content=body).content == body
+
+
+def test_a_counter_of_integers_stays_an_integer(backend):
+    purse = backend.documents.document("notes", "purse")
+    purse.update(Update().increment("gold", 5))
+    assert repr(purse.get().value["gold"]) == "5"
+
+
+def test_cells_count_and_move_a_user(tmp_path):
+    with Cells(tmp_path, "eu", "us") as cells:
+        cells.client("eu").persona("mira").add_message("ann/1", "ann", "moving words")
+        cells.move("ann", "us")
+        assert cells.holders("moving words") == {"us"}
+        assert {name: cell["users"] for name, cell in cells.statuses("eu").items()} == {"eu": 0, "us": 1}
