@@ -171,6 +171,12 @@ def analyze(text: str) -> Analysis:
     return Analysis([_word(word, languages) for word in words], [trait for trait, applies in traits.items() if applies])
 
 
+def plain_words(text: str) -> list[Word]:
+    """With the same first stems and roots as from `analyze`, which stems a short text in every language that it could be in."""
+    words, _ = _split(text)
+    return [_word(word, ()) for word in words]
+
+
 def query_words(text: str, limit: int = QUERY_WORDS_MAX) -> list[Word]:
     """The different words that count. A query is often too short to tell its language, and one of only stop words may be a name."""
     words, stop_words = _split(text)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from agent.core.words import analyze, query_words
+from agent.core.words import analyze, plain_words, query_words
 
 
 def words_of(text):
@@ -67,3 +67,9 @@ def test_a_query_that_is_clearly_english_looks_up_only_english_stems():
     assert english.stems == undecided.stems[:1] and len(undecided.stems) > 1
     (stored,) = analyze("Schwestern").words
     assert any(set(word.stems) & set(stored.stems) for word in query_words("Was ist an der Schwester so anders, und wo ist sie?"))
+
+
+@pytest.mark.parametrize("text", ["Pim died", "I have two rabbits", "Meine Häuser sind alt", "Кошки спят", "猫が好き", "x" * 50])
+def test_plain_words_have_the_first_stems_and_roots_of_stored_ones(text):
+    stored = analyze(text).words
+    assert [(word.stems[0], word.root) for word in plain_words(text)] == [(word.stems[0], word.root) for word in stored]

@@ -14,7 +14,7 @@ from agent.chat.search.corpus import Corpus
 from agent.chat.search.fingerprints import fingerprint
 from agent.chat.search.postings import Hit
 from agent.chat.search.relevance import Array, numpy
-from agent.core.words import Word, analyze, asks, names_in, sentences_of
+from agent.core.words import Word, asks, names_in, plain_words, sentences_of
 
 STATEMENTS_MAX: Final = 4
 PASSAGES_MAX: Final = 8
@@ -41,9 +41,9 @@ def _weights(text: str, query: list[Word]) -> dict[int, float]:
     asked = {word.root for word in query}
     weights: dict[int, float] = {}
     for sentence in sentences_of(text[:_SEARCHED_LENGTH_MAX]):
-        words = [] if asks(sentence) else analyze(sentence).words
+        words = [] if asks(sentence) else plain_words(sentence)
         if any(word.root in asked for word in words):
-            names = {word.root for word in analyze(" ".join(names_in(sentence))).words}
+            names = {word.root for word in plain_words(" ".join(names_in(sentence)))}
             weights |= {word.stems[0]: NAME_WEIGHT if word.root in names else 1.0 for word in words if word.root not in asked}
     return weights
 

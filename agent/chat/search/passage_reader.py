@@ -13,7 +13,7 @@ from agent.chat.search.message_search import MessageSearch
 from agent.chat.search.speech import passage_of
 from agent.chat.search.topics import Topic
 from agent.core.crdt.entries import EntryId
-from agent.core.words import analyze
+from agent.core.words import plain_words
 from agent.documents.keys import DocumentKey
 
 if TYPE_CHECKING:
@@ -86,7 +86,7 @@ def _excerpt(text: str, topics: list[Topic], bytes_max: int) -> str:
     wanted = [{word.root for word in topic.words} for topic in topics]
 
     def matches(sentence: re.Match[str]) -> list[int]:
-        roots = {word.root for word in analyze(sentence[0]).words}
+        roots = {word.root for word in plain_words(sentence[0])}
         return [len(roots & one) for one in wanted]
 
     sentences = list(_SENTENCE.finditer(text, 0, SEARCHED_LENGTH_MAX))
