@@ -62,7 +62,7 @@ class Trial:
         async def generate() -> AsyncIterator[str]:
             nonlocal called_at
             called_at = time.monotonic()
-            for number, word in enumerate(self._texts.words(length), 1):
+            for number, word in enumerate(self._texts.reply(length), 1):
                 await asyncio.sleep(called_at + number / TOKENS_PER_S - time.monotonic())
                 yield f"{word} "
 

@@ -24,6 +24,10 @@ class Texts:
     def sentence(self, words: int = QUESTION_WORDS) -> str:
         return f"I was at the {' '.join(self.words(words))}."
 
+    def reply(self, count: int) -> list[str]:
+        """Its words. Without stop words that tell its language, the index would stem it in every one."""
+        return self.sentence(count).split()[:count]
+
     def history(self, user: str, persona: str, count: int) -> list[dict[str, Any]]:
         """Questions and replies in turn, as an import takes them."""
         messages = []

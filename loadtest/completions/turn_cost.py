@@ -72,7 +72,7 @@ class Trial:
             await self._turn(self.endpoint, user, 1)
 
     async def _turn(self, way: Way, user: str, length: int) -> None:
-        tokens = [f"{word} " for word in self._texts.words(length)]
+        tokens = [f"{word} " for word in self._texts.reply(length)]
 
         async def generate() -> AsyncIterator[str]:
             start = time.monotonic()

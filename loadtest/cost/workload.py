@@ -164,7 +164,7 @@ class RolePlay(Workload):
         chat = self._chats[number]
         reader = self._readers[chat]
         question = f"{self._mark(chat, [reader], due)} {self._texts.sentence()}"
-        tokens = [f" {word}" for word in self._texts.words(REPLY_TOKENS)]
+        tokens = [f" {word}" for word in self._texts.reply(REPLY_TOKENS)]
         tokens[0] = self._mark(chat, [reader], due + PREFILL_S, "first tokens")
         tokens[-1] = self._mark(chat, [reader], due, "last tokens")
 
