@@ -101,7 +101,8 @@ def test_the_requests_cover_every_route():
     completions |= {("POST", "responses", ""), ("POST", "completions", "")}
     # And test_memory_page.py has those of these.
     completions |= {route for route in OPEN_ROUTES if route[1] == "memory"}
-    assert {route_of(request.line) for request in requests()} == OPEN_ROUTES - completions
+    cells = {("GET", "users", "{name}/cell")}  # in cells/test_routing.py
+    assert {route_of(request.line) for request in requests()} == OPEN_ROUTES - completions - cells
 
 
 def test_every_grant_opens_a_request():

@@ -228,3 +228,15 @@ def test_status_counts_each_cells_users(cells, user):
     assert status.returncode == 0
     assert status.stdout.splitlines()[2].split() == ["us", "us", str(before + 1), f"{999_999 - before:,}", "0", "ok"]
     wait_until(lambda: cells.agents["eu"].metric("pilotfish_cell_users", cell="us") == before + 1, "the metric", interval_s=0.2)
+
+
+def test_token_only_finds_its_own_users_cell(cells, eu, user):
+    for name in (user, f"{user}x"):
+        eu.place_user(name, cell="us")
+    headers = {"Authorization": f"Bearer {eu.user_token(user, conversations={'mira': 'write'})}"}
+    with httpx.Client(base_url=f"http://{cells.browser('eu-client')}/v1/", headers=headers, timeout=60, trust_env=False) as browser:
+        assert browser.get(f"users/{user}/cell").json()["cell"] == "us"
+        for path in (f"users/{user}x/cell", f"users/{user}/names", "cells", "cells/us/users"):
+            assert browser.get(path).status_code == 403, path
+        assert browser.put(f"users/{user}/cell", json={"cell": "eu"}).status_code == 403
+        assert browser.post(f"users/{user}/move", json={"cell": "eu"}).status_code == 403
