@@ -15,7 +15,8 @@ from tests.harness.agent import AgentProcess
 from tests.harness.process.browser import Browser
 from tests.harness.wait import wait_until
 
-CONTEXT_TOKENS = 1024
+CONTEXT_TOKENS = 960
+"""SillyTavern counts fewer tokens than the server does. At 1,024, its own prompt can overflow."""
 REPLY_TOKENS = 40
 TURNS = 10
 GENERATION_S = 300.0
