@@ -65,7 +65,7 @@ class Trial:
         await self._api.call("POST", f"personas/{PERSONA}/context", {"user": user, "query": "index", "bytes": 100})
 
     async def _warm_up(self, user: str) -> None:
-        """The index is stored every so many turns. Users start at different points of that cycle, so a short run has its share of it."""
+        """The index is stored once in several turns. Users start at different points of that cycle, so a short run has its share of it."""
         await self._turn(self.proxy, user, 1)
         cycle = UNSTORED_MESSAGES_MAX // 2 + 1
         for _ in range(cycle - self._users.index(user) * cycle // len(self._users)):
