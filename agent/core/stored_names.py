@@ -78,6 +78,8 @@ class IndexName:
 class FlagPrefix:
     """Of a flag, which one replica keeps for itself."""
 
+    COMPARED: Final = "compared "
+    DIFFERENCE: Final = "difference "
     EMBEDDED: Final = "embedded "
     ERASURE: Final = "erasure "
     FORMER_IDS: Final = "former ids"

@@ -81,6 +81,8 @@ class DocumentsConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     """How long changes and idempotency keys are kept. A replica that is away for longer catches up from a snapshot."""
     retire_after: Duration = 3600.0
     """Bounded reads and erasures stop waiting for a replica that its own region has not heard from for this long."""
+    compare_interval: Duration = 10.0
+    """How often an owner compares up to 512 documents or 4 MiB with another replica's copies. 0: never."""
     cache: Size = 32 * 1024 * 1024
     """Approximate memory for documents in use."""
     document_bytes_max: Size = 16 * 1024 * 1024

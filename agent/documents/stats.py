@@ -25,6 +25,15 @@ class PeerStatus(TypedDict):
     problem: NotRequired[str]
 
 
+class DifferenceStatus(TypedDict):
+    """A document that another replica stores differently, with the numbers of entries that only one of them has."""
+
+    document: str
+    peer: str
+    only_here: Count
+    only_there: Count
+
+
 class CatchUp(TypedDict):
     """The shares of the other replicas' changes that a new or restored one has."""
 
@@ -62,6 +71,8 @@ class ReplicaStatus(TypedDict):
     upgrade: NotRequired[float | None]
     catch_up: NotRequired[CatchUp | None]
     failures: NotRequired[list[str]]
+    differing: NotRequired[Count]
+    differences: NotRequired[list[DifferenceStatus]]
     qdrant_error: NotRequired[str]
     embeddings: NotRequired[EmbeddingStatus]
     personas: NotRequired[Literal["unused", "by_persona", "moving", "by_user"]]
@@ -126,6 +137,7 @@ class DocumentStats:
         self.identity_changes = 0
         self.reissued_changes = 0
         self.conflicts = 0
+        self.differences: list[DifferenceStatus] = []
         self.stored_bytes = 0
         self.forwarded = 0
         self.lost_sessions = 0
@@ -134,6 +146,11 @@ class DocumentStats:
         """The clock that was last found ahead and by how many seconds, until that has been logged."""
         self.write_times: list[float] = []
         """When each remote change of the current batch was made."""
+
+    @property
+    def differing(self) -> int:
+        """The number of documents that differ from any replica."""
+        return len({difference["document"] for difference in self.differences})
 
     def record_failure(self, work: str, error: BaseException) -> None:
         self.storage_errors += 1

@@ -15,7 +15,7 @@ from agent.documents.replica import ERASURES, FENCES
 from agent.documents.replication.network import GossipedAgent, Network
 from agent.documents.replication.streams import region_of
 from agent.documents.service import DocumentService
-from agent.documents.stats import CatchUp, PeerStatus, ReplicaStatus
+from agent.documents.stats import SHOWN_MAX, CatchUp, PeerStatus, ReplicaStatus
 from agent.documents.storage.database import READ_ONLY
 from agent.documents.store import JOINING
 
@@ -233,6 +233,8 @@ class Status:
             "upgrade": upgrade.progress(state.flags[upgrade.UPGRADE]) if upgrading else None,
             "catch_up": self._catch_up() if JOINING in state.flags else None,
             "failures": service.stats.failures.describe(),
+            "differing": service.stats.differing,
+            "differences": service.stats.differences[:SHOWN_MAX],
             "qdrant_error": service.stats.qdrant_error,
         }
         for contribute in self.contributors:

@@ -281,6 +281,11 @@ class Documents:
         result = await self.request("GET", f"/v1/webhooks/{segment(webhook)}/resend", {})
         return int(result["remaining"])
 
+    async def repair(self, document: str = "", *, discard: bool = False) -> int:
+        """Have this replica send the entries that others lack, or discard one document's. Returns the number of documents."""
+        result = await self.request("POST", "/v1/repairs", {}, {"document": document, "discard": discard})
+        return int(result["documents"])
+
     async def retire(self, replica: str) -> None:
         """Stop waiting for a replica that is permanently gone."""
         await self.request("DELETE", f"/v1/replicas/{segment(replica)}", {})

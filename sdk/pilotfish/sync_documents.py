@@ -119,6 +119,10 @@ class Documents:
         """The number of documents that an earlier `resend` has yet to examine."""
         return self._portal.run(self.asynchronous.resend_remaining(webhook))
 
+    def repair(self, document: str = "", *, discard: bool = False) -> int:
+        """Have this replica send the entries that others lack, or discard one document's. Returns the number of documents."""
+        return self._portal.run(self.asynchronous.repair(document, discard=discard))
+
     def retire(self, replica: str) -> None:
         """Stop waiting for a replica that is permanently gone."""
         self._portal.run(self.asynchronous.retire(replica))

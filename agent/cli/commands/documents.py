@@ -51,7 +51,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
             added.add_argument("--wait", type=float, default=10.0, metavar="SECONDS", help="wait for other replicas (default: 10)")
         return added
 
-    status = command("status", "show replication status; exit 1 if storage fails or a replica is unreachable")
+    status = command("status", "show replication status; exit 1 if storage fails, or a replica is unreachable or differs")
     status.add_argument("--json", action="store_true", help="print JSON")
     command("get", "print a document as JSON", "collection", "id")
     command("set", "set a field to a JSON value or to text", "collection", "id", "field", "value")
@@ -73,6 +73,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     import_chats.add_arguments(command("import-chats", "import SillyTavern chats and ChatGPT exports; exit 1 if any could not be"))
     resend = command("resend", "send all stored data to a webhook or destination again, and show the progress", "webhook")
     resend.add_argument("--progress", action="store_true", help="only follow an earlier resend")
+    repair = command("repair", "send other replicas the entries that `status` shows only here")
+    repair.add_argument("document", nargs="?", default="", help="COLLECTION/ID, as shown by `status` (default: all that differ)")
+    repair.add_argument("--discard", action="store_true", help="irreversibly delete that document's entries that are only here instead")
     command("retire", "stop waiting for a replica that is permanently gone", "replica")
     command("upgrade", "irreversibly convert the cluster's stores to the partitioned format, and show the progress")
     command("spread-personas", "irreversibly partition the personas of an earlier version by user")
@@ -179,6 +182,8 @@ def _administer(documents: Documents, args: argparse.Namespace) -> int:
     if args.command == "retire":
         documents.retire(args.replica)
         return 0
+    if args.command == "repair":
+        return _repair(documents, args)
     if args.command == "resend":
         return _resend(documents, args)
     if args.command == "upgrade":
@@ -190,13 +195,23 @@ def _administer(documents: Documents, args: argparse.Namespace) -> int:
     if args.command == "status":
         status = documents.status()
         print(json.dumps(status) if args.json else _describe(status))
-        return int(bool(status["error"]) or not all(replica["reachable"] for replica in status["replicas"]))
+        return int(bool(status["error"] or status.get("differing")) or not all(replica["reachable"] for replica in status["replicas"]))
     lacked_data = args.command == "erase" and _lacks_data(args)
     result = getattr(documents, args.command)(args.subject, wait_s=args.wait)
     _print(result)
     if lacked_data or (args.command == "export" and not result.documents):
         warn(f"documents {args.command}", f"this replica found no data of {args.subject!r}")
     return int(not result.complete)
+
+
+def _repair(documents: Documents, args: argparse.Namespace) -> int:
+    if count := documents.repair(args.document, discard=args.discard):
+        print(f"documents to repair: {count}; `pilotfish documents status` lists each until the replicas agree")
+    elif documents.status().get("differing"):
+        raise ValueError("only other replicas have the missing entries; run this command at the one that `status` names")
+    else:
+        print("no document is known to differ")
+    return 0
 
 
 def _resend(documents: Documents, args: argparse.Namespace) -> int:
@@ -258,6 +273,10 @@ def _storage_lines(status: dict[str, Any]) -> list[str]:
         lines.append(f"copied       {copied['received']:.0%} received, {copied['applied']:.0%} applied")
     lines += [f"partitions   {count} at {owner or 'NO OWNER'}" for owner, count in status.get("partitions", {}).items()]
     lines += [f"failed       {failure}" for failure in status.get("failures", ())]
+    if differing := status.get("differing"):
+        lines.append(f"DIFFERING    {differing}: see `pilotfish documents repair --help`")
+    for difference in status.get("differences", ()):
+        lines.append("differs      {document}: entries only here {only_here}, only at {peer} {only_there}".format_map(difference))
     if len(status.get("servers", ())) > 1:
         lines.append(f"servers      {', '.join(map(str, status['servers']))} partitions")
     return lines

@@ -414,6 +414,15 @@ _DOCUMENTS: Final = (
         ("The log event `documents_writes_lost` names the collections.", "A synchronous standby prevents losses in a failover."),
     ),
     Alert(
+        "PilotfishDocumentsDiffer",
+        "max(pilotfish_documents_differing) > 0",
+        "{5m}",
+        "ticket",
+        "{{ $value }} documents differ between replicas",
+        "Replicas that have applied the same changes store different contents. Rows were lost, damaged or restored outside Pilotfish.",
+        ("`pilotfish documents status` names the documents.", "Run `pilotfish documents repair` at the replica with the intact copy."),
+    ),
+    Alert(
         "PilotfishDocumentsConflicts",
         "max(pilotfish_documents_conflicts) > 0",
         "{1h}",

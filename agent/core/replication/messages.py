@@ -126,10 +126,39 @@ class Owners(Struct, frozen=True, array_like=True):
     addresses: dict[str, tuple[str, int]]
 
 
+class ChecksumRequest(Struct, frozen=True, array_like=True, tag=9):
+    """Requests one checksum for each document in a page of a partition. Documents are named by their collection and ID."""
+
+    number: int
+    partition: int
+    collections: list[str]
+    after: tuple[str, str]
+    only: list[tuple[str, str]]
+    """If not empty, requests a checksum for each entry of these documents instead."""
+
+
+class DocumentChecksums(Struct, frozen=True, array_like=True):
+    collection: str
+    document: str
+    version: dict[str, int]
+    checksums: list[bytes]
+
+
+class Checksums(Struct, frozen=True, array_like=True, tag=10):
+    number: int
+    seen: dict[str, dict[str, int]]
+    """By collection, what the partition had applied."""
+    documents: list[DocumentChecksums]
+    end: tuple[str, str] | None
+    """The last document, if more may follow."""
+
+
 class PartitionMessages(Struct, frozen=True, array_like=True, tag=6):
     """Everything that two owners exchange at one time."""
 
     messages: list[tuple[int, Message]]
+    comparison: ChecksumRequest | Checksums | None = None
+    """Travels without `messages`. Versions before 0.6 ignore it."""
 
 
 class Report(Struct, frozen=True, array_like=True, tag=7):

@@ -12,12 +12,13 @@ from agent.core.crdt.editor import EditError, Editor
 from agent.core.crdt.operations import DocumentUpdate
 from agent.core.crdt.partial import Selection
 from agent.core.crdt.render import Resolvers
-from agent.documents.api.endpoints import FormatUpgrade
+from agent.documents.api.endpoints import FormatUpgrade, RepairRequest
 from agent.documents.api.requests import Requests, Response, envelope, path_name, wait_time
 from agent.documents.changes.feed import FeedQuery
 from agent.documents.changes.listing import Listing
 from agent.documents.engine.jobs import EDIT_STATUS, Phase
 from agent.documents.keys import DocumentKey, check_name
+from agent.documents.replication.comparison import findings
 from agent.documents.upkeep.periodic import Upkeep
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import NO, ApiError, bad
@@ -28,6 +29,7 @@ TTL_MAX_S: Final = 3650 * 86_400.0
 
 _UPDATE: Final = Decoder(DocumentUpdate)
 _OBJECT: Final = Decoder(plain.JsonObject)
+_REPAIR: Final = Decoder(RepairRequest)
 _UPGRADE: Final = Decoder(FormatUpgrade)
 
 
@@ -141,6 +143,19 @@ class DocumentApi:
                     page["restarted"] = True
                 return {**page, **envelope(served, required)}
             await self._listing.wait(query, cursor, end - loop.time())
+
+    async def repair(self, call: Call) -> Response:
+        request = call.read_body(_REPAIR)
+        if request.discard and not request.document:
+            raise ApiError(400, "bad_request", "discard deletes data, so it needs a document", NO)
+        if not self._service.config.compare_interval:
+            raise ApiError(409, "conflict", "replicas are not compared, because documents.compare_interval is 0", NO)
+        worker = self._service.worker
+        repair: findings.Repair = "discard" if request.discard else "send"
+        count = await worker.submit(lambda: findings.request_repair(worker.engine.store, repair, request.document), Phase.WRITE)
+        if request.document and not count:
+            raise ApiError(404, "not_found", f"no replica is known to lack entries that this one has of {request.document}", NO)
+        return {"documents": count}
 
     async def retire(self, call: Call) -> Response:
         service = self._service

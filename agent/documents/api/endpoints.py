@@ -21,6 +21,13 @@ class FormatUpgrade(Struct, frozen=True, forbid_unknown_fields=True):
     """Also spread personas over the partitions. That needs format 2 already, and version 0.4 on every agent with a store."""
 
 
+class RepairRequest(Struct, frozen=True, forbid_unknown_fields=True):
+    document: str = ""
+    """As the status names it. Empty: all that differ."""
+    discard: bool = False
+    """Delete the entries that a peer lacks, instead of sending them again. Needs `document`."""
+
+
 @dataclass(frozen=True, eq=False, kw_only=True)
 class DocumentEndpoint(Endpoint[str]):
     """A route that runs at the owner of its partition.
@@ -157,6 +164,15 @@ _REPLICATION: Final = (
         summary="Upgrade the storage format",
         body=FormatUpgrade,
         response=responses.DocumentStatus,
+        needs_data=False,
+    ),
+    DocumentEndpoint(
+        "POST",
+        "repairs",
+        "documents.repair",
+        summary="Repair the documents that differ between replicas",
+        body=RepairRequest,
+        response=responses.RepairStarted,
         needs_data=False,
     ),
     DocumentEndpoint(

@@ -78,3 +78,7 @@ class SubjectErasure(TypedDict):
 
 class ReplicaRetired(TypedDict):
     retired: str
+
+
+class RepairStarted(TypedDict):
+    documents: int

@@ -16,6 +16,7 @@ from agent.core.replication.inbox import Inbox, Waiting
 from agent.core.replication.messages import SnapshotEnd
 from agent.core.replication.partitions import origin_of, qualify
 from agent.core.replication.positions import Clocks, Cut, IndexState, Position, StagedSnapshot
+from agent.core.stored_names import RequestPrefix
 from agent.documents import damage
 from agent.documents.erasure import removal
 from agent.documents.keys import DocumentKey
@@ -459,7 +460,9 @@ class Partition(Replica):
 
     def _apply_remote(self, key: DocumentKey, change: Change) -> None:
         try:
-            if change.removes and not self._has_loaded(change):
+            if change.request.startswith(RequestPrefix.REISSUE):
+                self.document(key)  # if rows are missing here, the stored summary still counts them
+            elif change.removes and not self._has_loaded(change):
                 self.load(key, Selection.of_change(change))
             self._apply(change)
         except damage.DAMAGE:

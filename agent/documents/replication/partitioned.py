@@ -17,6 +17,7 @@ from agent.core.replication.roster import RegionState, Roster
 from agent.documents.partitions.leases import Leases, balance, owners
 from agent.documents.partitions.move import Mover
 from agent.documents.partitions.store import PartitionedStore
+from agent.documents.replication.comparison.comparer import Comparer
 from agent.documents.replication.replicator import Replicator
 from agent.documents.replication.streams import Streams, peer_name
 from agent.documents.replication.trimming import LogTrimmer
@@ -36,6 +37,8 @@ NO_OWNERS: Final = Owners([""] * PARTITIONS, {})
 
 def split_by_size(envelope: PartitionMessages, size_max: int) -> list[tuple[PartitionMessages, int]]:
     """Its messages in order, in pieces that end once they have this many bytes of changes. Each piece has a size of at least 1."""
+    if envelope.comparison is not None:
+        return [(envelope, 1)]
     pieces = []
     start = 0
     size = 1
@@ -61,6 +64,7 @@ class PartitionedReplicator(Replicator):
         self._peer_name = peer_name(store.region, store.environment.agent)
         self._streams: dict[int, Streams] = {}
         self._trimmers: dict[int, LogTrimmer] = {}
+        self._comparer = Comparer(store)
         self._mover = Mover(store)
         self.is_moving = False
         self._heard_at: dict[str, float] = {}
@@ -95,6 +99,7 @@ class PartitionedReplicator(Replicator):
         for streams in self._streams.values():
             streams.close()
         self._streams.clear()
+        self._comparer.reset()
         self._store.stats.write_times.clear()
         self._mover = Mover(self._store)
         self.is_moving = False
@@ -162,6 +167,7 @@ class PartitionedReplicator(Replicator):
             if number in self._streams:
                 self._streams[number].tick(peers)
         self._trim_logs(now)
+        self._comparer.tick(self.roster, self.links, connected)
 
     def _trim_logs(self, now: float) -> None:
         """The partitions take turns. A busy one is always due, so a fixed order would never reach the last ones."""
@@ -199,6 +205,8 @@ class PartitionedReplicator(Replicator):
     def receive(self, name: str, message: PartitionMessages | Report | RegionState) -> None:
         store = self._store
         if isinstance(message, PartitionMessages):
+            if message.comparison is not None:
+                self._comparer.receive(name, message.comparison)
             for number, item in message.messages:
                 streams = self._streams.get(number)
                 if streams is not None and name in streams.peers and store.owned.get(number) is streams.replica:
@@ -258,4 +266,4 @@ class PartitionedReplicator(Replicator):
                 sizes[name] += len(data)
         tag = PartitionMessages.__struct_config__.tag
         changes = [(name, encode((tag, items))) for name, parts in envelopes.items() for items in parts]
-        return changes + self.announce()
+        return changes + self._comparer.flush() + self.announce()

@@ -73,7 +73,7 @@ class SnapshotReader:
     def _chunks(self, reader: Database, collection: str, names: list[str]) -> Iterator[list[RawDocumentState]]:
         """A large document continues in the next chunk."""
         seen = self._seen.get(collection, {})
-        entries = self._entries(reader, collection, names)
+        entries = stored_entries(self._replica, reader, collection, names)
         entry = next(entries, None)
         chunk: list[RawDocumentState] = []
         size = 0
@@ -87,7 +87,7 @@ class SnapshotReader:
                 _, entry_id, data = entry
                 origin, sequence, _ = entry_id
                 if sequence > seen.get(origin, 0):
-                    data = data or self._large_entry(reader, collection, name, entry_id)
+                    data = data or large_entry(self._replica, reader, collection, name, entry_id)
                     chunk[-1].entries.append(Raw(data))
                     size += len(data)
                 else:
@@ -96,23 +96,25 @@ class SnapshotReader:
                 entry = next(entries, None)
         yield chunk
 
-    def _entries(self, reader: Database, collection: str, names: list[str]) -> Iterator[tuple[str, EntryId, bytes | None]]:
-        """The documents' entries in the order of `names`, without the data of large ones."""
-        after: tuple[str, str, int, int] = "", "", 0, 0
-        while names:
-            select = self._replica.sql(_select_page(len(names)))
-            rows = reader.query(select, collection, *names, *after, PAGE_ENTRIES)
-            for name, origin, sequence, item, data in rows:
-                yield name, (origin, sequence, item), data
-            if len(rows) < PAGE_ENTRIES:
-                return
-            after = rows[-1][:4]
-            names = names[names.index(after[0]) :]
 
-    def _large_entry(self, reader: Database, collection: str, name: str, entry_id: EntryId) -> bytes:
-        select = self._replica.sql(f"SELECT data {_ENTRIES} AND document = ? AND origin = ? AND sequence = ? AND item = ?")
-        data: bytes = reader.query(select, collection, name, *entry_id)[0][0]
-        return data
+def stored_entries(replica: Replica, reader: Database, collection: str, names: list[str]) -> Iterator[tuple[str, EntryId, bytes | None]]:
+    """The documents' entries in the order of `names`, without the data of large ones."""
+    after: tuple[str, str, int, int] = "", "", 0, 0
+    while names:
+        select = replica.sql(_select_page(len(names)))
+        rows = reader.query(select, collection, *names, *after, PAGE_ENTRIES)
+        for name, origin, sequence, item, data in rows:
+            yield name, (origin, sequence, item), data
+        if len(rows) < PAGE_ENTRIES:
+            return
+        after = rows[-1][:4]
+        names = names[names.index(after[0]) :]
+
+
+def large_entry(replica: Replica, reader: Database, collection: str, name: str, entry_id: EntryId) -> bytes:
+    select = replica.sql(f"SELECT data {_ENTRIES} AND document = ? AND origin = ? AND sequence = ? AND item = ?")
+    data: bytes = reader.query(select, collection, name, *entry_id)[0][0]
+    return data
 
 
 def _select_page(documents: int) -> str:

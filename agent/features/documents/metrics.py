@@ -65,6 +65,7 @@ _STATUS.gauge(
     by="peer_region",
 )
 _STATS.gauge("pilotfish_documents_conflicts", "Documents with unresolved conflicts", lambda stats: stats.conflicts)
+_STATS.gauge("pilotfish_documents_differing", "Documents that another replica is known to store differently", lambda stats: stats.differing)
 _NETWORK.counter(
     "pilotfish_documents_replication_bytes",
     "Replication traffic after compression and encryption",

@@ -194,6 +194,7 @@ FIRES: list[tuple[list[str], dict[str, str]]] = [
     (["PilotfishQdrantFailing"], {'pilotfish_documents_qdrant_failures_total{instance="a"}': "0+6x240"}),
     (["PilotfishFlowsDropped"], {'pilotfish_sidecar_flows_dropped_total{instance="a"}': "0+1x240"}),
     (["PilotfishWebhookDelayed"], {'pilotfish_webhook_delay_seconds{webhook="search",instance="a"}': "90x240"}),
+    (["PilotfishDocumentsDiffer"], {'pilotfish_documents_differing{instance="a"}': "1x240"}),
     (["PilotfishDocumentsConflicts"], {'pilotfish_documents_conflicts{instance="a"}': "1x240"}),
     (["PilotfishSqlShardUnavailable"], {'pilotfish_database_errors_total{reason="unavailable",instance="a"}': "0+1x240"}),
     (["PilotfishTransactionsHalfApplied"], {'pilotfish_database_partial_transactions{instance="a"}': "1x240"}),

@@ -42,7 +42,7 @@ FORMATS = [
     (SnapshotChunk(9, 4, []), [3, 9, 4, []]),
     (SnapshotEnd(9, 4, {}, 77), [4, 9, 4, {}, 77, {}]),
     (Heartbeat((9, 4), (8, 3), 7, []), [5, [9, 4], [8, 3], 7, []]),
-    (PartitionMessages([(31, Changes(9, 4, b""))]), [6, [[31, [2, 9, 4, b""]]]]),
+    (PartitionMessages([(31, Changes(9, 4, b""))]), [6, [[31, [2, 9, 4, b""]]], None]),
     (Report("a", OWNERS, []), [7, "a", OWNERS_SENT, []]),
     (RegionState(OWNERS, {}, {}), [8, OWNERS_SENT, {}, {}]),
 ]

@@ -323,6 +323,14 @@ groups:
     annotations:
       summary: Clients of {{ $labels.instance }} have seen document writes that no replica holds any more
       description: A database failover, a restore or the retirement of a replica has lost acknowledged writes. The sessions continue without them. The log event `documents_writes_lost` names the collections.
+  - alert: PilotfishDocumentsDiffer
+    expr: max(pilotfish_documents_differing) > 0
+    for: 5m
+    labels:
+      severity: ticket
+    annotations:
+      summary: '{{ $value }} documents differ between replicas'
+      description: Replicas that have applied the same changes store different contents. Rows were lost, damaged or restored outside Pilotfish. `pilotfish documents status` names the documents.
   - alert: PilotfishDocumentsConflicts
     expr: max(pilotfish_documents_conflicts) > 0
     for: 1h

@@ -1,0 +1,83 @@
+"""Repairs a document with ordinary changes, which reach every replica. All calls block.
+
+An entry that a peer lacks is replaced by a copy with a new ID and the old stamp, so later writes and deletions of the document still win.
+The entries of one change are copied together, since their IDs order its events and link an array's parts.
+"""
+
+from collections.abc import Iterator
+from functools import cache, partial
+from typing import Final
+from urllib.parse import unquote
+
+from msgspec.msgpack import encode
+
+from agent.core.clocks.hybrid import physical_ms
+from agent.core.crdt.editor import Editor
+from agent.core.crdt.entries import Entry
+from agent.core.stored_names import RequestPrefix
+from agent.documents import damage
+from agent.documents.erasure.ownership import is_content, owns
+from agent.documents.erasure.records import erasure_state
+from agent.documents.keys import DocumentKey, public
+from agent.documents.replica import Replica, Write
+from agent.documents.replication.comparison.checksums import checksum
+
+CHANGE_BYTES: Final = 1024 * 1024
+
+
+def repair(replica: Replica, key: DocumentKey, unshared: set[bytes], *, discards: bool) -> None:
+    """Send the entries with these checksums again, or discard them. A row that cannot be decoded can only be discarded."""
+    with damage.left_out(replica, key) as damaged:
+        stored = sorted(replica.document(key).entries.values(), key=lambda entry: entry.id)
+        if discards:
+            damage.delete(replica, key, damaged)
+    entries = [entry for entry in stored if checksum(encode(entry)) in unshared]
+    if not discards:
+        changes = {entry.id[:2] for entry in _not_erased(replica, key, entries)}
+        entries = _not_erased(replica, key, [entry for entry in stored if entry.id[:2] in changes])
+    for group in _groups(entries):
+        copies = [] if discards else group
+        request = f"{RequestPrefix.REISSUE}{replica.origin}.{replica.log_end}"
+        with damage.left_out(replica, key):
+            replica.write(key, Write(partial(_replace, group, copies), request=request, stamp=0, unlimited=True))
+
+
+def _groups(entries: list[Entry]) -> Iterator[list[Entry]]:
+    """Divide the entries by size, without splitting a change."""
+    group: list[Entry] = []
+    size = 0
+    for entry in entries:
+        if group and size + entry.size() > CHANGE_BYTES and entry.id[:2] != group[-1].id[:2]:
+            yield group
+            group = []
+            size = 0
+        group.append(entry)
+        size += entry.size()
+    if group:
+        yield group
+
+
+def _not_erased(replica: Replica, key: DocumentKey, entries: list[Entry]) -> list[Entry]:
+    """Leave out what an erasure should have removed, so that a repair cannot spread it."""
+    state_of = cache(partial(erasure_state, replica))
+    owners = [name for name in _names_in(key) if owns(replica, name, key)]
+
+    def is_erased(entry: Entry) -> bool:
+        states = [state_of(subject) for subject in (entry.subject, *owners) if subject]
+        written_at = physical_ms(entry.stamp) / 1000
+        return any(written_at < max(state.requested_at, state.done_at) for state in states)
+
+    return [entry for entry in entries if not (is_content(entry) and is_erased(entry))]
+
+
+def _names_in(key: DocumentKey) -> set[str]:
+    """The subjects that could own the document: each segment of its ID, and each prefix."""
+    segments = public(key.id).split("/")
+    prefixes = ("/".join(segments[:end]) for end in range(1, len(segments) + 1))
+    return {*segments, *map(unquote, segments), *prefixes}
+
+
+def _replace(entries: list[Entry], copies: list[Entry], editor: Editor) -> None:
+    editor.drop(entries)
+    for copy in copies:
+        editor.copy(copy)
