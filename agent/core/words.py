@@ -24,6 +24,8 @@ _UNSPACED: Final = (
 )
 _INDIC: Final = "\u0900-\u0963\u0966-\u0dff"
 """Their vowel signs are combining marks, which `\\w` does not match."""
+_ASCII_WORD: Final = re.compile("()([A-Za-z0-9]+)")
+"""A quicker `_word_pattern` for ASCII text, with the same groups."""
 _ACCENTS: Final = re.compile("[\u0300-\u036f]")
 _VOWEL_POINTS: Final = re.compile("[\u0591-\u05bd\u05c1\u05c2\u064b-\u065f\u0670]")
 """Hebrew and Arabic are written with or without them."""
@@ -94,10 +96,13 @@ def _word_pattern() -> re.Pattern[str]:
 
 def _split(text: str) -> tuple[list[str], list[str]]:
     """The words that count, and the stop words."""
-    text = _VOWEL_POINTS.sub("", unicodedata.normalize("NFKC", text))
+    if text.isascii():
+        matches = _ASCII_WORD.finditer(text)
+    else:
+        matches = _word_pattern().finditer(_VOWEL_POINTS.sub("", unicodedata.normalize("NFKC", text)))
     words: list[str] = []
     stop_words: list[str] = []
-    for match in _word_pattern().finditer(text):
+    for match in matches:
         if unspaced := match[1]:
             words += unspaced
             words += map("".join, pairwise(unspaced))
@@ -110,8 +115,11 @@ def _split(text: str) -> tuple[list[str], list[str]]:
 
 def _is_name(match: re.Match[str]) -> bool:
     """Whether the word has a capital in mid-sentence, as in "my friend Can" and "in the US"."""
+    word = match[0]
+    if len(word) == 1 or not word[0].isupper():
+        return False
     before = match.string[max(match.start() - 2, 0) : match.start()]
-    return len(match[0]) > 1 and match[0][0].isupper() and before[:1].islower() and before[1:] == " "
+    return before[:1].islower() and before[1:] == " "
 
 
 def _unaccented(word: str) -> str:

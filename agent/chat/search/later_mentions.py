@@ -5,7 +5,7 @@ alone, the first would make the model confidently wrong.
 """
 
 from collections import Counter
-from itertools import islice
+from itertools import compress, islice
 from typing import Final, NamedTuple
 
 from agent.chat.search import relevance
@@ -13,7 +13,7 @@ from agent.chat.search.context_model import ContextQuery, Passage
 from agent.chat.search.corpus import Corpus
 from agent.chat.search.fingerprints import fingerprint
 from agent.chat.search.postings import Hit
-from agent.chat.search.relevance import Array, numpy
+from agent.chat.search.relevance import Array, Occurrences, numpy
 from agent.core.words import Word, asks, names_in, plain_words, sentences_of
 
 STATEMENTS_MAX: Final = 4
@@ -61,31 +61,49 @@ def _are_later(corpus: Corpus, numbers: Array, statement: Statement) -> Array:
     return (times > time) | ((times == time) & (numbers > own.max(initial=-1)))
 
 
-def _mentions(corpus: Corpus, statement: Statement, in_prompt: list[int]) -> list[int]:
+def _rare_holders(corpus: Corpus) -> int:
+    return max(RARE_HOLDERS, len(corpus.messages) // 1000)
+
+
+def _with_likely_names(corpus: Corpus, found: list[Statement]) -> list[Statement]:
+    """Drops the common words, whose occurrences would be many."""
+    terms = [term for statement in found for term in statement.weights]
+    is_rare = corpus.holders(terms) <= _ESTIMATE_MARGIN * _rare_holders(corpus)
+    rare = set(compress(terms, is_rare.tolist()))
+    narrowed = []
+    for statement in found:
+        weights = {term: weight for term, weight in statement.weights.items() if weight == NAME_WEIGHT or term in rare}
+        narrowed.append(statement._replace(weights=weights))
+    return narrowed
+
+
+def _mentions(corpus: Corpus, statement: Statement, found: Occurrences, is_quotable: Array) -> list[int]:
     """A rare name counts most, and of its mentions the latest."""
-    count = len(corpus.messages)
-    rare_holders = max(RARE_HOLDERS, count // 1000)
-    estimates = zip(statement.weights.items(), corpus.holders(list(statement.weights)).tolist(), strict=True)
-    weights = {term: weight for (term, weight), holders in estimates if weight == NAME_WEIGHT or holders <= _ESTIMATE_MARGIN * rare_holders}
-    found = corpus.occurrences(list(weights))
+    weights = statement.weights
+    rare_holders = _rare_holders(corpus)
     holders = Counter(found.terms.tolist())
-    naming = [term for term in weights if holders[term] > 1 and (weights[term] == NAME_WEIGHT or holders[term] <= rare_holders)]
+    repeated = [term for term in weights if holders[term] > 1]
+    naming = [term for term in repeated if weights[term] == NAME_WEIGHT or holders[term] <= rare_holders]
     if not naming:
         return []
-    is_wanted = _are_later(corpus, found.texts, statement)
-    is_wanted[relevance.find(corpus.fingerprints[found.texts], in_prompt)] = False
+    is_wanted = _are_later(corpus, found.texts, statement) & is_quotable
     scores: dict[int, float] = {}
     for term in naming:
         numbers = found.texts[(found.terms == term) & is_wanted]
         latest_first = numbers[numpy.lexsort((numbers, corpus.messages["time"][numbers]))][::-1]
+        worth = weights[term] * relevance.rarity(holders[term], len(corpus.messages))
         for rank, number in enumerate(latest_first[:MENTIONS_PER_STATEMENT].tolist(), 1):
-            scores[number] = scores.get(number, 0.0) + weights[term] * relevance.rarity(holders[term], count) / rank
+            scores[number] = scores.get(number, 0.0) + worth / rank
     return sorted(scores, key=scores.__getitem__, reverse=True)[:MENTIONS_PER_STATEMENT]
 
 
-def find(corpus: Corpus, query: ContextQuery, found: list[Statement]) -> list[Hit]:
-    """Those of the best statement first."""
-    numbers = [number for statement in found for number in _mentions(corpus, statement, query.fingerprints)]
+def find(corpus: Corpus, query: ContextQuery, stated: list[Statement]) -> list[Hit]:
+    """Those of the best statement first. One lookup in the corpus serves all statements."""
+    stated = _with_likely_names(corpus, stated)
+    found = corpus.occurrences([term for statement in stated for term in statement.weights])
+    is_quotable = numpy.ones(len(found.texts), bool)
+    is_quotable[relevance.find(corpus.fingerprints[found.texts], query.fingerprints)] = False
+    numbers = [number for statement in stated for number in _mentions(corpus, statement, found, is_quotable)]
     return [corpus.hit(number, 0.0) for number in dict.fromkeys(numbers)]
 
 

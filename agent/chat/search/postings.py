@@ -70,9 +70,31 @@ def _page_key(kind: bytes, number: int) -> bytes:
 
 def build(key: DocumentKey, entries: list[Entry], *, is_full: bool) -> tuple[Segment, list[Term]]:
     """The segment and its rows for consecutive entries of one origin."""
+    messages, texts = _analyze(entries)
+    postings = _count(list(map(words.terms_of, texts)))
+    page_count = 1 << (len(postings) // PAGE_POSTINGS).bit_length()
+    if page_count < PAGES_MIN:
+        page_count = 1
+    pages = {DIRECTORY: messages.tobytes(), **_paginate(_WORDS, postings, page_count)}
+    prefixes = _count(list(map(_prefixes_of, texts)))
+    for page_key, data in _paginate(_PREFIXES, prefixes, page_count).items():
+        pages[page_key] = zlib.compress(data, 1)
+    segment = _segment(key, entries, messages, page_count, is_full=is_full)
+    return segment, [Term(segment.name, page_key, data) for page_key, data in pages.items()]
+
+
+def build_in_memory(key: DocumentKey, entries: list[Entry]) -> Searched:
+    """Like `build`, for a segment that only prompts search. It has one page of words, and no prefixes."""
+    messages, texts = _analyze(entries)
+    postings = _count(list(map(words.terms_of, texts)))
+    pages = {DIRECTORY: messages.tobytes(), _page_key(_WORDS, 0): postings.tobytes()}
+    return Searched(key, _segment(key, entries, messages, 1, is_full=False), pages)
+
+
+def _analyze(entries: list[Entry]) -> tuple[Array, list[list[words.Word]]]:
+    """The directory of the messages among these entries, and the words of each."""
     directory = []
-    word_terms = []
-    prefix_terms = []
+    texts = []
     for entry in entries:
         if entry.kind == Kind.LOG and entry.path == MESSAGES:
             message = merge_versions([entry])
@@ -80,21 +102,19 @@ def build(key: DocumentKey, entries: list[Entry], *, is_full: bool) -> tuple[Seg
             analysis = words.analyze(text)
             traits = sum(map(relevance.trait_bit, analysis.traits))
             directory.append((*entry.id[1:], len(analysis.words), len(text.encode()), fingerprint(text), traits, message.time))
-            word_terms.append(words.terms_of(analysis.words))
-            prefix_terms.append([term for word in analysis.words for term in word.prefixes])
-    postings = _count(word_terms)
-    page_count = 1 << (len(postings) // PAGE_POSTINGS).bit_length()
-    if page_count < PAGES_MIN:
-        page_count = 1
-    messages = numpy.array(directory, MESSAGE)
-    word_count = int(messages["words"].sum())
-    pages = {DIRECTORY: messages.tobytes(), **_paginate(_WORDS, postings, page_count)}
-    for page_key, data in _paginate(_PREFIXES, _count(prefix_terms), page_count).items():
-        pages[page_key] = zlib.compress(data, 1)
+            texts.append(analysis.words)
+    return numpy.array(directory, MESSAGE), texts
+
+
+def _prefixes_of(text: list[words.Word]) -> list[int]:
+    return [term for word in text for term in word.prefixes]
+
+
+def _segment(key: DocumentKey, entries: list[Entry], messages: Array, page_count: int, *, is_full: bool) -> Segment:
     first, last = entries[0].id, entries[-1].id
     name = name_hash(IndexName.MESSAGE_POSTINGS, words.VERSION, key.id, first, last, len(entries))
-    segment = Segment(name, first, last, len(entries), len(directory), word_count, page_count, is_full)
-    return segment, [Term(name, page_key, data) for page_key, data in pages.items()]
+    word_count = int(messages["words"].sum())
+    return Segment(name, first, last, len(entries), len(messages), word_count, page_count, is_full)
 
 
 def _count(terms_by_message: list[list[int]]) -> Array:

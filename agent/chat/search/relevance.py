@@ -134,6 +134,8 @@ def most_holders(spellings: list[tuple[int, ...]], holders: Callable[[Array], Ar
 
 def interleave(rankings: list[list[int]], weights: list[float]) -> dict[int, float]:
     """Scores that merge several rankings of the same texts, the best first. Each gets places in proportion to its weight."""
+    if len(rankings) == 1:
+        return {text: weights[0] / rank for rank, text in enumerate(rankings[0], 1)}
     scored = [(weight / rank, text) for texts, weight in zip(rankings, weights, strict=True) for rank, text in enumerate(texts, 1)]
     merged: dict[int, float] = {}
     for score, text in sorted(scored, key=itemgetter(0), reverse=True):

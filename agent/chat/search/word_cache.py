@@ -87,8 +87,7 @@ def _with_appended(corpus: "Corpus", appended: dict[DocumentKey, dict[str, Entry
     for key, messages in appended.items():
         in_order = sorted(messages.values(), key=lambda entry: entry.id)
         for _, entries in groupby(in_order, lambda entry: entry.id[0]):
-            segment, rows = postings.build(key, list(entries), is_full=False)
-            searched.append(postings.Searched(key, segment, postings.select(segment, rows, postings.Wanted(None, []))))
+            searched.append(postings.build_in_memory(key, list(entries)))
     return corpus.updated([], searched)
 
 

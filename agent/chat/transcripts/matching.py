@@ -5,7 +5,9 @@ Equal texts are found by their hash, and altered ones by the sentences that they
 
 from collections import Counter, defaultdict
 from collections.abc import Iterator
-from typing import Final, NamedTuple
+from typing import Final
+
+from msgspec import Struct
 
 from agent.chat.transcripts.messages import Identity, KeptMessage, SentMessage
 from agent.chat.transcripts.wording import DISTINCTIVE_LETTERS, Wording
@@ -25,7 +27,7 @@ ABANDONED_COST: Final = 0.001
 """Of equal chains, the one that ends latest counts."""
 
 
-class Match(NamedTuple):
+class Match(Struct, frozen=True, order=True):
     sent: int
     kept: int
     """Indexes into the transcript and the history."""
@@ -131,7 +133,7 @@ def weight(one: Match, history: list[KeptMessage]) -> float:
     return certainty * (REPLY_WEIGHT if history[one.kept].is_generated else 1.0)
 
 
-class _Chain(NamedTuple):
+class _Chain(Struct, frozen=True):
     weight: float
     last: Match | None
     before: "_Chain | None"
