@@ -3,13 +3,14 @@
 import asyncio
 from collections.abc import Callable
 from functools import partial
-from typing import TypeVar
+from typing import Final, TypeVar
 
 from agent.cells import names
 from agent.cells.config import CellsConfig
 from agent.cells.links import Links
 from agent.cells.spreading import Spreading
 from agent.core.replication.partitions import partition_of
+from agent.core.stored_names import InternalCollection
 from agent.documents.consistency.registers import LevelUnavailable
 from agent.documents.interface.jobs import Need, Phase, Replica
 from agent.documents.interface.owners import Operation, Q, R
@@ -20,6 +21,7 @@ from agent.documents.residency import CELL_UNAVAILABLE
 from agent.runtime.api.errors import NO, ApiError, bad
 
 T = TypeVar("T")
+_EARLIER_DATA: Final = "its database has documents from before it became a cell; give it an empty one, or remove `cells`"
 
 
 class Cell:
@@ -36,6 +38,7 @@ class Cell:
         self.links = links
         self.spreading = Spreading(requests)
         self.now = requests.loop.time
+        self._is_admitted = False
         self.configure(config)
 
     def configure(self, config: CellsConfig) -> None:
@@ -71,6 +74,19 @@ class Cell:
             partition = self.forwarder.home()
         return await self.forwarder.call(partition, operation, query, deadline)
 
+    def has_earlier_data(self) -> bool:
+        """Only the directory's cell may bring users along. Another's would have no homes, and moves and shared lore would replace them."""
+        if self._is_admitted or self.is_directory or not (self.is_home_region and self.service.has_joined):
+            return False
+        collections = {collection for clocks in self.service.state.received for collection in clocks}
+        is_empty = all(collection.startswith("_") for collection in collections)
+        self._is_admitted = is_empty or InternalCollection.CELLS in collections
+        return not self._is_admitted
+
+    def refuse_earlier_data(self) -> None:
+        if self.has_earlier_data():
+            raise ApiError(503, CELL_UNAVAILABLE, f"cell {self.name} cannot serve users: {_EARLIER_DATA}", NO)
+
     def obstacle(self) -> str:
         """Why this owner may not decide a home or take part in a move. Only one replica of a cell may, so that two cannot disagree."""
         service = self.service
@@ -78,6 +94,8 @@ class Cell:
             return f"only its backup region, {service.region}, responds"
         if not service.has_joined:
             return "its store is catching up"
+        if self.has_earlier_data():
+            return _EARLIER_DATA
         if not self.spreading.complete.is_set():
             return "its personas are not spread by user yet; see `pilotfish documents status`"
         for known in service.replicas:
@@ -92,6 +110,7 @@ class Cell:
     async def commit(self, partition: int, job: Callable[[Replica], T], needs: list[Need] | None = None) -> T:
         """Run a job that writes, in one transaction."""
         await self.service.wait_verified()
+        self.refuse_earlier_data()
         return await self.service.on_replica(partition, job, Phase.WRITE, needs or [], fresh=True)
 
     def collections(self, partition: int) -> list[str]:

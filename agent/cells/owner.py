@@ -9,9 +9,11 @@ from agent.cells.api import CellsApi
 from agent.cells.cell import Cell
 from agent.cells.config import CellsConfig
 from agent.cells.directory import records
-from agent.cells.directory.adoption import adopt_all
+from agent.cells.directory.adoption import adopt_all, mark_as_cell
 from agent.cells.directory.census import Census
 from agent.cells.directory.homes import Homes
+from agent.cells.moves.late_writes import LateWrites
+from agent.cells.moves.recent import RecentMoves
 from agent.cells.moves.recovery import Recovery
 from agent.cells.moves.removal import LogScrubber
 from agent.cells.moves.shared import SharedDocuments
@@ -43,13 +45,15 @@ class CellOwner:
         assert broadcasts.subscriptions is not None
         self._subscriptions = broadcasts.subscriptions
         homes = Homes(cell)
-        moves = MoveSource(cell, homes)
-        MoveTarget(cell)
+        recent = RecentMoves(cell)
+        moves = MoveSource(cell, homes, recent)
+        MoveTarget(cell, recent)
         shared = SharedDocuments(cell)
         census = Census(cell, lambda: len(moves.running))
         recovery = Recovery(cell, homes, moves.resume)
         router = self._router = Router(cell, homes, census, recovery)
-        gathering = Gathering(cell, homes, router)
+        LateWrites(cell, router)
+        gathering = Gathering(cell, homes, router, recent)
         self.api = CellsApi(cell, router, census)
         routes.handle_in_cell = RequestRouter(cell, routes, router, gathering, Listings(cell, routes, homes), shared).handle
         RoomRouter(cell, router, broadcasts)
@@ -60,6 +64,8 @@ class CellOwner:
         work = [cell.spreading.run(), moves.resume_all(), recovery.run(), LogScrubber(cell).run(), self._keep_report()]
         if cell.is_directory:
             work += [shared.run(), adopt_all(cell)]
+        else:
+            work.append(mark_as_cell(cell))
         self._tasks = list(map(asyncio.create_task, work))
 
     def configure(self, config: CellsConfig) -> None:

@@ -38,6 +38,21 @@ async def adopt_all(cell: Cell) -> None:
                 adopted.add(partition)
 
 
+async def mark_as_cell(cell: Cell) -> None:
+    """Any other cell has nothing to adopt. It stores that at once, so that a restart does not take its documents for earlier ones."""
+    service = cell.service
+    await service.wait_for(lambda: service.has_joined, None)
+    while cell.is_home_region and not service.state.has_received(records.COLLECTION):
+        if service.serves(0):
+            with suppress(ApiError, NotOwnerError):
+                await _mark_adopted(cell, 0)
+        await next_tick(INTERVAL_S)
+
+
+async def _mark_adopted(cell: Cell, partition: int) -> None:
+    await cell.commit(partition, partial(records.set_summary, partition=partition, field="is_adopted", value=True))
+
+
 async def _adopt_partition(cell: Cell, partition: int) -> None:
     if (await records.load_summary(cell.service, partition)).is_adopted:
         return
@@ -51,7 +66,7 @@ async def _adopt_partition(cell: Cell, partition: int) -> None:
             await _adopt(cell, partition, [DocumentKey(collection, one) for one in found])
             after = found[-1]
             await asyncio.sleep(PAUSE_S)
-    await cell.commit(partition, partial(records.set_summary, partition=partition, field="is_adopted", value=True))
+    await _mark_adopted(cell, partition)
 
 
 async def _adopt(cell: Cell, partition: int, keys: list[DocumentKey]) -> None:

@@ -160,6 +160,7 @@ class Census:
         service = self._cell.service
         is_failing = bool(service.state.down) or not service.health.works  # the summaries may come from memory
         problem = _STORAGE_FAILS if is_failing else self._cell.obstacle()
+        is_failing |= self._cell.has_earlier_data()
         return Count(sum(summary.residents for summary in summaries), self._moving(), problem, is_failing)
 
     async def _list_here(self, cursor: Cursor, peer: str) -> RecordPage:

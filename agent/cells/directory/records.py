@@ -61,6 +61,8 @@ class Record(Struct, frozen=True, array_like=True, order=True):
     attempt: int = 0
     received: int = 0
     """At its target: the source's latest attempt, and that attempt's latest shipment."""
+    late_writer: str = ""
+    """At a restored source: the ID of its store, whose writes came too late for the move."""
 
 
 class Summary(Struct, frozen=True):

@@ -1,7 +1,8 @@
 """Makes a cell agree with the others about homes after a restore or a failover has undone some of its records.
 
 Either gives the store a new ID. Each partition then reads the other cells' records once, and until it is done, each request asks about
-its own name. A name that had left is handed over again, which removes the restored copy. One that had arrived is served with what remains.
+its own name. A name that had left is handed over again, which delivers its `late_writes` and removes the restored copy.
+One that had arrived is served with what remains.
 """
 
 import asyncio
@@ -87,6 +88,7 @@ class Recovery:
     async def _compare_partition(self, partition: int) -> None:
         cell = self._cell
         store = self._service.state.id
+        cell.refuse_earlier_data()
         for other in filter(cell.is_connected, await self._unread_cells(partition)):
             await self._compare_with(other, partition)
             self._unread[store, partition].discard(other)
@@ -115,7 +117,7 @@ class Recovery:
         if home.epoch and home.cell == cell.name:
             await self.reclaim(name, home, LOOKUP_S)
         elif home.epoch and await self._was_here(name, record):
-            left = Record(home, stage=Stage.LEFT, target=home.cell)
+            left = Record(home, stage=Stage.LEFT, target=home.cell, late_writer=self._service.state.id)
             is_member = home.cell in cell.config.members  # otherwise the name has moved on, and its present cell reports that
             if is_member and await cell.commit(partition_of(name), partial(self._store_if_newer, name, left)):
                 self._service.log.warning("cell_departure_repeated", user=name, cell=home.cell)

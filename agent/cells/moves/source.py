@@ -21,6 +21,8 @@ from agent.cells.directory.homes import Homes
 from agent.cells.directory.records import OUTGOING, Home, Record, Stage
 from agent.cells.moves import scene_keys, target
 from agent.cells.moves.copy import Copy, Progress
+from agent.cells.moves.late_writes import send_late_writes
+from agent.cells.moves.recent import RecentMoves
 from agent.cells.moves.removal import remove_documents
 from agent.cells.moves.target import SYNC_S, Attempt
 from agent.cells.responses import UserMove
@@ -60,11 +62,12 @@ def _check_unchanged(name: str, record: Record, replica: Replica) -> None:
 
 
 class MoveSource:
-    def __init__(self, cell: Cell, homes: Homes) -> None:
+    def __init__(self, cell: Cell, homes: Homes, recent: RecentMoves) -> None:
         self.running: dict[str, tuple[asyncio.Task[None], Progress]] = {}
         self._cell = cell
         self._service = cell.service
         self._homes = homes
+        self._departures = recent.departures
         self._copies = asyncio.Semaphore(COPIES_MAX)
         self._searched: set[int] = set()
         """The partitions whose unfinished moves are running."""
@@ -201,9 +204,12 @@ class MoveSource:
         except ApiError:
             await self._change(name, record, replace(record, stage=Stage.COPYING))
             raise
-        await self._change(name, record, replace(record, home=Home(record.home.epoch + 1, record.target), stage=Stage.LEFT))
+        self._departures.note(name)
+        home = Home(record.home.epoch + 1, record.target)
+        await self._change(name, record, replace(record, home=home, stage=Stage.LEFT))
 
     async def _hand_over(self, name: str, record: Record, progress: Progress) -> None:
+        self._departures.note(name)  # this owner may have taken the move over
         await self._sync(name)  # a backup region that takes over must know that the name has left
         record, copy = await self._new_attempt(name, record, progress)
         if not await copy.tell(target.ACTIVATE):
@@ -213,6 +219,8 @@ class MoveSource:
             return
         progress.problem = ""
         await self._homes.announce(name, record.home)
+        if record.late_writer:
+            await send_late_writes(self._cell, name, record)
         await remove_documents(self._cell, await self._cell.documents_of(name), partial(_check_unchanged, name, record))
         await self._cell.commit(partition_of(name), partial(scrub_log, subject=name))  # for the memories that were forgotten earlier
         await self._change(name, record, Record(record.home))

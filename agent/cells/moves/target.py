@@ -14,6 +14,7 @@ from agent.cells.directory import records
 from agent.cells.directory.records import OUTGOING, Home, Record, Stage
 from agent.cells.moves import parcels, scene_keys
 from agent.cells.moves.parcels import Parcel
+from agent.cells.moves.recent import RecentMoves
 from agent.cells.moves.removal import in_steps, needs_of, remove_documents
 from agent.core.clocks.hybrid import physical_ms
 from agent.core.crdt.editor import EditError
@@ -84,8 +85,9 @@ def _touch(keys: list[DocumentKey], replica: Replica) -> None:
 
 
 class MoveTarget:
-    def __init__(self, cell: Cell) -> None:
+    def __init__(self, cell: Cell, recent: RecentMoves) -> None:
         self._cell = cell
+        self._arrivals = recent.arrivals
         cell.forwarder.handle(RESET, self._reset)
         cell.forwarder.handle(INSTALL, self._install)
         cell.forwarder.handle(SYNC, self._sync)
@@ -161,6 +163,7 @@ class MoveTarget:
     async def _activate(self, attempt: Attempt, peer: str) -> bool:
         cell = self._cell
         cell.require_authority()
+        self._arrivals.note(attempt.name)
         if not await cell.commit(attempt.partition, partial(self._take_over, attempt)):
             return False
         # Listings and webhooks have skipped the documents so far.

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from agent.cells.cell import Cell
 from agent.cells.directory.homes import Homes
 from agent.cells.directory.records import Home
+from agent.cells.moves.recent import RecentMoves
 from agent.cells.names import name_in, name_of
 from agent.cells.routing.router import Routed, Router, Use
 from agent.cells.routing.spans import CHECK_ERASURE, EXPORT, SPANS, Span
@@ -40,12 +41,15 @@ class _Gather(Struct, frozen=True, array_like=True):
     names: set[str]
     """The response has their homes, besides those of its items."""
     timeout_s: float
+    departures_s: float
+    """The response lists the departures of this many seconds. 0 if only the moves of `names` matter."""
 
 
 class _Gathered(Struct, frozen=True, array_like=True):
     parts: list[Raw]
     homes: dict[str, Home]
     is_behind: bool
+    departures: set[tuple[str, Home]]
 
 
 _GATHER: Final = Operation("cells.gather", _Gather, _Gathered)
@@ -61,8 +65,13 @@ def _newest_homes(by_cell: _ByCell, homes: dict[str, Home]) -> dict[str, Home]:
     return newest
 
 
+def _departures(by_cell: _ByCell) -> set[tuple[str, Home]]:
+    return {one for gathered in by_cell.values() if isinstance(gathered, _Gathered) for one in gathered.departures}
+
+
 class Gathering:
-    def __init__(self, cell: Cell, homes: Homes, router: Router) -> None:
+    def __init__(self, cell: Cell, homes: Homes, router: Router, recent: RecentMoves) -> None:
+        self._recent = recent
         self._cell = cell
         self._homes = homes
         self._router = router
@@ -72,16 +81,10 @@ class Gathering:
         """One result from each owner. A user token names its group chats, so its requests involve only their cells and the user's."""
         user = name_in(getattr(query, "user", ""))
         exported = name_in(query.subject) if operation.name == EXPORT else ""
-        named = {user, exported, *(name_of(DocumentKey(PERSONAS, one)) for one in getattr(query, "group_chats", ()))} - {""}
-        homes = await self._locate(named, user, deadline)
-        everywhere = self._cell.config.members if getattr(query, "scope", None) is None else {}
-        by_cell: _ByCell = {}
-        while missing := {*everywhere, *(homes[name].cell for name in named & homes.keys())} - by_cell.keys():
-            by_cell |= await self._ask(missing, operation, query, named, deadline)
-            newest = _newest_homes(by_cell, homes)
-            if any(newest[name].epoch > homes[name].epoch for name in named & homes.keys()):
-                by_cell.clear()  # the target may have answered before the copy, and the source after the removal
-            homes = newest
+        group_chats = {name_of(DocumentKey(PERSONAS, one)) for one in getattr(query, "group_chats", ())}
+        named = {user, exported, *group_chats} - {""}
+        located = await self._locate(named, user, deadline)
+        by_cell, homes = await self._ask_despite_moves(operation, query, named, located, deadline)
         needed: Iterable[str] = by_cell
         if user or SPANS[operation.name].may_be_partial:
             needed = [homes[user].cell] if user in homes else []
@@ -123,24 +126,51 @@ class Gathering:
                 homes[name] = answer.home
         return homes
 
-    async def _ask(self, cells: set[str], operation: Operation[Any, Any], query: Any, named: set[str], deadline: float) -> _ByCell:
+    async def _ask_despite_moves(
+        self, operation: Operation[Any, Any], query: Any, named: set[str], homes: dict[str, Home], deadline: float
+    ) -> tuple[_ByCell, dict[str, Home]]:
+        """The cells' answers, and the homes that go with them. A move's target may have answered before the copy, so it is asked again."""
+        cells = set(self._cell.config.members if getattr(query, "scope", None) is None else ())
+        has_any_name = cells and SPANS[operation.name].has_items
+        departures_s = deadline - self._cell.now() if has_any_name else 0.0
+        by_cell: _ByCell = {}
+        followed: set[tuple[str, Home]] = set()
+        while True:
+            located = named & homes.keys()
+            missing = cells.union(homes[name].cell for name in located) - by_cell.keys()
+            if not missing:
+                return by_cell, homes
+            by_cell |= await self._ask(missing, operation, query, named, deadline, departures_s)
+            newest = _newest_homes(by_cell, homes)
+            departures = _departures(by_cell) - followed
+            followed |= departures
+            for _, home in departures:
+                if isinstance(by_cell.get(home.cell), _Gathered):
+                    del by_cell[home.cell]
+            if any(newest[name].epoch > homes[name].epoch for name in located):
+                by_cell.clear()
+            homes = newest
+
+    async def _ask(
+        self, cells: set[str], operation: Operation[Any, Any], query: Any, named: set[str], deadline: float, departures_s: float = 0.0
+    ) -> _ByCell:
+        request = _Gather(operation.name, encode(query), named, deadline - self._cell.now(), departures_s)
+        answers = await asyncio.gather(*(self._ask_one(name, request) for name in cells))
+        return dict(zip(cells, answers, strict=True))
+
+    async def _ask_one(self, name: str, request: _Gather) -> _Gathered | ApiError:
         """Another cell gets half of the remaining time, which leaves some to go on without it."""
-        now = self._cell.now()
-
-        async def ask(name: str) -> _Gathered | ApiError:
-            until = deadline if name == self._cell.name else (now + deadline) / 2
-            try:
-                return await self._cell.call_nearest(name, None, _GATHER, _Gather(operation.name, encode(query), named, until - now), until)
-            except ApiError as error:
-                if name == self._cell.name or error.status < 500:
-                    raise
-                return (
-                    error
-                    if error.code == CELL_UNAVAILABLE
-                    else ApiError(503, CELL_UNAVAILABLE, f"cell {name}: {error.detail}", error.applied)
-                )
-
-        return dict(zip(cells, await asyncio.gather(*map(ask, cells)), strict=True))
+        cell = self._cell
+        if name != cell.name:
+            request = replace(request, timeout_s=request.timeout_s / 2)
+        try:
+            return await cell.call_nearest(name, None, _GATHER, request, cell.now() + request.timeout_s)
+        except ApiError as error:
+            if name == cell.name or error.status < 500:
+                raise
+            if error.code == CELL_UNAVAILABLE:
+                return error
+            return ApiError(503, CELL_UNAVAILABLE, f"cell {name}: {error.detail}", error.applied)
 
     def _parts(self, operation: Operation[Any, Any], cell: str, gathered: _Gathered | ApiError, homes: dict[str, Home]) -> list[Any]:
         if isinstance(gathered, ApiError) or gathered.is_behind:
@@ -182,8 +212,10 @@ class Gathering:
 
     async def _gather_here(self, request: _Gather, peer: str) -> _Gathered:
         cell = self._cell
-        deadline = cell.now() + request.timeout_s
+        began = cell.now()
+        deadline = began + request.timeout_s
         await cell.service.wait_joined(deadline)
+        cell.refuse_earlier_data()
         is_behind = request.operation == EXPORT and not await self._catch_up(request.timeout_s / 4)
         operation, _ = cell.forwarder.handler_of(request.operation)
         share_of = partial(_for_partitions, operation.decode_query(request.query))
@@ -196,7 +228,16 @@ class Gathering:
 
         for part in parts:
             SPANS.get(request.operation, Span()).select(part, note)
-        return _Gathered([Raw(encode(part)) for part in parts], await self._homes.known(named - {""}, deadline), is_behind)
+        homes = await self._homes.known(named - {""}, deadline)
+        departures = {}
+        if request.departures_s:
+            moved = await self._recent.in_cell(request.departures_s, cell.now() - began, deadline)
+            for name in moved.arrived - request.names:  # the scan may have met a part of its copy, so the source's counts
+                homes.pop(name, None)
+            departed = await self._homes.known(moved.departed, deadline)
+            departures = {name: home for name, home in departed.items() if home.cell != cell.name}
+        encoded = [Raw(encode(part)) for part in parts]
+        return _Gathered(encoded, homes | departures, is_behind, set(departures.items()))
 
     async def _catch_up(self, timeout_s: float) -> bool:
         """Whether this replica has what the cell's others have written so far."""

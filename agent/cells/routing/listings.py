@@ -120,6 +120,7 @@ class Listings:
     async def _list_here(self, request: ForwardedRequest, peer: str) -> bytes:
         """Leaves out the names that are not at home. A move would otherwise look like a deletion."""
         page = _decode_page((await self._routes.run_request(request)).body)
+        self._cell.refuse_earlier_data()
         named = [name_of(DocumentKey(request.name.decode(), _decode_listed(one).id)) for one in page.documents]
         homes = await self._homes.known(set(named) - {""}, self._cell.now() + request.timeout_s)
         away = {name for name, home in homes.items() if home.cell != self._cell.name}

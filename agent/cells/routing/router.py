@@ -109,6 +109,7 @@ class Router:
         began = self._cell.now()
         if not self._service.has_joined:
             await self._service.wait_joined(began + request.timeout_s)
+        self._cell.refuse_earlier_data()
         if request.use != Use.AT_HOME:
             await self._recovery.check(request.name, request.timeout_s)
         home = request.home

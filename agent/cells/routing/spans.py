@@ -71,6 +71,10 @@ class Span(NamedTuple):
     may_be_partial: bool = False
     """Whether the request goes on without a cell that is down. One about a user always does, unless that cell is the user's."""
 
+    @property
+    def has_items(self) -> bool:
+        return self.select is not _unchanged
+
 
 ERASE: Final = "erase"
 CHECK_ERASURE: Final = "erasure"

@@ -52,6 +52,28 @@ def test_existing_cluster_becomes_the_first_cell(tmp_path):
         assert {tuple(texts(eu, f"{user}/1")) for user in users} == {("old words", "eu-2", "eu")}
 
 
+def test_further_cell_with_earlier_data_is_refused_and_keeps_it(tmp_path):
+    members = {"eu": {"capacity": 1}}
+    with PostgresServer() as server, Cells(tmp_path, "eu", "us", postgres={"us": server.url()}, linked=["eu"], members=members) as cells:
+        eu = cells.client("eu")
+        eu.persona("mira").add_message("ann/1", "ann", "of the first cluster")
+        cells.client("us").persona("mira").add_message("ann/1", "ann", "of the second cluster")
+
+        cells.linked = ["eu", "us"]
+        cells.reload("eu")
+        cells.restart("us")
+        wait_until(lambda: "give it an empty one" in str(cells.statuses("eu")), "the status to give the reason", interval_s=0.2)
+        refused = cells.request("us", "PUT", "documents/notes/bob", {"a": 1})
+        assert (refused.status_code, refused.json()["error"]) == (503, "cell_unavailable")
+        assert eu.place_user("newcomer") == "eu"
+        assert not cells.request("eu", "POST", "users/ann/move", {"cell": "us"}, wait="2s").json()["complete"]
+        assert texts(eu, "ann/1") == ["of the first cluster"]
+
+        cells.linked = ["eu"]
+        cells.restart("us")
+        assert texts(cells.client("us"), "ann/1") == ["of the second cluster"]
+
+
 @pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGSTOP])
 def test_failed_directory_affects_only_its_own_users(tmp_path, fault):
     with Cells(tmp_path, "eu", "us", "ap") as cells:

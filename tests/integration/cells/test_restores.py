@@ -5,6 +5,7 @@ import shutil
 import pytest
 
 from agent.documents.storage import sqlite
+from pilotfish import Update
 from tests.harness.documents.cells import Cells
 from tests.harness.wait import wait_until
 from tests.integration.cells.conftest import texts
@@ -17,13 +18,17 @@ def back_up(cells, *names):
         sqlite.backup(cells.directory / name, cells.directory / f"{name}.backup")
 
 
-def restore(cells, *names):
+def restart_from_backups(cells, *names):
     for name in names:
         cells.agents[name].stop()
         shutil.rmtree(cells.directory / name)
         sqlite.restore(cells.directory / f"{name}.backup", cells.directory / name)
     for name in names:
         cells.start(name)
+
+
+def restore(cells, *names):
+    restart_from_backups(cells, *names)
     cells.wait_connected()
 
 
@@ -58,6 +63,40 @@ def test_restored_source_gives_its_former_users_up(tmp_path, linked):
         assert texts(us, "resident/1") == ["staying"]
         cells.move("idle", "eu")
         assert texts(us, "idle/1") == ["before the move"]
+
+
+def test_writes_to_a_restored_source_that_is_cut_off_reach_the_present_cell(tmp_path):
+    with Cells(tmp_path, "eu", "us") as cells:
+        eu, us = cells.client("eu"), cells.client("us")
+        say(eu, "ann", "before the move")
+        say(eu, "erased", "hello")
+        eu.persona("mira").add_message("ann/1", "ann", "deleted after the move", id="deleted")
+        eu.documents.document("notes", "ann").update(Update().increment("gold", 1))
+        back_up(cells, "eu")
+        cells.move("ann", "us")
+        cells.move("erased", "us")
+        say(us, "ann", "after the move")
+        us.persona("mira").delete_message("ann/1", "deleted")
+        us.documents.document("notes", "ann").update(Update().increment("gold", 10))
+
+        cells.cut()
+        restart_from_backups(cells, "eu")
+        eu = cells.client("eu")
+        say(eu, "ann", "while cut off")
+        say(eu, "erased", "a secret")
+        eu.persona("mira").add_message("ann/2", "ann", "a new chat while cut off")
+        eu.persona("mira").remember("a fact while cut off", user="ann")
+        eu.documents.document("notes", "ann").update(Update().increment("gold", 100))
+        us.documents.erase("erased", wait_s=0)
+        cells.heal()
+
+        wait_until(lambda: cells.holders("while cut off") == {"us"}, "the writes to reach the present cell", interval_s=0.2)
+        assert texts(eu, "ann/1") == ["before the move", "after the move", "while cut off"]
+        assert texts(eu, "ann/2") == ["a new chat while cut off"]
+        assert [one.content for one in eu.persona("mira").recall(user="ann")] == ["a fact while cut off"]
+        assert eu.documents.document("notes", "ann").get().value == {"gold": 111}
+        assert us.documents.erasure("erased", wait_s=60).complete
+        assert cells.holders("a secret") == set()
 
 
 def test_restored_target_serves_the_users_that_it_has_lost(tmp_path):

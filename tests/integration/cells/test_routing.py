@@ -226,7 +226,7 @@ def test_status_counts_each_cells_users(cells, user):
     assert cells.command("place", user, "--region", "us").stdout == cells.command("find", user).stdout == "us\n"
     status = cells.command("status", name="eu-client")
     assert status.returncode == 0
-    assert status.stdout.splitlines()[2].split() == ["us", "us", str(before + 1), f"{999_999 - before:,}", "0", "ok"]
+    assert status.stdout.splitlines()[2].split() == ["us", "us", str(before + 1), f"{99_999 - before:,}", "0", "ok"]
     wait_until(lambda: cells.agents["eu"].metric("pilotfish_cell_users", cell="us") == before + 1, "the metric", interval_s=0.2)
 
 
