@@ -52,7 +52,8 @@ class ChatOwner:
             indexer = EmbeddingIndexer(service, scanner, embedder, searches.vectors)
             store.status.contributors.append(indexer.add_status)
             self._tasks.append(asyncio.create_task(indexer.run()))
-        recall = Recall(requests, scanner, self._start_qdrant(requests) if config.qdrant else None, searches.meaning_of)
+        qdrant = self._start_qdrant(requests) if config.qdrant else None
+        recall = Recall(requests, scanner, qdrant, searches.meaning_of)
         self._replies = Replies(service, broadcasts)
         TokenSource(store.forwarder, self._replies)
         token_batches.serve_batches(store.forwarder, self._replies)

@@ -3,6 +3,7 @@
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from hashlib import blake2b
 from typing import Final, Generic, TypeVar
 
@@ -84,6 +85,23 @@ def document_id(name: str, group: str) -> str:
     return f"{name}/@{group}"
 
 
+def _inspect(load: Load, replica: Replica, key: DocumentKey) -> tuple[Loaded, bool]:
+    """The scene, and whether its pointer has yet to be settled."""
+    pointer = load.pointer
+    document = replica.document(key)
+    is_unsettled = pointer is not None and records.is_unsettled(document, pointer)
+    is_old = pointer is not None and is_unsettled and records.draft_age_s(document, pointer.draft, time.time()) > RENEW_AFTER_S
+    earlier = records.earlier_outcome(replica, key, load.request)
+    return Loaded(records.head_of(document), earlier, is_old and not load.is_renewed, replica.store.id), is_unsettled
+
+
+def _settle(load: Load, replica: Replica, key: DocumentKey) -> Loaded:
+    assert load.pointer is not None
+    records.settle(replica, key, load.pointer)
+    loaded, _ = _inspect(load, replica, key)
+    return loaded
+
+
 class SceneDocuments:
     """One request's access to one scene. Each call sees what the earlier ones saw or wrote."""
 
@@ -160,24 +178,13 @@ class SceneStorage:
         raise EditError("moving", "the scene is moving to another cell")
 
     async def _load(self, query: Query[Load], peer: str) -> tuple[Loaded, str]:
-        load, pointer = query.argument, query.argument.pointer
-
-        def inspect(replica: Replica, key: DocumentKey) -> tuple[Loaded, bool]:
-            document = replica.document(key)
-            is_unsettled = pointer is not None and records.is_unsettled(document, pointer)
-            is_old = pointer is not None and is_unsettled and records.draft_age_s(document, pointer.draft, time.time()) > RENEW_AFTER_S
-            earlier = records.earlier_outcome(replica, key, load.request)
-            return Loaded(records.head_of(document), earlier, is_old and not load.is_renewed, replica.store.id), is_unsettled
-
-        def settle(replica: Replica, key: DocumentKey) -> Loaded:
-            assert pointer is not None
-            records.settle(replica, key, pointer)
-            return inspect(replica, key)[0]
-
-        if pointer is None:
+        load = query.argument
+        if load.pointer is None:
             await self._wait_until_current(load.region, self._requests.loop.time() + query.timeout_s)
-        (loaded, is_unsettled), version = await self._run(query, inspect, Phase.READ, load.request)
-        return await self._run(query, settle, Phase.WRITE, load.request) if is_unsettled and not loaded.needs_renewal else (loaded, version)
+        (loaded, is_unsettled), version = await self._run(query, partial(_inspect, load), Phase.READ, load.request)
+        if is_unsettled and not loaded.needs_renewal:
+            return await self._run(query, partial(_settle, load), Phase.WRITE, load.request)
+        return loaded, version
 
     async def _wait_until_current(self, region: str, deadline: float) -> None:
         """Without a pointer, a scene's last change is at least as old as a pointer's lifetime, so replicas in sync since then have it.

@@ -79,7 +79,8 @@ class MoveSource:
         try:
             while True:
                 await next_tick(RESUME_INTERVAL_S)
-                owned = set(self._service.state.owned if self._cell.is_home_region and self._service.has_joined else ())
+                may_move = self._cell.is_home_region and self._service.has_joined
+                owned = set(self._service.state.owned if may_move else ())
                 self._searched &= owned
                 if gained := sorted(owned - self._searched):
                     with suppress(ApiError, NotOwnerError):  # the service logs storage failures

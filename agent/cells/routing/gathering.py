@@ -205,7 +205,8 @@ class Gathering:
                 continue
             is_done = all(part.is_done and not part.pending for part in parts)
             is_removing = any(part.is_removing for part in parts)
-            merged.append(ErasurePart(is_known=True, is_done=True, pending=[] if is_done else [label], is_removing=is_removing))
+            pending = [] if is_done else [label]
+            merged.append(ErasurePart(is_known=True, is_done=True, pending=pending, is_removing=is_removing))
         return merged
 
     # -- in each cell
@@ -243,7 +244,8 @@ class Gathering:
         """Whether this replica has what the cell's others have written so far."""
         cell = self._cell
         since = cell.service.now()
-        return await cell.service.wait_for(lambda: not cell.requests.status.unsynced_in_any(since), cell.now() + timeout_s)
+        status = cell.requests.status
+        return await cell.service.wait_for(lambda: not status.unsynced_in_any(since), cell.now() + timeout_s)
 
 
 def _for_partitions(query: Any, partitions: list[int]) -> Any:

@@ -103,6 +103,27 @@ def _remove_evicted(editor: Editor, shared_id: str | None) -> None:
     memory_model.remove(editor, *names)
 
 
+def _weakest(ranking: Ranking, shared: list[Memory], limit: int, reader: Reader) -> list[tuple[Rank, str | None]]:
+    """The memories beyond the limit, with the ID of each shared one. The newest few are spared."""
+    excess = min(ranking.count(reader) + len(shared) - limit, EVICTIONS_PER_WRITE)
+    if excess <= 0:
+        return []
+    spared = min(max(limit // 10, 1), SPARED_MAX)
+    times = [*ranking.newest_times(reader, spared), *(memory.time for memory in shared)]
+    before = sorted(times)[-spared]
+    lowest = ranking.select(reader, excess, lowest=True, before=before)
+    ranks: list[tuple[Rank, str | None]] = [(rank, None) for rank in lowest]
+    for memory in shared:
+        if memory.time < before:
+            ranks.append((Rank(ranking.score(memory), memory.time, shared_key(ranking.persona).id), memory.id))
+    return sorted(ranks, key=lambda item: item[0])[:excess]
+
+
+def _evict(evicted: list[tuple[DocumentKey, str | None]], replica: Replica) -> Change:
+    changes = [replica.write(key, Write(partial(_remove_evicted, shared_id=shared_id))) for key, shared_id in evicted]
+    return changes[-1]
+
+
 class Memories:
     def __init__(self, requests: ChatRequests, scanner: Scanner) -> None:
         self._service = requests.service
@@ -170,7 +191,7 @@ class Memories:
     async def _find(self, persona: str, memory_id: str, partitions: Iterable[int] | None, deadline: float) -> list[Place]:
         if self._layout.is_spread:
             await self._layout.settle(persona, [own_key(persona, memory_id).id], deadline)
-        parts = await self._layout.gather(persona, partitions, FIND, lambda share: Search(persona, memory_id, share), deadline)
+        parts = await self._layout.gather(persona, partitions, FIND, partial(Search, persona, memory_id), deadline)
         return [place for part in parts for place in part]
 
     # -- this agent's partitions
@@ -260,33 +281,14 @@ class Memories:
         """Drop the user's weakest memories beyond the limit, in the partition of the one just written."""
         limit = self._config.memories_max
         shared_document = shared_key(ranking.persona)
-        spared = min(max(limit // 10, 1), SPARED_MAX)
         shared: list[Memory] = []
         if not ids.is_spread(written.id):
             found = await self._service.inspect(shared_document, partial(memory_model.read, shared_document))
             shared = [stored.memory for stored in found.value if ranking.covers(stored.memory)]
 
-        def weakest(reader: Reader) -> list[tuple[Rank, str | None]]:
-            """With the ID of each shared memory."""
-            excess = min(ranking.count(reader) + len(shared) - limit, EVICTIONS_PER_WRITE)
-            if excess <= 0:
-                return []
-            times = [*ranking.newest_times(reader, spared), *(memory.time for memory in shared)]
-            before = sorted(times)[-spared]
-            lowest = ranking.select(reader, excess, lowest=True, before=before)
-            ranks: list[tuple[Rank, str | None]] = [(rank, None) for rank in lowest]
-            for memory in shared:
-                if memory.time < before:
-                    ranks.append((Rank(ranking.score(memory), memory.time, shared_document.id), memory.id))
-            return sorted(ranks, key=lambda item: item[0])[:excess]
-
-        (weak,) = await self._scanner.run([partition_of(written.id)], weakest)
+        (weak,) = await self._scanner.run([partition_of(written.id)], partial(_weakest, ranking, shared, limit))
         evicted = [(DocumentKey(COLLECTION, rank.document), shared_id) for rank, shared_id in weak]
         if not evicted:
             return None
 
-        def evict(replica: Replica) -> Change:
-            changes = [replica.write(key, Write(partial(_remove_evicted, shared_id=shared_id))) for key, shared_id in evicted]
-            return changes[-1]
-
-        return await self._service.transact(written, evict, [Need(key) for key, _ in evicted])
+        return await self._service.transact(written, partial(_evict, evicted), [Need(key) for key, _ in evicted])

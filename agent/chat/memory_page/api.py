@@ -70,7 +70,9 @@ class _Found(Struct):
 def _listed(chat: _Chat) -> model.ListedChat:
     time = (chat.last_message or {}).get("time")
     title = chat.title or chat.id.rpartition("/")[2]
-    return model.ListedChat(chat.id, stories.story_of(chat.id), title, chat.message_count, time if isinstance(time, float | int) else 0.0)
+    if not isinstance(time, float | int):
+        time = 0.0
+    return model.ListedChat(chat.id, stories.story_of(chat.id), title, chat.message_count, time)
 
 
 async def _chats(calls: PersonaCalls, prefix: str) -> AsyncIterator[_Chat]:

@@ -148,7 +148,9 @@ class ContextApi:
         reader = PassageReader(self._search)
         found = await reader.fill(candidates, query.bytes)
         if statements := later_mentions.statements(found, topics[0].words):
-            mentioning = corpus if self._words.has_all_terms(scope, whole) else await self._corpus_for(statements, scope, query)
+            mentioning = corpus
+            if not self._words.has_all_terms(scope, whole):
+                mentioning = await self._corpus_for(statements, scope, query)
             hits = await asyncio.to_thread(later_mentions.find, mentioning, query, statements)
             found = later_mentions.merged(found, await reader.read(hits), query.bytes)
         quoted = await shortened(found, topics, query.bytes)

@@ -44,7 +44,8 @@ def _weights(text: str, query: list[Word]) -> dict[int, float]:
         words = [] if asks(sentence) else plain_words(sentence)
         if any(word.root in asked for word in words):
             names = {word.root for word in plain_words(" ".join(names_in(sentence)))}
-            weights |= {word.stems[0]: NAME_WEIGHT if word.root in names else 1.0 for word in words if word.root not in asked}
+            others = [word for word in words if word.root not in asked]
+            weights |= {word.stems[0]: NAME_WEIGHT if word.root in names else 1.0 for word in others}
     return weights
 
 

@@ -77,7 +77,8 @@ def candidates(
     if not query.bytes:
         return iter(())
     in_prompt = relevance.find(corpus.fingerprints, query.fingerprints)
-    closenesses = [_closeness(corpus, query, vector_sets, vector) for vector in vectors.queries_of(meaning)] if meaning else []
+    query_vectors = vectors.queries_of(meaning) if meaning else []
+    closenesses = [_closeness(corpus, query, vector_sets, vector) for vector in query_vectors]
     rankings = [_ranking(corpus, topic, closeness, in_prompt) for topic, closeness in zip_longest(topics, closenesses[: len(topics)])]
     scores = relevance.interleave(rankings, [topic.weight for topic in topics])
     sizes = corpus.messages["bytes"]

@@ -47,7 +47,8 @@ class Wanted(NamedTuple):
     """The names of the segments whose pages the caller has already."""
 
     def page_keys(self, page_count: int) -> list[bytes]:
-        keys = {_page_key(_WORDS, term % page_count) for term in (range(page_count) if self.terms is None else self.terms)}
+        wanted = range(page_count) if self.terms is None else self.terms
+        keys = {_page_key(_WORDS, term % page_count) for term in wanted}
         keys |= {_page_key(_PREFIXES, term % page_count) for term in self.prefixes}
         return [DIRECTORY, *keys]
 
@@ -159,5 +160,8 @@ def read(rows: Rows, segments: Iterable[Segment], wanted: Wanted) -> dict[int, P
 
 def decode(pages: Pages) -> Array:
     """All postings of these pages."""
-    data = [zlib.decompress(page) if key.startswith(_PREFIXES) else page for key, page in pages.items() if key != DIRECTORY]
+    data = []
+    for key, page in pages.items():
+        if key != DIRECTORY:
+            data.append(zlib.decompress(page) if key.startswith(_PREFIXES) else page)
     return numpy.frombuffer(b"".join(data), _POSTING)

@@ -148,7 +148,8 @@ class Alignment:
         spoken = set()
         newest = newest_start(messages)
         for message in messages[max(newest - scaffolding.TURN_MESSAGES_MAX, 0) : newest]:
-            if keys := {line_key(line) for line in message.lines if key_of(line, message.text) in self._latest.unconfirmed}:
+            unconfirmed = [line for line in message.lines if key_of(line, message.text) in self._latest.unconfirmed]
+            if keys := set(map(line_key, unconfirmed)):
                 spoken |= keys
                 self._confirmed.add(scaffolding.without_lines(message.text, set(known) - keys))
         return [key for key in known if key not in spoken]

@@ -188,7 +188,8 @@ def moved_lines(
     moved: dict[int, set[int]] = {}
     for place, lines in candidates.items():
         own_index = max((match.sent for match in matches if match.kept <= place), default=-1)
-        if found := {line_key(line) for line in lines if elsewhere.get(line_key(line), -1) > own_index or line_key(line) in known}:
+        found = {key for key in map(line_key, lines) if elsewhere.get(key, -1) > own_index or key in known}
+        if found:
             moved[place] = found
     return {place: keys for place, keys in moved.items() if _leaves_speech(history, moved, place)}
 

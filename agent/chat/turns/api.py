@@ -47,7 +47,8 @@ class _OwnerCalls(PersonaCalls):
         key = await conversation_key(self._requests, self._call, reply.conversation)
         names = [name for message in batch.messages for name in (message.id, message.alternative_to)]
         names += [reply_id, reply.reply_to, reply.alternative_to]
-        selection = Selection().add(conversation.MESSAGES, keys=names, newest=1, oldest=len(batch.messages) + 1 if keep else 0)
+        oldest = len(batch.messages) + 1 if keep else 0
+        selection = Selection().add(conversation.MESSAGES, keys=names, newest=1, oldest=oldest)
         await self._requests.write(self._call, key, edit, batch.user or "", selection, unlimited=True)
         await self._replies.expect_tokens(ReplyKey(key, reply.alternative_to or reply_id, reply_id))
 

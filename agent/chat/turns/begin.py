@@ -50,7 +50,9 @@ async def begin(calls: PersonaCalls, request: TurnRequest) -> TurnStart:
 def _without_shown_lines(passage: Passage, shown: set[str]) -> Passage:
     """This also keeps out the scaffolding that no later request has exposed yet, as long as the client still sends it."""
     lines = lines_of(passage.content)
-    return passage if shown.isdisjoint(lines) else replace(passage, content="\n".join(line for line in lines if line not in shown))
+    if shown.isdisjoint(lines):
+        return passage
+    return replace(passage, content="\n".join(line for line in lines if line not in shown))
 
 
 class _Beginning:

@@ -58,7 +58,8 @@ class PersonaCalls:
     async def call(self, handler: str, body: object = None, *, name: str = "", **parameters: str) -> bytes:
         """`name` replaces the persona's in the route's path."""
         encoded = {key: value.encode() for key, value in parameters.items()} | self._token
-        return await self._routes(handler, name or self.persona, encoded, b"" if body is None else encode(body), self.timeout_s)
+        payload = b"" if body is None else encode(body)
+        return await self._routes(handler, name or self.persona, encoded, payload, self.timeout_s)
 
     async def query(self, kind: type[T], handler: str, body: object = None, **parameters: Any) -> T:
         return decode(await self.call(handler, body, **parameters), type=kind)

@@ -13,6 +13,7 @@ from agent.documents.api.requests import Requests, Response, envelope, path_name
 from agent.documents.engine import backfill
 from agent.documents.engine.jobs import Phase
 from agent.documents.forwarding.forwarder import Operation
+from agent.documents.indexes.definitions import CollectionIndex
 from agent.documents.indexes.planner import DocumentQuery, IndexRange, Place, encode_cursor, plan_query
 from agent.documents.keys import DocumentKey
 from agent.documents.queries import PAGE_BYTES, PREFETCH_DOCUMENTS, Rendered
@@ -49,6 +50,14 @@ def _places(reader: Reader, name: int, wanted: IndexRange, limit: int) -> list[P
         select += f" AND (key, document) {follows} (?, ?)"
         start, end = (start, min(end, wanted.after[0] + b"\0")) if wanted.descending else (max(start, wanted.after[0]), end)
     return reader.query(f"{select} ORDER BY key{order}, document{order} LIMIT ?", name, start, end, *(wanted.after or ()), limit)
+
+
+def _view(index: CollectionIndex[Replica], wanted: IndexRange, replica: Replica, key: DocumentKey) -> tuple[list[bytes], Rendered]:
+    """Only a document's first key in the range counts. It may have changed since the scan."""
+    document = replica.document(key)
+    keys = [key for key in index.keys(wanted.fields, document) if wanted.start <= key < wanted.end]
+    first = keys[-1:] if wanted.descending else keys[:1]
+    return first, queries.render(replica, key, document)
 
 
 class QueryApi:
@@ -112,20 +121,10 @@ class QueryApi:
         if index is None or wanted.fields not in index.declared:
             raise ApiError(503, "index_building", f"agent {self._service.agent} does not have the index {list(wanted.fields)} yet", NO)
         await self._wait_built(scan)
-        index_name = index.name(wanted.fields)
-
-        def read_places(reader: Reader) -> list[Place]:
-            return _places(reader, index_name, wanted, scan.limit + 1)
-
+        read_places = partial(_places, name=index.name(wanted.fields), wanted=wanted, limit=scan.limit + 1)
         found = await self._scanner.run(scan.partitions, read_places)
         places = sorted((place for server in found for place in server), reverse=wanted.descending)
-
-        def view(replica: Replica, key: DocumentKey) -> tuple[list[bytes], Rendered]:
-            """Only a document's first key in the range counts. It may have changed since the scan."""
-            document = replica.document(key)
-            keys = [key for key in index.keys(wanted.fields, document) if wanted.start <= key < wanted.end]
-            return keys[-1:] if wanted.descending else keys[:1], queries.render(replica, key, document)
-
+        view = partial(_view, index, wanted)
         documents: list[tuple[Place, Rendered]] = []
         examined = 0
         size = 0
