@@ -138,6 +138,24 @@ def test_a_relayed_edit_is_saved_only_if_its_agent_fails_to(stored_as):
     asyncio.run(run(FaultyStore(), FaultyStore()))
 
 
+def test_a_flush_also_saves_the_relayed_edits_that_it_builds_on():
+    async def run(source, store):
+        async with serve(source) as (_, rooms), rooms.join("a") as room:
+            room.append_text("text", "one ")
+            await room.flush()
+        async with serve(store) as (hub, rooms), rooms.join("a") as room:
+            hub.rooms["a"].on_relayed(source.updates[0])
+            await until(lambda: room.text("text") == "one ")
+            room.append_text("text", "two")
+            await room.flush()
+            after_crash = FaultyStore()
+            after_crash.updates = list(store.updates)
+        async with serve(after_crash) as (_, rooms), rooms.join("a") as room:
+            assert room.text("text") == "one two"
+
+    asyncio.run(run(FaultyStore(), FaultyStore()))
+
+
 def test_first_edit_after_a_pause_does_not_wait_for_the_other_rooms(monkeypatch):
     monkeypatch.setattr("agent.rooms.clock.RoomClock.at_next_save", lambda clock, callback: None)
     monkeypatch.setattr(FaultyStore, "relay", lambda store, name, update: True)

@@ -171,3 +171,17 @@ def test_an_endpoint_that_refused_connections_is_soon_tried_again() -> None:
         cluster.pick(now)
         usable.append(stopped.usable)
     assert usable == [False, False, True]
+
+
+def test_one_healthy_replica_of_three_takes_the_calls() -> None:
+    cluster = cluster_of(3)
+    failures = 0
+    for number in range(3000):
+        now = 1.0 + number / 100
+        cluster.tick(now)
+        endpoint = cluster.pick(now)
+        is_healthy = endpoint is cluster.endpoints[0]
+        endpoint.begin(now)
+        endpoint.finish(now, 0.01, outcome.OK if is_healthy else outcome.SERVER_ERROR)
+        failures += not is_healthy
+    assert failures < 100

@@ -68,6 +68,7 @@ def test_proven_keys(sql, keys):
     ("sql", "strategy"),
     [
         ("SELECT n FROM t WHERE n = $1 LIMIT 21", "each shard"),
+        ("SELECT n FROM t WHERE n = $1 LIMIT 21 OFFSET 3", "top-N"),
         ("SELECT k, array_agg(n) FROM t GROUP BY 1", "each shard"),
         ("UPDATE t SET n = u.n FROM u WHERE u.k = t.k", "each shard"),
         ("SELECT n, count(*), avg(k) FROM t WHERE n > $1 GROUP BY n ORDER BY 2", "partial aggregates"),
