@@ -41,12 +41,12 @@ class Usage(NamedTuple):
 
 
 class Trial:
-    def __init__(self, fleet: OneRegion, client: ChatClient, users: int) -> None:
-        self.endpoint: Way = partial(client.turn, fleet.api("eu"), PERSONA)
-        self.proxy: Way = partial(client.proxied, fleet.agents["eu"].addresses["egress"][0], PERSONA)
+    def __init__(self, fleet: OneRegion, client: ChatClient, users: int, agent: str = "eu") -> None:
+        self.endpoint: Way = partial(client.turn, fleet.api(agent), PERSONA)
+        self.proxy: Way = partial(client.proxied, fleet.agents[agent].addresses["egress"][0], PERSONA)
         self._fleet = fleet
         self._client = client
-        self._api = Client(fleet.api("eu"))
+        self._api = Client(fleet.api(agent))
         self._users = [f"user-{number}" for number in range(users)]
         self._texts = Texts()
 
@@ -55,7 +55,7 @@ class Trial:
         self._fleet.server.query("VACUUM ANALYZE")  # the imports would otherwise set that off during a measurement
         await for_each(self._users, self._warm_up, 4)
         await asyncio.sleep(SETTLE_S)
-        self._idle = await self._used_by(asyncio.sleep(IDLE_S))
+        self.idle = await self._used_by(asyncio.sleep(IDLE_S))
 
     async def _age(self, earlier: int, user: str) -> None:
         for chat in (*range(1, earlier // CHAT_MESSAGES), "chat"):
@@ -103,9 +103,9 @@ class Trial:
                 await self._turn(way, user, length)
 
         used = await self._used_by(for_each(self._users, play, len(self._users)))
-        idle_periods = used.seconds / self._idle.seconds
-        cpu_s = used.cpu_s - self._idle.cpu_s * idle_periods
-        statements = used.statements - self._idle.statements * idle_periods
+        idle_periods = used.seconds / self.idle.seconds
+        cpu_s = used.cpu_s - self.idle.cpu_s * idle_periods
+        statements = used.statements - self.idle.statements * idle_periods
         turns = rounds * len(self._users)
         return 1000 * cpu_s / turns, statements / turns
 
