@@ -4,6 +4,7 @@ import asyncio
 import traceback
 from collections import OrderedDict
 from collections.abc import Callable
+from itertools import islice
 from random import getrandbits
 from typing import Final
 
@@ -30,7 +31,8 @@ class OwnerTooOldError(Exception):
 class ChangeStream:
     """Receives one partition's notices for this agent's watchers.
 
-    It runs only while it has topics, and follows its partition to each new owner.
+    It runs only while it has topics, and follows its partition to each new owner. An owner refuses a whole call if this agent lacks
+    the grant for one topic, so the stream then adds its topics singly, and goes on without the forbidden ones.
     """
 
     def __init__(self, partition: int, forwarder: Forwarder, log: Logger) -> None:
@@ -43,6 +45,9 @@ class ChangeStream:
         """The topics without listeners, oldest first."""
         self._unconfirmed: dict[Topic, asyncio.Future[Exception | None]] = {}
         """The topics that no owner has confirmed yet. Each future gives the outcome of the next attempt."""
+        self._forbidden: set[Topic] = set()
+        """Refused by the owner, and left out until a watcher asks again."""
+        self._adds_singly = False
         self._removed: set[Topic] = set()
         self._task: asyncio.Task[None] | None = None
         self._hold: asyncio.Timeout | None = None
@@ -75,12 +80,16 @@ class ChangeStream:
 
     def is_confirmed(self, topic: Topic) -> bool:
         """Whether the changes of an added topic are being reported. Its listeners get a notice when that ends."""
-        return topic not in self._unconfirmed
+        return topic not in self._unconfirmed and topic not in self._forbidden
 
     async def confirm(self, topic: Topic) -> None:
         """Wait until the owner has the topic. Raises ApiError or OwnerTooOldError."""
         if self._is_owner_too_old:
             raise OwnerTooOldError
+        if topic in self._forbidden:
+            self._forbidden.remove(topic)
+            self._unconfirmed[topic] = self._loop.create_future()
+            self._end_hold()
         if topic in self._unconfirmed and (error := await asyncio.shield(self._unconfirmed[topic])) is not None:
             raise error.with_traceback(None)
 
@@ -113,6 +122,7 @@ class ChangeStream:
                 break
             del self._unused_since[topic], self._listeners[topic]
             self._unconfirmed.pop(topic, None)
+            self._forbidden.discard(topic)
             self._removed.add(topic)
         return bool(self._listeners)
 
@@ -134,7 +144,8 @@ class ChangeStream:
             attempts.append(self._next_query())
             return attempts[-1]
 
-        only_waits = self._is_subscribed and not self._unconfirmed
+        has_topics = len(self._listeners) > len(self._forbidden)
+        only_waits = not self._unconfirmed and (self._is_subscribed or not has_topics)
         try:
             async with asyncio.timeout(CALL_S) as hold:
                 self._hold = hold if only_waits else None
@@ -143,6 +154,11 @@ class ChangeStream:
             if only_waits:
                 return
             raise ApiError(503, "storage_unavailable", f"the owner of partition {self._partition} did not respond", NO) from None
+        except ApiError as error:
+            if error.code != "forbidden" or not attempts[-1].added:
+                raise
+            self._on_refusal(attempts[-1], error)
+            return
         finally:
             self._hold = None
         if response is None or response.subscriber != self._subscriber or response.number > self._number:
@@ -151,12 +167,28 @@ class ChangeStream:
             self._on_response(attempts[-1], response)
 
     def _next_query(self) -> Follow:
+        added = list(islice(self._unconfirmed, 1 if self._adds_singly else None))
         if self._is_subscribed:
-            return Follow(self._subscriber, self._partition, list(self._unconfirmed), list(self._removed), None)
+            return Follow(self._subscriber, self._partition, added, list(self._removed), None)
         self._subscriber = getrandbits(62) + 1
         self._number = 0
         self._removed.clear()
-        return Follow(self._subscriber, self._partition, list(self._listeners), [], self._seen)
+        added += filter(self.is_confirmed, self._listeners)
+        return Follow(self._subscriber, self._partition, added, [], self._seen)
+
+    def _on_refusal(self, query: Follow, error: ApiError) -> None:
+        """Watchers whose topics were confirmed read again, which tells them whether they still may."""
+        interrupted = list(filter(self.is_confirmed, query.added))
+        self._unconfirmed |= {topic: self._loop.create_future() for topic in interrupted}
+        if len(query.added) == 1:
+            (topic,) = query.added
+            self._forbidden.add(topic)
+            self._unconfirmed.pop(topic).set_result(error)
+        self._adds_singly = bool(self._unconfirmed)
+        if interrupted:
+            self._seen = {}
+        for topic in interrupted:
+            self._notify(Notice(topic, {}))
 
     def _on_response(self, query: Follow, response: News) -> None:
         self._is_subscribed = True
@@ -169,6 +201,8 @@ class ChangeStream:
         for topic in query.added:
             if (confirmed := self._unconfirmed.pop(topic, None)) is not None:
                 confirmed.set_result(None)
+        if not self._unconfirmed:
+            self._adds_singly = False
 
     def on_news(self, news: News) -> None:
         if news.subscriber != self._subscriber:
@@ -195,6 +229,7 @@ class ChangeStream:
         for attempt in failed.values():
             attempt.set_result(OwnerTooOldError() if is_too_old else error)
         if is_too_old:
+            self._forbidden.clear()
             self._resubscribe()
             self._seen = {}
             for topic in self._listeners.keys() - failed.keys():
