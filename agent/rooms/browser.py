@@ -72,7 +72,7 @@ class BrowserListener(ApiServer):
         except RoomError as error:
             if self.audit is not None:
                 status = 401 if error.code == CloseCode.UNAUTHORIZED else 403
-                self.audit.room_joined(user, peer, room, ApiError(status, "forbidden", error.reason))
+                self.audit.room_joined(user or error.user, peer, room, ApiError(status, "forbidden", error.reason))
             raise
         if self.audit is not None:
             self.audit.room_joined(user, peer, room)

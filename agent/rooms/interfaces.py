@@ -24,10 +24,12 @@ class CloseCode(IntEnum):
 class RoomError(Exception):
     """Closes the connections that it concerns."""
 
-    def __init__(self, code: CloseCode, reason: str) -> None:
+    def __init__(self, code: CloseCode, reason: str, *, user: str = "") -> None:
         super().__init__(reason)
         self.code = code
         self.reason = reason
+        self.user = user
+        """Of a genuine token that was refused, for the audit."""
 
 
 class Client(Protocol):

@@ -56,9 +56,10 @@ def verify(token: bytes, room: str, secrets: Sequence[str]) -> Grant:
             raise RoomError(CloseCode.UNAUTHORIZED, "the token has expired") from None
         except (jwt.PyJWTError, RecursionError):
             continue
+        user = str(claims.get("sub") or "")
         if claims["room"] != room:
-            raise RoomError(CloseCode.FORBIDDEN, "the token is for another room")
+            raise RoomError(CloseCode.FORBIDDEN, "the token is for another room", user=user)
         access: Access = "write" if claims["access"] == "write" else "read"
         issued_at = claims["iat"] if isinstance(claims.get("iat"), int | float) else None
-        return Grant(room, access, float(claims["exp"]), str(claims.get("sub") or ""), issued_at)
+        return Grant(room, access, float(claims["exp"]), user, issued_at)
     raise RoomError(CloseCode.UNAUTHORIZED, "invalid token")

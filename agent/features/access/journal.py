@@ -11,7 +11,7 @@ from msgspec.json import decode, encode
 FILE_NAME: Final = "audit.sqlite"
 BYTES_MAX: Final = 256 * 1024 * 1024
 TRIMMED_RECORDS: Final = 100
-USER_FIELDS: Final = ("user", "author", "subject")
+USER_FIELDS: Final = ("user", "author", "subject", "player")
 """The fields of a record's target that name a user."""
 _SCHEMA: Final = """
     PRAGMA journal_mode = WAL;
@@ -27,15 +27,11 @@ class Journal:
     """Records have rising positions, also across restarts. Methods raise OSError, and must not run concurrently."""
 
     def __init__(self, directory: Path) -> None:
-        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-        path = directory / FILE_NAME
-        path.touch(0o600)
-        with _as_os_error(path):
-            self._database = sqlite3.connect(path, check_same_thread=False)
-            self._database.executescript(_SCHEMA)
+        self._path = directory / FILE_NAME
+        self._database = _open(self._path)
+        with _as_os_error(self._path):
             ((delivered,),) = self._database.execute("SELECT position FROM delivered")
             ((last,),) = self._database.execute("SELECT coalesce(max(position), 0) FROM records")
-        self._path = path
         self.end: int = max(delivered, last)
         """The last position of earlier runs."""
 
@@ -46,6 +42,9 @@ class Journal:
 
     def write(self, records: Sequence[tuple[int, bytes]], delivered: int) -> None:
         """Add records, note the last position that the destination has, and delete the oldest beyond `BYTES_MAX`."""
+        if not self._path.exists():  # SQLite would go on writing to the deleted or moved file
+            self._database.close()
+            self._database = _open(self._path)
         with _as_os_error(self._path), self._database as database:
             database.executemany("INSERT INTO records VALUES (?, ?)", records)
             database.execute("UPDATE delivered SET position = max(position, ?)", (delivered,))
@@ -54,6 +53,15 @@ class Journal:
 
     def close(self) -> None:
         self._database.close()
+
+
+def _open(path: Path) -> sqlite3.Connection:
+    path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    path.touch(0o600)
+    with _as_os_error(path):
+        database = sqlite3.connect(path, check_same_thread=False)
+        database.executescript(_SCHEMA)
+    return database
 
 
 @contextmanager

@@ -10,9 +10,9 @@ from msgspec.structs import asdict
 from agent.runtime.api.call import Call
 from agent.runtime.api.declaration import Endpoint
 
-PARAMETERS: Final = ("prefix", "start", "end", "scope", "conversation", "id", "user", "subject")
+PARAMETERS: Final = ("prefix", "start", "end", "scope", "conversation", "id", "user", "subject", "player")
 BYTES_MAX: Final = 512
-_NAMES_IN_BODY: Final = frozenset({"personas", "scenes", "chat", "user-tokens", "room-tokens"})
+_NAMES_IN_BODY: Final = frozenset({"personas", "scenes", "chat", "memory", "user-tokens", "room-tokens"})
 """The resources whose bodies have the API's own fields. Other bodies are the application's values."""
 _NAMED_FOR_USERS: Final = frozenset({"users", "subjects", "api-keys", "rooms", "room-content", "room-versions", "room-participants"})
 
@@ -24,6 +24,10 @@ class _Names(Struct):
     conversation: Any = None
     author: Any = None
     room: Any = None
+    subject: Any = None
+    player: Any = None
+    safety_identifier: Any = None
+    """A completion's newer name for `user`."""
 
 
 _decode_names = Decoder(_Names).decode
@@ -42,7 +46,15 @@ def _names_in(body: bytes) -> dict[str, str]:
         names = _decode_names(body)
     except (MsgspecError, ValueError, RecursionError):
         return {}
-    return {field: value[:BYTES_MAX] for field, value in asdict(names).items() if value and isinstance(value, str)}
+    found = {field: value[:BYTES_MAX] for field, value in asdict(names).items() if value and isinstance(value, str)}
+    if user := found.pop("safety_identifier", ""):
+        found.setdefault("user", user)
+    return found
+
+
+def _has_names_in_body(endpoint: Endpoint[Any], resource: str) -> bool:
+    is_update = resource == "documents" and endpoint.method == "POST"
+    return endpoint.body is not None and (is_update or resource in _NAMES_IN_BODY)
 
 
 def _owner_of_document(label: str) -> str:
@@ -62,9 +74,12 @@ def _owner_of(resource: str, target: dict[str, str]) -> str:
         return _owner_of_document(name + within)
     if resource in _NAMED_FOR_USERS:
         return _first_segment(name)
-    if resource == "personas" and "/" in (conversation := target.get("conversation") or target.get("prefix", "")):
-        return _first_segment(conversation)
-    return ""
+    below_user = {
+        "personas": target.get("conversation") or target.get("prefix") or target.get("id", ""),
+        "room-tokens": target.get("room", ""),
+        "scenes": name,
+    }.get(resource, "")
+    return _first_segment(below_user) if "/" in below_user else ""
 
 
 def _with_owner(target: dict[str, str], owner: str) -> dict[str, str]:
@@ -79,7 +94,7 @@ def target_of(call: Call) -> dict[str, str]:
     target = {"name": _text(plan.name)} if plan.name else {}
     parameters = {name: _text(value) for name, value in plan.parameters.items() if name in PARAMETERS}
     target |= parameters
-    if endpoint is not None and endpoint.body is not None and resource in _NAMES_IN_BODY:
+    if endpoint is not None and _has_names_in_body(endpoint, resource):
         target |= _names_in(call.body)
         target |= {name: value for name, value in parameters.items() if name in endpoint.query_names}  # the handler reads these
     head = plan.sender.head

@@ -28,7 +28,19 @@ def validate(settings: Settings) -> list[tuple[str, str]]:
         problems.append(("cells", "needs `cluster` with `documents.postgres`"))
     if not settings.agent.region:
         problems.append(("agent.region", "found nothing, expected this cell's home or backup region, since `cells` is set"))
+    if _shares_cluster_keys(config, settings):
+        problems.append(("cells.keys", "found the cluster's keys, which every member has, expected others, since `access.members` is set"))
     return problems + [(f"cells.{path}", text) for path, text in _owner_problems(config)]
+
+
+def _shares_cluster_keys(config: CellsConfig, settings: Settings) -> bool:
+    """A holder of the cells' key needs no grant."""
+    cluster = settings.cluster
+    if cluster is None or settings.access is None or settings.access.members is None:
+        return False
+    if config.keyring_file:
+        return config.keyring_file == cluster.keyring_file
+    return not set(config.keys).isdisjoint(cluster.keys)
 
 
 def _owner_problems(config: CellsConfig) -> Problems:

@@ -1,6 +1,8 @@
 """`access.audit`: ordinary requests reach a destination."""
 
 import json
+import shutil
+from contextlib import closing
 
 import confluent_kafka
 import httpx
@@ -140,6 +142,16 @@ def test_the_journal_keeps_the_newest_records_within_its_bound(tmp_path, monkeyp
     assert (tmp_path / journal.FILE_NAME).stat().st_size < 110_000
 
 
+def test_a_deleted_journal_starts_again(tmp_path):
+    kept = journal.Journal(tmp_path / "audit")
+    kept.write([(1, b"before")], 0)
+    shutil.rmtree(tmp_path / "audit")
+    kept.write([(2, b"after")], 0)
+    kept.close()
+    with closing(journal.Journal(tmp_path / "audit")) as reopened:
+        assert list(reopened.undelivered()) == [(2, b"after")]
+
+
 def test_a_damaged_journal_stops_neither_requests_nor_delivery(tmp_path):
     (tmp_path / journal.FILE_NAME).write_bytes(b"x" * 4096)
     with Collector() as collector, audited_agent(tmp_path / "data", **collector.settings, directory=str(tmp_path)) as agent:
@@ -168,12 +180,12 @@ def test_one_command_lists_who_read_or_acted_as_a_user(tmp_path, capsys):
     assert "private thought" not in output
     assert sorted((record["caller"], record["action"], record["decision"]) for record in map(json.loads, output.splitlines())) == [
         ("anonymous", "GET /v1/personas/{name}/messages", "denied"),
-        ("anonymous", "GET /v1/rooms/{name}", "denied"),
         ("game", "POST /v1/chat/completions", "allowed"),
         ("game", "POST /v1/personas/{name}/messages", "allowed"),
         ("game", "POST /v1/room-tokens", "allowed"),
         ("game", "POST /v1/user-tokens", "allowed"),
         ("user ada", "GET /v1/personas/{name}/messages", "allowed"),
         ("user ada", "GET /v1/rooms/{name}", "allowed"),
+        ("user ada", "GET /v1/rooms/{name}", "denied"),
         ("user eve", "GET /v1/personas/{name}/messages", "denied"),
     ]

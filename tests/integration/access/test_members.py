@@ -5,6 +5,9 @@ import base64
 import importlib
 import json
 import re
+from random import Random
+from unittest.mock import Mock
+from uuid import uuid4
 
 import httpx
 import msgspec
@@ -13,6 +16,8 @@ import uvloop
 from msgspec import inspect
 from msgspec.msgpack import decode, encode
 
+from agent.cli.main import main
+from agent.core.security import key_bytes
 from agent.documents.api.routes import ForwardedRequest
 from agent.documents.changes.subscriptions import Follow, Topic
 from agent.documents.forwarding import relay
@@ -20,12 +25,18 @@ from agent.documents.forwarding.forwarder import Notification, Operation, Outcom
 from agent.documents.replication.network import Broadcast
 from agent.documents.storage.database import PARTITIONED
 from agent.features.access.audit import DENIALS_PER_S_MAX
+from agent.features.access.journal import records_about
 from agent.features.access.member_rules import RULES
+from agent.runtime.api.declaration import Api
+from agent.runtime.peers.transport import PeerTransport
 from pilotfish import AccessDenied, SidecarError
 from tests.harness.access import send
 from tests.harness.agent import ROOT
+from tests.harness.cluster.mesh import KEY
 from tests.harness.completions import ScriptedModel
+from tests.harness.documents.cells import CELL_KEY, CELLS_PORT
 from tests.harness.members import GuardedRegions, spiffe_id
+from tests.harness.net.addresses import closed_address
 from tests.harness.wait import BOUND_S, until, wait_until
 
 GAME, STRANGER = "eu-game-client", "eu-stranger-client"
@@ -55,6 +66,27 @@ def region(tmp_path_factory):
         with GuardedRegions(folder, *names, grants=GRANTS, strong=True, objects={}, api={"timeout": "60s"}, **sections) as region:
             region.client(GAME).persona("mira").add_message("ann/inn", "ann", PRIVATE)
             yield region
+
+
+class RegionWithEveryFeature(GuardedRegions):
+    """It is a cell and has a webhook, which add routes and messages."""
+
+    def config(self, name):
+        config = super().config(name)
+        config["cells"] = {"name": "eu"}
+        if not self.is_client(name):
+            address = f"{self.hosts[name]}:{CELLS_PORT}"
+            members = {"eu": {"region": "eu", "addresses": [address]}}
+            config["cells"] |= {"directory": "eu", "members": members, "bind": address, "keys": [CELL_KEY]}
+            webhook = {"url": f"http://{closed_address()}/", "secret": "s" * 32, "collections": ["unused"]}
+            config["documents"]["webhooks"] = {"mira": webhook}
+        return config
+
+
+@pytest.fixture(scope="module")
+def cell(tmp_path_factory, region):
+    with RegionWithEveryFeature(tmp_path_factory.mktemp("cell"), "eu", STRANGER, grants={}, strong=True, **region.sections) as cell:
+        yield cell
 
 
 def refusals(region, account):
@@ -108,6 +140,28 @@ def test_the_data_agent_records_which_workload_read_a_users_chat(region):
 
     send(region.agents[GAME], "", "GET /v1/personas/mira/messages?conversation=cat/inn")
     wait_until(lambda: readers() == [spiffe_id("game")], "the record")
+
+
+@pytest.mark.parametrize(
+    ("line", "body", "is_about_user"),
+    [
+        ("POST /v1/documents/notes/shared", {"operations": [{"op": "set", "path": "a", "value": 1}], "subject": "USER"}, True),
+        ("PUT /v1/documents/notes/shared", {"subject": "USER"}, False),
+        ("POST /v1/scenes/hall/actions", {"player": "USER", "data": 1}, True),
+        ("GET /v1/scenes/hall/turn?player=USER", None, True),
+        ("GET /v1/scenes/USER%2Fdream/events", None, True),
+        ("DELETE /v1/personas/mira/memories?id=USER/1", None, True),
+        ("POST /v1/room-tokens", {"room": "USER/diary", "access": "read"}, True),
+        ("POST /v1/chat/completions", {"model": "mira", "safety_identifier": "USER", "messages": []}, True),
+    ],
+)
+def test_a_record_names_the_user_wherever_the_request_does(region, line, body, is_about_user):
+    user = uuid4().hex
+    directory = region.directory / "eu-audit"
+    send(region.agents["eu"], "", line.replace("USER", user), json.loads(json.dumps(body).replace("USER", user)))
+    send(region.agents["eu"], "", f"GET /v1/subjects/after-{user}")
+    wait_until(lambda: list(records_about(f"after-{user}", directory)), "the following record")
+    assert len(list(records_about(user, directory))) == is_about_user
 
 
 def test_a_data_agent_signs_only_what_the_workload_may_delegate(region):
@@ -176,8 +230,25 @@ def requests_in(document):
             yield line, query, BODIES.get(line) or (None if schema is None else example_of(schema, document))
 
 
+def constants_of(kind, pattern):
+    """Those of the agent's modules whose source matches the pattern."""
+    files = [file for file in (ROOT / "agent").rglob("*.py") if re.search(pattern, file.read_text())]
+    modules = [importlib.import_module(".".join(file.relative_to(ROOT).with_suffix("").parts)) for file in files]
+    return [value for module in modules for value in vars(module).values() if isinstance(value, kind)]
+
+
+def test_the_cell_serves_every_declared_route(cell):
+    """The next test finds its routes in this document."""
+    paths = json.loads(send(cell.agents[STRANGER], "", "GET /v1/openapi.json")[1])["paths"]
+    served = {(method.upper(), path) for path, methods in paths.items() for method in methods}
+    apis = constants_of(Api, r"API: Final")
+    assert {(endpoint.method, f"/v1/{endpoint.path}") for api in apis for endpoint in api.endpoints} - served == set()
+
+
 @pytest.mark.slow
-def test_every_route_refuses_a_member_without_grants_or_is_listed_in_the_guide(region):
+@pytest.mark.parametrize("deployment", ["region", "cell"])
+def test_every_route_refuses_a_member_without_grants_or_is_listed_in_the_guide(request, deployment):
+    region = request.getfixturevalue(deployment)
     agent = region.agents[STRANGER]
     requests = list(requests_in(json.loads(send(agent, "", "GET /v1/openapi.json")[1])))
     assert len(requests) > 60
@@ -199,9 +270,7 @@ def test_every_route_refuses_a_member_without_grants_or_is_listed_in_the_guide(r
 
 def declared(kind):
     """All the agent's operations or notifications, by name."""
-    files = [file for file in (ROOT / "agent").rglob("*.py") if f"= {kind.__name__}(" in file.read_text()]
-    modules = [importlib.import_module(".".join(file.relative_to(ROOT).with_suffix("").parts)) for file in files]
-    return {value.name: value for module in modules for value in vars(module).values() if isinstance(value, kind)}
+    return {message.name: message for message in constants_of(kind, rf"= {kind.__name__}\(")}
 
 
 def instance_of(kind):
@@ -223,13 +292,13 @@ def instance_of(kind):
     return {inspect.StrType: "ann", inspect.BytesType: b"{}", inspect.BoolType: True, inspect.DictType: {}}.get(type(kind), 1)
 
 
-def test_every_message_from_a_member_without_grants_is_refused_or_listed_in_the_guide(region):
+def test_every_message_from_a_member_without_grants_is_refused_or_listed_in_the_guide(cell):
     operations, notifications = declared(Operation), [*declared(Notification), "relay.notify"]
     assert RULES.keys() - operations.keys() == {"broadcast"}
 
     async def scenario():
         statuses = {}
-        async with region.peer("bare", "eu") as peer:
+        async with cell.peer("bare", "eu") as peer:
             for name, operation in operations.items():
                 await asyncio.sleep(DENIAL_INTERVAL_S)
                 outcome = await peer.call(name, instance_of(inspect.type_info(operation.decode_query.__self__.type)))
@@ -238,15 +307,33 @@ def test_every_message_from_a_member_without_grants_is_refused_or_listed_in_the_
                 peer.rpc.notify(peer.owner, name, encode([]))
             peer.network.broadcast({peer.owner}, Broadcast(1, "rooms", "ann/chat", b""))
             peer.network.send(peer.owner, PARTITIONED, b"")
-            await until(lambda: "replicate" in refusals(region, "bare"))
+            await until(lambda: "replicate" in refusals(cell, "bare"))
         return statuses
 
     statuses = uvloop.run(scenario())
     not_refused = {name: status for name, status in statuses.items() if status != 403}
-    disabled = ["webhooks.repeat", *(name for name in operations if name.startswith("cells."))]
-    assert not_refused == dict.fromkeys(OPEN & operations.keys(), 200) | dict.fromkeys(disabled, 501)
-    recorded = refusals(region, "bare")
+    assert not_refused == dict.fromkeys(OPEN & operations.keys(), 200)
+    recorded = refusals(cell, "bare")
     assert recorded[len(statuses) - len(not_refused) :] == [*notifications, "broadcast", "replicate"]
+
+
+def test_the_port_for_other_cells_refuses_the_clusters_key(cell):
+    async def scenario():
+        transport = PeerTransport("cells of eu", "us/peer", Mock(), Mock(), Mock(), Random(), lambda: (key_bytes(KEY),))
+        transport.want({"eu": (cell.hosts["eu"], CELLS_PORT)})
+        await until(lambda: any(event.get("reason") == "keys" for event in list(cell.agents["eu"].events)))
+        assert not transport.connected("eu")
+        await transport.stop()
+
+    uvloop.run(scenario())
+
+
+def test_cells_cannot_be_configured_with_the_clusters_key(cell, tmp_path, capsys):
+    config = cell.config("eu")
+    config["cells"]["keys"].append(KEY)
+    (tmp_path / "config.yaml").write_text(json.dumps(config))
+    assert main(["check", "--config", str(tmp_path / "config.yaml")]) != 0
+    assert "every member has" in "".join(capsys.readouterr())
 
 
 @pytest.mark.parametrize(("account", "status"), [("game", None), ("relayed", 403)])
@@ -284,25 +371,48 @@ def test_a_peer_needs_both_a_certificate_and_the_key(region):
     wait_until(lambda: any(record["action"] == "connect" for record in region.records()), "the record")
 
 
-def test_removing_a_grant_ends_its_subscriptions(region):
-    def reload(grants):
-        region.grants = grants
-        agent = region.agents["eu"]
-        agent.config["access"] = region.config("eu")["access"]
+def reload(region, grants):
+    region.grants = grants
+    for name in ("eu", "eu-2"):
+        agent = region.agents[name]
+        agent.config["access"] = region.config(name)["access"]
         agent.write()
         agent.post("/reload")
 
+
+def test_a_forbidden_watch_fails_and_leaves_the_others_of_its_partition_running(region):
+    game = region.client(GAME)
+    for persona in ("mira", "own"):
+        game.persona(persona).add_message("dot/inn", "dot", "first")
+    kept, revoked = (game.persona(persona).watch("dot/inn") for persona in ("mira", "own"))
+    assert next(kept).messages and next(revoked).messages
+    with pytest.raises(AccessDenied):
+        next(game.persona("other").watch("dot/inn"))
+    game.persona("mira").add_message("dot/forge", "dot", "first")
+    assert next(game.persona("mira").watch("dot/forge")).messages
+
+    reload(region, {"game": GRANTS["game"][:1]})
+    with pytest.raises(AccessDenied):
+        next(revoked)
+    game.persona("mira").add_message("dot/inn", "dot", "second")
+    assert any("second" in str(change) for change in kept)
+
+    reload(region, GRANTS)
+    assert next(game.persona("own").watch("dot/inn")).messages
+
+
+def test_removing_a_grant_ends_its_subscriptions(region):
     async def scenario():
         follow = Follow(7, 0, [Topic("notes", "ann", False)], [], {})
         async with region.peer("reader", "eu") as peer:
             assert (await peer.call("changes.follow", follow)).error is None
-            reload(GRANTS)
+            reload(region, GRANTS)
             await until(lambda: peer.network.transport.counters.opened == 2)
             renewal = await peer.call("changes.follow", Follow(7, 0, [], [], None))
             assert decode(renewal.result) is None
             assert (await peer.call("changes.follow", follow)).error[0] == 403
 
-    reload(GRANTS | {"reader": [{"resource": "documents"}]})
+    reload(region, GRANTS | {"reader": [{"resource": "documents"}]})
     uvloop.run(scenario())
 
 
