@@ -67,6 +67,7 @@ class ChatExtension(Extension):
     home_of = staticmethod(routing.home_of)
     owns = staticmethod(ownership.owns)
     documents_of = staticmethod(ownership.persona_documents)
+    share_of_namesake = staticmethod(ownership.share_of_namesake)
     arrange_export = staticmethod(_fold_personas)
 
     def needs_this_release(self, key: DocumentKey, document: Document, added: list[Entry]) -> bool:

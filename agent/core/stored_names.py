@@ -37,6 +37,7 @@ class RequestPrefix:
 
     UNDO: Final = "\x01"
     REISSUE: Final = "\x02"
+    USER_ONLY: Final = "\x03"
 
 
 class InternalCollection:

@@ -1,6 +1,7 @@
 """The part of an `Extension` that the storage thread calls."""
 
 from collections.abc import Mapping
+from enum import Enum, auto
 from types import MappingProxyType
 from typing import Generic
 
@@ -9,6 +10,18 @@ from agent.core.crdt.editor import Editor
 from agent.core.crdt.entries import Entry
 from agent.documents.indexes.definitions import CollectionIndex, ReplicaT
 from agent.documents.keys import DocumentKey
+
+
+class Share(Enum):
+    """A subject's part of a document."""
+
+    NOTHING = auto()
+    TAGGED = auto()
+    WHOLE = auto()
+
+    def includes(self, subject: str, tag: str | None) -> bool:
+        """Whether an entry that is tagged so belongs to the subject."""
+        return self is Share.WHOLE or (self is Share.TAGGED and tag == subject)
 
 
 class StorageHooks(Generic[ReplicaT]):
@@ -34,6 +47,10 @@ class StorageHooks(Generic[ReplicaT]):
     def documents_of(self, replica: ReplicaT, subject: str) -> list[DocumentKey]:
         """The documents for which `owns` holds."""
         return []
+
+    def share_of_namesake(self, user: str, key: DocumentKey) -> Share | None:
+        """The user's part of a document of something else with the same name, such as a persona. None for any other document."""
+        return None
 
     def drop_derived(self, replica: ReplicaT, key: DocumentKey) -> bool:
         """Remove some index rows of a long document, before a deletion or an erasure removes events. Returns whether there were any."""

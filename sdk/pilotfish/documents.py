@@ -239,22 +239,29 @@ class Documents:
         """The local replica's lag, backlog and conflicts, and its view of the other replicas."""
         return await self.request("GET", "/v1/documents", {})
 
-    async def export(self, subject: str, *, wait_s: float = 10.0) -> Export:
-        """A user's or persona's data, after waiting up to `wait_s` to sync with every replica."""
+    async def export(self, subject: str, *, wait_s: float = 10.0, user_only: bool = False) -> Export:
+        """A user's or persona's data, after waiting up to `wait_s` to sync with every replica.
+
+        `user_only` leaves out a persona with the same name.
+        """
         path = f"/v1/subjects/{segment(subject)}"
-        page = await self.request("GET", path, {}, wait_s=wait_s)
+        query = {"user_only": "true"} if user_only else {}
+        page = await self.request("GET", path, query, wait_s=wait_s)
         export = Export(page["documents"], page["complete"], page["pending"], page["restricted"])
         while page["more"]:
-            page = await self.request("GET", path, {"after": page["cursor"]}, wait_s=0)
+            page = await self.request("GET", path, {**query, "after": page["cursor"]}, wait_s=0)
             export.documents.extend(page["documents"])
         return export
 
-    async def erase(self, subject: str, *, wait_s: float = 10.0, repeat_after_s: float | None = None) -> Erasure:
+    async def erase(self, subject: str, *, wait_s: float = 10.0, repeat_after_s: float | None = None, user_only: bool = False) -> Erasure:
         """Erase a user's or persona's data everywhere, and wait up to `wait_s` for confirmation.
 
         With `repeat_after_s`, the agents erase once more after that long, which covers documents that running jobs still write.
+        `user_only` spares a persona with the same name.
         """
         query = {} if repeat_after_s is None else {"repeat_after": duration(repeat_after_s)}
+        if user_only:
+            query["user_only"] = "true"
         result = await self.request("DELETE", f"/v1/subjects/{segment(subject)}", query, wait_s=wait_s)
         return _erasure_of(result)
 

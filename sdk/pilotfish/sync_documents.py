@@ -88,16 +88,20 @@ class Documents:
         """The local replica's lag, backlog and conflicts, and its view of the other replicas."""
         return self._portal.run(self.asynchronous.status())
 
-    def export(self, subject: str, *, wait_s: float = 10.0) -> Export:
-        """A user's or persona's data, after waiting up to `wait_s` to sync with every replica."""
-        return self._portal.run(self.asynchronous.export(subject, wait_s=wait_s))
+    def export(self, subject: str, *, wait_s: float = 10.0, user_only: bool = False) -> Export:
+        """A user's or persona's data, after waiting up to `wait_s` to sync with every replica.
 
-    def erase(self, subject: str, *, wait_s: float = 10.0, repeat_after_s: float | None = None) -> Erasure:
+        `user_only` leaves out a persona with the same name.
+        """
+        return self._portal.run(self.asynchronous.export(subject, wait_s=wait_s, user_only=user_only))
+
+    def erase(self, subject: str, *, wait_s: float = 10.0, repeat_after_s: float | None = None, user_only: bool = False) -> Erasure:
         """Erase a user's or persona's data everywhere, and wait up to `wait_s` for confirmation.
 
         With `repeat_after_s`, the agents erase once more after that long, which covers documents that running jobs still write.
+        `user_only` spares a persona with the same name.
         """
-        return self._portal.run(self.asynchronous.erase(subject, wait_s=wait_s, repeat_after_s=repeat_after_s))
+        return self._portal.run(self.asynchronous.erase(subject, wait_s=wait_s, repeat_after_s=repeat_after_s, user_only=user_only))
 
     def erasure(self, subject: str, *, wait_s: float = 0.0) -> Erasure:
         """The progress of an earlier `erase`."""

@@ -5,12 +5,13 @@ from typing import Annotated, Any, Final
 
 from msgspec import Meta, Struct
 
+from agent.chat.personas.model import SHARED_CHARACTERS
 from agent.chat.personas.stories import Reach
 from agent.chat.turns.calls import PersonaCalls
 from agent.documents.keys import check_name
 from agent.runtime.api.errors import ApiError, bad
 
-SHARED: Final = "persona-characters"
+SHARED: Final = SHARED_CHARACTERS
 """The collection of the characters that any user may have. A document's ID is the persona's name."""
 PRIVATE: Final = "user-characters"
 """The collection of users' own characters, with the IDs `USER/NAME`."""

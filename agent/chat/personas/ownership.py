@@ -12,7 +12,7 @@ from msgspec import Struct
 from msgspec.json import decode
 
 from agent.chat.personas import ids
-from agent.chat.personas.model import COLLECTION
+from agent.chat.personas.model import COLLECTION, SHARED_CHARACTERS
 from agent.core.crdt.editor import Editor
 from agent.core.crdt.partial import Selection
 from agent.core.stored_names import (
@@ -23,6 +23,7 @@ from agent.core.stored_names import (
 )
 from agent.documents.interface.jobs import Replica
 from agent.documents.interface.scans import id_scans
+from agent.documents.interface.subjects import Share
 from agent.documents.keys import DocumentKey
 
 _HIDDEN_USERS: Final = "000"
@@ -82,6 +83,15 @@ def owns(subject: str, key: DocumentKey) -> bool:
     """Whether the subject owns the whole document."""
     public_key = DocumentKey(key.collection, ids.public(key.id))
     return public_key.is_named_for(subject) or ids.conversation_name(key).startswith(f"{subject}/")
+
+
+def share_of_namesake(user: str, key: DocumentKey) -> Share | None:
+    """A user's part of a document of the persona with the same name. In others' chats, that name's messages are the persona's."""
+    if key.collection not in (COLLECTION, SHARED_CHARACTERS) or ids.parse(key.id).persona != user:
+        return None
+    if conversation := ids.conversation_name(key):
+        return Share.WHOLE if conversation.startswith(f"{user}/") else Share.NOTHING
+    return Share.TAGGED
 
 
 def persona_documents(replica: Replica, subject: str) -> list[DocumentKey]:

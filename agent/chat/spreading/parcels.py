@@ -17,7 +17,7 @@ from agent.chat.memories import memory_model
 from agent.chat.personas import ids
 from agent.chat.personas.layout import record_spreading
 from agent.chat.personas.model import COLLECTION
-from agent.chat.personas.ownership import indexing_conversation
+from agent.chat.personas.ownership import indexing_conversation, share_of_namesake
 from agent.chat.personas.routing import user_in
 from agent.core.clocks.hybrid import physical_ms
 from agent.core.crdt.document import Document
@@ -106,6 +106,16 @@ def pack(replica: Replica, sources: list[DocumentKey], user: str, others: list[K
     return _labelled(replica, parcels, others)
 
 
+def _erasable_by(parcel: Parcel, entry: Entry, users_only: set[str]) -> set[str]:
+    """The subjects whose erasures cover the entry. Those in `users_only` have spared a persona with their name."""
+    subjects = set(parcel.owners_of(entry))
+    for user in subjects & users_only:
+        share = share_of_namesake(user, DocumentKey(COLLECTION, parcel.target))
+        if share is not None and not share.includes(user, entry.subject):
+            subjects.remove(user)
+    return subjects
+
+
 def _labelled(replica: Replica, parcels: list[Parcel], others: list[KnownReplica]) -> list[Parcel]:
     """Add what the target must know about erasures and webhooks. Raises NotOwnerError if the move must be tried again."""
     if not parcels:
@@ -120,11 +130,12 @@ def _labelled(replica: Replica, parcels: list[Parcel], others: list[KnownReplica
             raise NotOwnerError  # another replica's removals may be waiting
         if not replica.erasing.keys().isdisjoint(erasures):
             raise NotOwnerError  # the erasure may have passed the target already
+        users_only = {subject for subject in erasures if state_of(subject).user_only}
         entries = []
         superseded = list(parcel.superseded)
         for entry in parcel.entries:
             writer = entry.id[0][:REPLICA_ID_LENGTH]
-            if any(writer in state_of(subject).waiting_for for subject in parcel.owners_of(entry)):
+            if any(writer in state_of(subject).waiting_for for subject in _erasable_by(parcel, entry, users_only)):
                 superseded.append(entry.id)  # its writer will erase it at the source, and would not find the copy
             elif entry.kind == Kind.LOG and is_delivered(entry.id):
                 entries.append(as_announced(entry))
@@ -134,7 +145,7 @@ def _labelled(replica: Replica, parcels: list[Parcel], others: list[KnownReplica
     return labelled
 
 
-def _copy(parcel: Parcel, erased_at: dict[str, float], editor: Editor) -> None:
+def _copy(parcel: Parcel, erased_at: dict[str, float], users_only: set[str], editor: Editor) -> None:
     """Copy the entries that the target has not received, unless their owner has been erased since they were written."""
     markers = editor.document.markers(MarkerPath.MOVED_ENTRIES)
     received = [entry_id for marker in markers for entry_id in _decode_received(marker.value)]
@@ -144,7 +155,7 @@ def _copy(parcel: Parcel, erased_at: dict[str, float], editor: Editor) -> None:
         if origin not in latest or entry.id > latest[origin]:
             latest[origin] = entry.id
             written_at = physical_ms(entry.stamp) / 1000
-            if not any(written_at <= erased_at[subject] for subject in parcel.owners_of(entry) & erased_at.keys()):
+            if not any(written_at <= erased_at[subject] for subject in _erasable_by(parcel, entry, users_only) & erased_at.keys()):
                 editor.copy(entry)
     editor.drop(markers)
     editor.mark(MarkerPath.MOVED_ENTRIES, encode(list(latest.values())))
@@ -153,12 +164,16 @@ def _copy(parcel: Parcel, erased_at: dict[str, float], editor: Editor) -> None:
 def install(replica: Replica, parcel: Parcel) -> Change:
     """Write the entries that the target lacks, except those that an erasure has overtaken on their way."""
     missed = {}
+    users_only = set()
     for subject, at_source in parcel.erasures.items():
         here = erasure_state(replica, subject)
         if here.requested_at > at_source + SAME_ERASURE_S:
             missed[subject] = max(here.requested_at, here.done_at)
+        if here.user_only:
+            users_only.add(subject)
     key = DocumentKey(COLLECTION, parcel.target)
-    return replica.write(key, Write(indexing_conversation(key, partial(_copy, parcel, missed)), unlimited=True, guard=record_spreading))
+    edit = indexing_conversation(key, partial(_copy, parcel, missed, users_only))
+    return replica.write(key, Write(edit, unlimited=True, guard=record_spreading))
 
 
 def drop(replica: Replica, parcels: list[Parcel]) -> Change:

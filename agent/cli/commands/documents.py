@@ -49,6 +49,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
             added.add_argument("--level", choices=LEVELS, help="consistency level (default: the collection's)")
         if "subject" in positionals:
             added.add_argument("--wait", type=float, default=10.0, metavar="SECONDS", help="wait for other replicas (default: 10)")
+        if name in ("export", "erase"):
+            added.add_argument("--user-only", action="store_true", help="leave out a persona with the same name")
         return added
 
     status = command("status", "show replication status; exit 1 if storage fails, or a replica is unreachable or differs")
@@ -197,7 +199,8 @@ def _administer(documents: Documents, args: argparse.Namespace) -> int:
         print(json.dumps(status) if args.json else _describe(status))
         return int(bool(status["error"] or status.get("differing")) or not all(replica["reachable"] for replica in status["replicas"]))
     lacked_data = args.command == "erase" and _lacks_data(args)
-    result = getattr(documents, args.command)(args.subject, wait_s=args.wait)
+    options = {} if args.command == "erasure" else {"user_only": args.user_only}
+    result = getattr(documents, args.command)(args.subject, wait_s=args.wait, **options)
     _print(result)
     if lacked_data or (args.command == "export" and not result.documents):
         warn(f"documents {args.command}", f"this replica found no data of {args.subject!r}")

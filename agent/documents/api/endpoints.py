@@ -60,6 +60,7 @@ CONFLICTS: Final = Parameter("conflicts", "Only documents with unresolved confli
 ID: Final = Parameter("id", "Selects one document, memory or message")
 LIMIT: Final = Parameter("limit", "The maximum number of results (default: 100)")
 PREFIX: Final = Parameter("prefix", "Only results whose ID starts with this")
+USER_ONLY: Final = Parameter("user_only", "`true` leaves out a persona with the same name. A user token always does")
 REPEAT_AFTER: Final = Parameter("repeat_after", "Erase once more after this long, at most 24h, to cover work that is still running")
 SKIP_DELETED: Final = Parameter("skip_deleted", "Leave out the documents that were deleted before the first page")
 SUBJECT: Final = Parameter("subject", "The user whose export and erasure include the written values")
@@ -191,7 +192,7 @@ _SUBJECTS: Final = (
         "subjects/{name}",
         "subjects.export",
         summary="Export a user's or persona's data",
-        query=for_browsers(AFTER, WAIT),
+        query=for_browsers(AFTER, WAIT, USER_ONLY),
         response=responses.SubjectExport,
         access=rules.all_documents,
         browser=rules.export_own_data,
@@ -203,7 +204,7 @@ _SUBJECTS: Final = (
         "subjects/{name}",
         "subjects.erase",
         summary="Erase a user's or persona's data everywhere",
-        query=for_browsers(WAIT, REPEAT_AFTER),
+        query=for_browsers(WAIT, REPEAT_AFTER, USER_ONLY),
         response=responses.SubjectErasure,
         access=rules.all_documents,
         browser=rules.erase_own_data,

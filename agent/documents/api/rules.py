@@ -73,7 +73,10 @@ def _require_subject(request: UserRequest, action: str, is_granted: bool) -> Non
 
 def export_own_data(request: UserRequest) -> None:
     _require_subject(request, "export", request.grant.export)
+    request.parameters["user_only"] = b"true"
 
 
 def erase_own_data(request: UserRequest) -> None:
     _require_subject(request, "erase", request.grant.erase)
+    if request.method == "DELETE":
+        request.parameters["user_only"] = b"true"

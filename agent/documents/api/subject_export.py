@@ -15,7 +15,7 @@ from agent.core.crdt.partial import Selection
 from agent.core.replication.partitions import partition_of
 from agent.documents.api.extension import Extension
 from agent.documents.erasure.deletion import STEP_EVENTS, events_per_step, needs_steps
-from agent.documents.erasure.ownership import is_content, owned_documents, owns
+from agent.documents.erasure.ownership import is_content, owned_documents, share_of
 from agent.documents.keys import DocumentKey, public
 from agent.documents.queries import Rendered, render
 from agent.documents.replica import Replica
@@ -36,13 +36,14 @@ def _public_key(key: DocumentKey) -> DocumentKey:
 class DocumentExport:
     """Collects the subject's part of one document. Call `step` on the storage thread until it `is_complete`."""
 
-    def __init__(self, key: DocumentKey, subject: str) -> None:
+    def __init__(self, key: DocumentKey, subject: str, *, user_only: bool) -> None:
         self.key = key
         self.entries: list[Entry] = []
         self.rendered: Rendered | None = None
         """None if the subject has no part in the document."""
         self.is_complete = False
         self._subject = subject
+        self._user_only = user_only
         self._cursors: list[Entry] | None = None
         """For each long log that has more to read, the last event so far."""
 
@@ -76,12 +77,12 @@ class DocumentExport:
         return STEP_EVENTS
 
     def _own(self, replica: Replica, entries: list[Entry]) -> list[Entry]:
-        is_owner = owns(replica, self._subject, self.key)
-        return [entry for entry in entries if is_content(entry) and (is_owner or entry.subject == self._subject)]
+        share = share_of(replica, self._subject, self.key, user_only=self._user_only)
+        return [entry for entry in entries if is_content(entry) and share.includes(self._subject, entry.subject)]
 
 
-def _owned(subject: str, replicas: list[Replica]) -> list[DocumentKey]:
-    return [key for replica in replicas for key in owned_documents(replica, subject)]
+def _owned(subject: str, replicas: list[Replica], *, user_only: bool) -> list[DocumentKey]:
+    return [key for replica in replicas for key in owned_documents(replica, subject, user_only=user_only)]
 
 
 def _tagged(subject: str, reader: Reader) -> list[DocumentKey]:
@@ -100,10 +101,12 @@ class Exporter:
         self._scanner = scanner
         self._extensions = extensions
 
-    async def documents(self, partitions: list[int], subject: str, cursor: str = "") -> AsyncGenerator[Rendered, None]:
+    async def documents(
+        self, partitions: list[int], subject: str, cursor: str = "", *, user_only: bool = False
+    ) -> AsyncGenerator[Rendered, None]:
         """Those whose public keys follow the cursor, in their order."""
-        keys = iter(await self._keys(partitions, subject, cursor))
-        while queue := deque(DocumentExport(key, subject) for key in islice(keys, STEP_DOCUMENTS)):
+        keys = iter(await self._keys(partitions, subject, cursor, user_only=user_only))
+        while queue := deque(DocumentExport(key, subject, user_only=user_only) for key in islice(keys, STEP_DOCUMENTS)):
             needs = [Need(export.key, Selection()) for export in queue]
             while queue:
                 for export in await self._service.worker.submit(partial(self._step, queue), need=needs):
@@ -111,12 +114,12 @@ class Exporter:
                         yield await self._readable(export.rendered, export.entries)
                 needs = [Need(export.key, Selection()) for export in islice(queue, 1)]
 
-    async def _keys(self, partitions: list[int], subject: str, cursor: str) -> list[DocumentKey]:
+    async def _keys(self, partitions: list[int], subject: str, cursor: str, *, user_only: bool) -> list[DocumentKey]:
         after = tuple(cursor.split("/", 1))
         found = []
         for start in range(0, len(partitions), STEP_PARTITIONS):
             share = partitions[start : start + STEP_PARTITIONS]
-            found.append(await self._service.on_replicas(share, partial(_owned, subject), fresh=True))
+            found.append(await self._service.on_replicas(share, partial(_owned, subject, user_only=user_only), fresh=True))
         found += await self._scanner.run(partitions, partial(_tagged, subject), slow=True)
         return await asyncio.to_thread(_in_order, found, after)
 

@@ -45,6 +45,8 @@ NOT_COVERED: Final = (
     "IDs, audit records and logs",
 )
 """What even a complete erasure leaves."""
+NAMESAKE: Final = "a persona with the same name"
+RESTORED_AT_ONCE: Final = 10
 RESUME_INTERVAL_S: Final = 2.0
 RESUME_AFTER_S: Final = 3.0
 RESUME_TIMEOUT_S: Final = 60.0
@@ -60,6 +62,8 @@ class SubjectQuery(Struct, frozen=True, array_like=True):
     """Skip the partitions that have had a request since this time. The key of a resumed erasure may have expired."""
     time: float | None = None
     """The erasure's time in all cells."""
+    user_only: bool = False
+    """Leave out a persona with the subject's name."""
 
 
 class WrittenQuery(Struct, frozen=True, array_like=True):
@@ -75,6 +79,7 @@ class ErasurePart(Struct, frozen=True, array_like=True):
     """These partitions hold the request, and nothing that it must still remove."""
     pending: list[str]
     is_removing: bool = False
+    user_only: bool = False
 
 
 _EXPORT: Final = Operation("export", SubjectQuery, queries.ExportPart)
@@ -151,7 +156,7 @@ class SubjectApi:
         await service.wait_for(lambda: not unsynced(), deadline)
         pending = unsynced()
         cursor = call.plan.text("after")
-        parts = await self._scatter(call, _EXPORT, subject, cursor)
+        parts = await self._scatter(call, _EXPORT, subject, cursor, user_only=call.plan.flag("user_only"))
         documents = sorted((document for part in parts for document in part.documents), key=_place)
         ends = [_place(part.documents[-1]) for part in parts if part.more]
         if ends:  # beyond the first owner's last document, the page could have gaps
@@ -171,14 +176,16 @@ class SubjectApi:
             "restricted": restricted,
         }
 
-    async def _scatter(self, call: Call, operation: Operation[SubjectQuery, T], subject: str, argument: str = "") -> list[T]:
+    async def _scatter(
+        self, call: Call, operation: Operation[SubjectQuery, T], subject: str, argument: str = "", *, user_only: bool = False
+    ) -> list[T]:
         deadline = self._requests.loop.time() + call.plan.timeout_s
-        return await self._requests.scatter(operation, lambda share: SubjectQuery(share, subject, argument), deadline)
+        return await self._requests.scatter(operation, lambda share: SubjectQuery(share, subject, argument, user_only=user_only), deadline)
 
     async def _export_part(self, query: SubjectQuery, peer: str) -> queries.ExportPart:
         documents: list[queries.Rendered] = []
         size = 0
-        async with aclosing(self._exporter.documents(query.partitions, query.subject, query.argument)) as found:
+        async with aclosing(self._exporter.documents(query.partitions, query.subject, query.argument, user_only=query.user_only)) as found:
             async for document in found:
                 documents.append(document)
                 size += document.size()
@@ -187,7 +194,7 @@ class SubjectApi:
         return queries.ExportPart(documents, more=size > queries.PAGE_BYTES)
 
     async def _has_data_part(self, query: SubjectQuery, peer: str) -> bool:
-        async with aclosing(self._exporter.documents(query.partitions, query.subject)) as found:
+        async with aclosing(self._exporter.documents(query.partitions, query.subject, user_only=query.user_only)) as found:
             return await anext(found, None) is not None
 
     async def _has_written_part(self, query: WrittenQuery, peer: str) -> bool:
@@ -200,10 +207,10 @@ class SubjectApi:
         """Responds only once every partition has the request, so that writes after the response survive."""
         subject = check_name("subject", path_name(call))
         removal_deadline = self._requests.loop.time() + call.plan.timeout_s / 2
-        intent = Intent(subject, call.plan.sender.idempotency or secrets.token_urlsafe(12), time.time())
+        intent = Intent(subject, call.plan.sender.idempotency or secrets.token_urlsafe(12), time.time(), call.plan.flag("user_only"))
         accepted = [intent]
         if repeat_after_s := call.plan.seconds("repeat_after", 0.0, REPEAT_AFTER_MAX_S):
-            accepted.append(Intent(subject, f"{intent.request} again", intent.due_at + repeat_after_s))
+            accepted.append(Intent(subject, f"{intent.request} again", intent.due_at + repeat_after_s, intent.user_only))
         await self._worker.submit(lambda: intents.record(self._engine.store, accepted), Phase.WRITE)
         try:
             await self._distribute(intent, self._requests.deadline(call))
@@ -214,9 +221,8 @@ class SubjectApi:
 
     async def _distribute(self, intent: Intent, deadline: float, since: float | None = None) -> None:
         def query_for(share: list[int]) -> SubjectQuery:
-            if self._service.residency is not None:
-                return SubjectQuery(share, intent.subject, intent.request, since, intent.due_at)
-            return SubjectQuery(share, intent.subject, intent.request, since)
+            common_time = None if self._service.residency is None else intent.due_at
+            return SubjectQuery(share, intent.subject, intent.request, since, common_time, intent.user_only)
 
         await self._requests.scatter(_ERASE, query_for, deadline)
         await self._worker.submit(lambda: self._engine.store.clear_flag(intent.flag), Phase.WRITE)
@@ -225,10 +231,35 @@ class SubjectApi:
         """At the replica's leader, distribute the erasures whose requests have ended early. Runs until cancelled."""
         while True:
             await next_tick(RESUME_INTERVAL_S)
-            if self._service.state.leads and self._service.has_joined:
-                with suppress(ApiError, NotOwnerError):  # the service logs storage failures
-                    for intent in await self._worker.submit(lambda: intents.read(self._engine.store)):
+            if not self._service.state.leads:
+                continue
+            with suppress(ApiError, NotOwnerError):  # the service logs storage failures
+                if self._service.has_joined:
+                    for intent in await self._intents():
                         await self._resume(intent)
+                elif self._service.owes_erasures:
+                    await self._repeat_after_restore()
+
+    async def _intents(self) -> list[Intent]:
+        return await self._worker.submit(lambda: intents.read(self._engine.store))
+
+    async def _repeat_after_restore(self) -> None:
+        """Carry out the erasures that a restored store lacks. It serves no documents until their intents are gone."""
+        owed = [intent for intent in await self._intents() if intent.follows_restore]
+        for start in range(0, len(owed), RESTORED_AT_ONCE):
+            await asyncio.gather(*map(self._repeat, owed[start : start + RESTORED_AT_ONCE]))
+
+    async def _repeat(self, intent: Intent) -> None:
+        """Erase in this cell only, since the others have not been restored."""
+        query_for = partial(SubjectQuery, subject=intent.subject, argument=intent.request, since=intent.due_at, user_only=intent.user_only)
+        deadline = self._requests.loop.time() + RESUME_TIMEOUT_S
+        await self._forwarder.scatter(self._service.partitions, _ERASE, query_for, deadline)
+        while self._requests.loop.time() < deadline:
+            parts = await self._forwarder.scatter(self._service.partitions, _CHECK, query_for, deadline)
+            if not any(part.is_removing for part in parts):
+                await self._worker.submit(lambda: self._engine.store.clear_flag(intent.flag), Phase.WRITE)
+                return
+            await asyncio.sleep(HEARTBEAT_S)
 
     async def _resume(self, intent: Intent) -> None:
         if time.time() > intent.due_at + RESUME_AFTER_S:
@@ -241,7 +272,7 @@ class SubjectApi:
         def request(replicas: list[Replica]) -> None:
             for replica in replicas:
                 if not _has_request(replica, query):
-                    erasure.request_erasure(replica, query.subject, others, query.argument, query.time)
+                    erasure.request_erasure(replica, query.subject, others, query.argument, query.time, user_only=query.user_only)
 
         await self._in_steps(query, request, Phase.WRITE)
         return True
@@ -270,14 +301,15 @@ class SubjectApi:
                 break
             await asyncio.sleep(HEARTBEAT_S)
         response: Response = {"complete": not pending, "confirmed": sorted({own, *labels} - pending), "pending": sorted(pending)}
-        response["not_covered"] = list(NOT_COVERED)
-        if not pending and await self._has_data(call, subject):
+        user_only = any(part.user_only for part in parts)
+        response["not_covered"] = [*NOT_COVERED, NAMESAKE] if user_only else list(NOT_COVERED)
+        if not pending and await self._has_data(call, subject, user_only=user_only):
             response |= {"complete": False, "written_again": True}
         return response
 
-    async def _has_data(self, call: Call, subject: str) -> bool:
+    async def _has_data(self, call: Call, subject: str, *, user_only: bool) -> bool:
         try:
-            by_owner = await self._scatter(call, _HAS_DATA, subject)
+            by_owner = await self._scatter(call, _HAS_DATA, subject, user_only=user_only)
             return any(by_owner)
         except ApiError as error:
             if error.code != "not_implemented":
@@ -301,7 +333,8 @@ class SubjectApi:
                 is_done = is_done and erasure.has_received(replica, subject, confirmed)
             pending.update(known.label() for known in waiting)
             pending.update(pending_stores(replica, subject, regions))
-        return ErasurePart(is_known, is_done and not is_removing, list(pending), is_removing)
+        user_only = erasure.erasure_state(replicas[0], subject).user_only
+        return ErasurePart(is_known, is_done and not is_removing, list(pending), is_removing, user_only)
 
     async def _check_part(self, query: SubjectQuery, peer: str) -> ErasurePart:
         undiscovered = set(self._status.undiscovered(ERASURES))
@@ -309,7 +342,9 @@ class SubjectApi:
         pending = undiscovered | {label for step in steps for label in step.pending}
         is_known = any(step.is_known for step in steps)
         is_done = all(step.is_done for step in steps)
-        part = ErasurePart(is_known, is_done, sorted(pending), any(step.is_removing for step in steps))
+        is_removing = any(step.is_removing for step in steps)
+        user_only = any(step.user_only for step in steps)
+        part = ErasurePart(is_known, is_done, sorted(pending), is_removing, user_only)
         if part.is_done and self._service.copies_are_current and not await self._service.copies_are_current(query.partitions):
-            return ErasurePart(part.is_known, is_done=False, pending=part.pending)
+            return ErasurePart(part.is_known, is_done=False, pending=part.pending, user_only=user_only)
         return part

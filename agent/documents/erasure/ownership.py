@@ -5,6 +5,7 @@ from agent.core.crdt.document import EMPTY_MARKER
 from agent.core.crdt.entries import Entry, Kind
 from agent.core.replication.partitions import partition_of
 from agent.documents import id_scans
+from agent.documents.hooks import Share
 from agent.documents.keys import DocumentKey, range_below
 from agent.documents.replica import ERASURES, Replica
 
@@ -14,7 +15,16 @@ def owns(replica: Replica, subject: str, key: DocumentKey) -> bool:
     return key.is_named_for(subject) or any(extension.owns(subject, key) for extension in replica.store.extensions)
 
 
-def owned_documents(replica: Replica, subject: str) -> list[DocumentKey]:
+def share_of(replica: Replica, subject: str, key: DocumentKey, *, user_only: bool) -> Share:
+    """The subject's part of the document. `user_only` leaves out a persona with the same name."""
+    if user_only:
+        for extension in replica.store.extensions:
+            if (share := extension.share_of_namesake(subject, key)) is not None:
+                return share
+    return Share.WHOLE if owns(replica, subject, key) else Share.TAGGED
+
+
+def owned_documents(replica: Replica, subject: str, *, user_only: bool = False) -> list[DocumentKey]:
     """The documents that the subject owns whole. Blocks."""
     keys = set(extension_documents(replica, subject))
     if replica.partition in (None, partition_of(subject)):
@@ -22,6 +32,8 @@ def owned_documents(replica: Replica, subject: str) -> list[DocumentKey]:
             if id_scans.has_stored(replica, collection, subject):
                 keys.add(DocumentKey(collection, subject))
             keys.update(DocumentKey(collection, name) for name in id_scans.between(replica, collection, *range_below(subject)))
+    if user_only:
+        keys = {key for key in keys if share_of(replica, subject, key, user_only=True) is Share.WHOLE}
     return sorted(keys)
 
 

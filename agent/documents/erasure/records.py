@@ -20,10 +20,12 @@ from agent.documents.keys import DocumentKey
 from agent.documents.replica import ERASURES, Replica, Write
 
 
-class ErasureRequest(Struct, frozen=True):
+class ErasureRequest(Struct, frozen=True, omit_defaults=True):
     time: float
     lineages: list[str]
     """The stores known to the requester. Others are concerned only if they existed at the time."""
+    user_only: bool = False
+    """It spares a persona with the subject's name. Version 0.5 ignores this."""
 
     def concerns(self, lineage: str, created: float) -> bool:
         return lineage in self.lineages or created <= self.time
@@ -41,21 +43,31 @@ class ErasureState(NamedTuple):
     """When this replica last carried one out."""
     waiting_for: frozenset[str] = frozenset()
     """The IDs of the replicas that have not. They will remove what they have written for the subject so far."""
+    user_only: bool = False
+    """The latest requests spare a persona with the subject's name."""
 
 
 def erasure_state(replica: Replica, subject: str, others: Sequence[KnownReplica] = ()) -> ErasureState:
     if ERASURES not in replica.clocks:
         return ErasureState()
     record = replica.document(DocumentKey(ERASURES, subject))
-    requested_at = max((request.time for _, request in requests_of(record)), default=0.0)
+    requests = [request for _, request in requests_of(record)]
+    requested_at = max((request.time for request in requests), default=0.0)
+    user_only = bool(requests) and all(request.user_only for request in requests)
     done_stamp = max((entry.stamp for entry in record.field(("done", replica.store.lineage)).walk()), default=0)
     unacknowledged = [known for known in others if not _has_acknowledged(record, known.progress, 1)]
     waiting_for = frozenset(known.progress.replica for known in unacknowledged)
-    return ErasureState(requested_at, physical_ms(done_stamp) / 1000, waiting_for)
+    return ErasureState(requested_at, physical_ms(done_stamp) / 1000, waiting_for, user_only)
 
 
 def request_erasure(
-    replica: Replica, subject: str, others: list[KnownReplica], idempotency_key: str = "", time: float | None = None
+    replica: Replica,
+    subject: str,
+    others: list[KnownReplica],
+    idempotency_key: str = "",
+    time: float | None = None,
+    *,
+    user_only: bool = False,
 ) -> None:
     """Cells pass one `time` to all partitions, by which a move recognizes the same erasure."""
     store = replica.store
@@ -64,13 +76,13 @@ def request_erasure(
     else:
         time = max(time, erasure_state(replica, subject).requested_at)
     lineages = [store.lineage, *(known.progress.lineage for known in others)]
-    _store_request(replica, subject, ErasureRequest(time, lineages), idempotency_key)
+    _store_request(replica, subject, ErasureRequest(time, lineages, user_only), idempotency_key)
 
 
 def repeat_erasure(replica: Replica, subject: str, time: float) -> None:
-    """Take over another cell's erasure, unless this partition has it. A store that is younger only records it."""
+    """Take over another cell's erasure of a user, unless this partition has it. A store that is younger only records it."""
     if time and time > erasure_state(replica, subject).requested_at:
-        _store_request(replica, subject, ErasureRequest(time, []), "")
+        _store_request(replica, subject, ErasureRequest(time, [], user_only=True), "")
 
 
 def _store_request(replica: Replica, subject: str, request: ErasureRequest, idempotency_key: str) -> None:

@@ -21,7 +21,7 @@ from agent.core.crdt.partial import Selection
 from agent.core.stored_names import IndexName
 from agent.documents import damage
 from agent.documents.erasure.deletion import STEP_EVENTS, drop_derived, events_per_step, needs_steps
-from agent.documents.erasure.ownership import is_content, owned_documents, owns
+from agent.documents.erasure.ownership import is_content, owned_documents, share_of
 from agent.documents.erasure.records import requests_of
 from agent.documents.erasure.scrubbing import scrub_subject
 from agent.documents.keys import DocumentKey
@@ -48,6 +48,7 @@ class Cutoff(Struct, frozen=True, array_like=True):
     applied: dict[str, dict[str, int]]
     stamp: int
     origin: str
+    user_only: bool = False
 
 
 _decode_cutoff = Decoder(Cutoff | None).decode
@@ -63,7 +64,12 @@ def carry_out(replica: Replica, subject: str, before: Vector) -> None:
         return
     time = max(request.time for _, request in requests)
     applied = {collection: clock.seen for collection, clock in replica.clocks.items()}
-    _begin(replica, subject, Cutoff([entry.id for entry, _ in requests], time, applied, store.stamp_now(), replica.origin))
+    user_only = all(request.user_only for request in new_requests)
+    if user_only and subject in replica.erasing:
+        replaced = _stored_cutoff(replica, subject)
+        user_only = replaced is None or replaced.user_only
+    request_ids = [entry.id for entry, _ in requests]
+    _begin(replica, subject, Cutoff(request_ids, time, applied, store.stamp_now(), replica.origin, user_only))
 
 
 def scrub_log(replica: Replica, subject: str) -> None:
@@ -92,6 +98,7 @@ def due_for_erasure(replica: Replica, key: DocumentKey, document: Document) -> l
     for subject in replica.erasing:
         concerned = _entries_of(replica, subject, key, mixable)
         if concerned and (cutoff := _stored_cutoff(replica, subject)) is not None:
+            concerned = _entries_of(replica, subject, key, concerned, user_only=cutoff.user_only)
             due.update((entry.id, entry) for entry in concerned if _precedes(replica, cutoff, key, entry))
     return list(due.values())
 
@@ -108,10 +115,9 @@ def _stored_cutoff(replica: Replica, subject: str) -> Cutoff | None:
     return _decode_cutoff(data)
 
 
-def _entries_of(replica: Replica, subject: str, key: DocumentKey, entries: list[Entry]) -> list[Entry]:
-    if owns(replica, subject, key):
-        return entries
-    return [entry for entry in entries if entry.subject == subject]
+def _entries_of(replica: Replica, subject: str, key: DocumentKey, entries: list[Entry], *, user_only: bool = False) -> list[Entry]:
+    share = share_of(replica, subject, key, user_only=user_only)
+    return [entry for entry in entries if share.includes(subject, entry.subject)]
 
 
 def _precedes(replica: Replica, cutoff: Cutoff, key: DocumentKey, entry: Entry) -> bool:
@@ -180,7 +186,7 @@ class Eraser:
 
     def run(self) -> Iterator[int]:
         replica = self._replica
-        owned = owned_documents(replica, self._subject)
+        owned = owned_documents(replica, self._subject, user_only=self._cutoff.user_only)
         yield len(owned) // DOCUMENT_COST
         for key in self._prefetched(owned):
             if self._is_long(key):
@@ -243,9 +249,9 @@ class Eraser:
 
     def _erase_in_damaged(self, key: DocumentKey) -> None:
         replica = self._replica
-        is_owner = owns(replica, self._subject, key)
+        share = share_of(replica, self._subject, key, user_only=self._cutoff.user_only)
         with damage.left_out(replica, key) as rows:
-            damage.delete(replica, key, [row for row in rows if is_owner or row.subject == self._subject])
+            damage.delete(replica, key, [row for row in rows if share.includes(self._subject, row.subject)])
             self._erase(key, list(replica.document(key).entries.values()))
             replica.write(key, Write(lambda editor: None))  # stores the summary, even if only damaged rows have gone
 
@@ -268,7 +274,7 @@ class Eraser:
             yield DOCUMENT_COST + STEP_COST * len(selection.ids) // count
 
     def _erase(self, key: DocumentKey, entries: list[Entry]) -> None:
-        concerned = _entries_of(self._replica, self._subject, key, entries)
+        concerned = _entries_of(self._replica, self._subject, key, entries, user_only=self._cutoff.user_only)
         due = [entry for entry in concerned if is_content(entry) and _precedes(self._replica, self._cutoff, key, entry)]
         for start in range(0, len(due), REMOVES_PER_CHANGE):
             edit = partial(self._edit, key, due[start : start + REMOVES_PER_CHANGE])

@@ -7,6 +7,7 @@ user token passes `guard_of` the request with the write, which refuses a token f
 from agent.documents.api.subjects import HAS_WRITTEN, WrittenQuery
 from agent.documents.erasure.recent import erased_since
 from agent.documents.erasure.records import erasure_state
+from agent.documents.hooks import Share
 from agent.documents.subjects.erased_users import ErasedUsers
 from agent.documents.subjects.external import Due, ExternalStore, ExternalStores, Report
 from agent.documents.subjects.revocation import guard_of, token_user

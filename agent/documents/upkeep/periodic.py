@@ -9,10 +9,9 @@ from random import SystemRandom
 from typing import Final
 
 from agent.core.replication.messages import PROTOCOL
-from agent.core.replication.roster import KnownReplica
 from agent.documents.engine import backfill
 from agent.documents.engine.jobs import Phase
-from agent.documents.erasure import restored, sweeper
+from agent.documents.erasure import intents, sweeper
 from agent.documents.partitions.leases import RENEW_S, Candidate, LeaseKeeper, Leases, sole_lease
 from agent.documents.replica import ERASURES
 from agent.documents.replication.network import Advertisement
@@ -234,14 +233,15 @@ class Upkeep:
         if JOINING not in service.state.flags:
             return
         if is_first or self._has_waited_enough() or self._shares_with_old_agents():
-            others = service.replicas
-            await self._worker.submit(lambda: self._join_alone(others), Phase.WRITE)
+            service.owes_erasures = not await self._worker.submit(self._join_alone, Phase.WRITE)
 
-    def _join_alone(self, others: list[KnownReplica]) -> None:
-        """A restored store must first repeat its erasures, which may take several calls. It runs on the storage thread."""
+    def _join_alone(self) -> bool:
+        """End the joining state, unless the store must first repeat erasures. It runs on the storage thread."""
         store = self._engine.store
-        if store.database.shared or not restored.repeat_some(store, others):
-            store.clear_flag(JOINING)
+        if any(intent.follows_restore for intent in intents.read(store)):
+            return False
+        store.clear_flag(JOINING)
+        return True
 
     def _may_bootstrap(self, stores: list[Advertisement]) -> bool:
         """Whether this agent has seen enough of the cluster to start it without data."""

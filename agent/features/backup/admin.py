@@ -56,13 +56,17 @@ class BackupApi(AdminApi):
     async def erasures(self, request: web.Request) -> web.Response:
         await self._require_credentials(request)
         config = self.agent.settings.documents
-        if config is None or not config.data:
-            raise RequestError(404, "this agent has no embedded documents")
-        from agent.backup.erasures import read_store
+        if config is None or not (config.data or config.servers):
+            raise RequestError(404, "this agent stores no documents")
+        from agent.backup.erasures import read_postgres, read_store, to_lines
         from agent.documents.storage.sqlite import FILE_NAME
 
+        def read() -> bytes:
+            found = read_postgres(config) if config.servers else read_store(Path(config.data, FILE_NAME))
+            return msgspec.json.encode({"erasures": to_lines(found)})
+
         try:
-            return web.json_response({"erasures": await asyncio.to_thread(read_store, Path(config.data, FILE_NAME))})
+            return web.json_response(body=await asyncio.to_thread(read))
         except BackupError as error:
             raise RequestError(503, str(error)) from None
 

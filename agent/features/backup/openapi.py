@@ -1,6 +1,6 @@
 """The OpenAPI description of the backup routes."""
 
-from typing import Any, Final, TypedDict
+from typing import Any, Final, NotRequired, TypedDict
 
 from agent.core.schema import operation, response_schemas
 
@@ -13,9 +13,15 @@ def download_operation(error: str) -> dict[str, Any]:
     )
 
 
+class ErasedSubject(TypedDict):
+    subject: str
+    time: float
+    """The Unix time of the latest erasure."""
+    user_only: NotRequired[bool]
+
+
 class ErasureList(TypedDict):
-    erasures: dict[str, float]
-    """The Unix time of each subject's latest erasure."""
+    erasures: list[ErasedSubject]
 
 
 _ERASURES: Final = operation(

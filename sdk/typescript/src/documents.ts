@@ -25,6 +25,8 @@ export type MergePatch<T> = { [Name in keyof T]?: (T[Name] extends unknown[] ? T
 
 export interface EraseOptions extends CallOptions {
   wait_s?: number;
+  /** Leave out a persona with the same name. A user token always does. */
+  user_only?: boolean;
   /** The agents erase once more after this long, which covers documents that running jobs still write. */
   repeat_after_s?: number;
 }
@@ -165,20 +167,20 @@ export class Documents {
   }
 
   /** A user's or persona's data, after waiting up to `wait_s` to sync with every replica. */
-  async export(subject: string, { wait_s = 10, ...options }: CallOptions & { wait_s?: number } = {}): Promise<Export> {
+  async export(subject: string, { wait_s = 10, user_only, ...options }: Omit<EraseOptions, "repeat_after_s"> = {}): Promise<Export> {
     const call = { ...options, method: "GET" as const, path: `/v1/subjects/${segment(subject)}` };
-    let page = await this.causal.send<Result<"/v1/subjects/{name}", "get">>("", { ...call, wait_s });
+    let page = await this.causal.send<Result<"/v1/subjects/{name}", "get">>("", { ...call, query: { user_only }, wait_s });
     const { documents, complete, pending, restricted } = page;
     while (page.more) {
-      page = await this.causal.send("", { ...call, query: { after: page.cursor }, wait_s: 0 });
+      page = await this.causal.send("", { ...call, query: { after: page.cursor, user_only }, wait_s: 0 });
       documents.push(...page.documents);
     }
     return { documents, complete, pending, restricted };
   }
 
   /** Erase a user's or persona's data everywhere, and wait up to `wait_s` for confirmation. */
-  async erase(subject: string, { wait_s = 10, repeat_after_s, ...options }: EraseOptions = {}): Promise<Erasure> {
-    const query = { repeat_after: repeat_after_s === undefined ? undefined : duration(repeat_after_s) };
+  async erase(subject: string, { wait_s = 10, repeat_after_s, user_only, ...options }: EraseOptions = {}): Promise<Erasure> {
+    const query = { repeat_after: repeat_after_s === undefined ? undefined : duration(repeat_after_s), user_only };
     return this.causal.send("", { ...options, method: "DELETE", path: `/v1/subjects/${segment(subject)}`, query, wait_s });
   }
 

@@ -1,0 +1,73 @@
+"""A user whose ID is also a persona's name exports and erases only their own data."""
+
+import httpx
+import pytest
+
+from tests.harness.completions import ScriptedModel
+from tests.harness.documents.cells import Cells
+from tests.harness.documents.regions import DocumentRegions
+from tests.harness.wait import BOUND_S, wait_until
+
+
+def write_both(sidecar, name):
+    """The user's five texts have `mine`, and the persona's four `theirs`."""
+    persona = sidecar.persona(name)
+    persona.add_message("bo/inn", "bo", "theirs: a question")
+    persona.add_message("bo/inn", name, "theirs: a reply without a user")
+    persona.remember("theirs: a memory", user="bo")
+    persona.remember("theirs: lore")
+    persona.add_message(f"{name}/inn", "narrator", "mine: a chat with the namesake")
+    persona.remember("mine: a memory", user=name)
+    sidecar.persona("other").add_message(f"{name}/inn", name, "mine: another chat")
+    sidecar.persona("other").add_message("hall", name, "mine: in a group")
+    sidecar.documents.document("notes", name).put({"text": "mine: a note"})
+
+
+def counts(export):
+    return str(export).count("mine:"), str(export).count("theirs:")
+
+
+def check_user_then_persona(sidecar, name):
+    documents = sidecar.documents
+    write_both(sidecar, name)
+    assert counts(documents.export(name, user_only=True)) == (5, 0)
+    assert counts(documents.export(name)) == (5, 4)
+    report = documents.erase(name, user_only=True, wait_s=BOUND_S)
+    assert report.complete and "persona" in report.not_covered[-1]
+    assert documents.erasure(name, wait_s=BOUND_S).complete
+    assert counts(documents.export(name)) == (0, 4)
+    assert documents.erase(name, wait_s=BOUND_S).complete
+    assert counts(documents.export(name)) == (0, 0)
+
+
+@pytest.fixture(scope="module")
+def region(tmp_path_factory):
+    with ScriptedModel() as model:
+        sections = {name: model.sections()[name] for name in ("services", "completions", "rooms")}
+        with DocumentRegions(tmp_path_factory.mktemp("namesakes"), "eu", "eu-2", relayed=False, **sections) as region:
+            yield region
+
+
+def test_a_backend_chooses_between_the_user_and_the_whole_name(region):
+    check_user_then_persona(region.client("eu"), "tove")
+
+
+def test_a_user_token_never_covers_the_persona_also_in_a_repeated_erasure(region):
+    sidecar = region.client("eu")
+    write_both(sidecar, "oren")
+    sidecar.persona("oren").set_character(prompt="theirs: the character")
+    url = f"http://{region.agents['eu'].addresses['rooms'][0]}/v1/subjects/oren"
+    token = sidecar.user_token("oren", export=True, erase=True)
+    with httpx.Client(headers={"Authorization": f"Bearer {token}"}, trust_env=False, timeout=BOUND_S) as browser:
+        assert counts(browser.get(url, params={"user_only": "false"}).text) == (5, 0)
+        wait_until(lambda: browser.delete(url, params={"repeat_after": "1ms"}).status_code != 429, "the rate limit", interval_s=0.5)
+    assert sidecar.documents.erasure("oren", wait_s=BOUND_S).complete
+    for name in region.agents:
+        assert counts(region.client(name).documents.export("oren")) == (0, 5)
+
+
+@pytest.mark.slow
+def test_every_cell_spares_the_persona(tmp_path):
+    with Cells(tmp_path, "eu", "us") as cells:
+        cells.client("eu").persona("other").add_message("bo/inn", "bo", "This places the user")
+        check_user_then_persona(cells.client("us"), "tove")
