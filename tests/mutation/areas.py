@@ -41,4 +41,36 @@ AREAS = {
         ["browser/gateway.py", "browser/tokens.py", "runtime/api/user_*.py", "documents/api/rules.py", "chat/rules.py"],
         ["unit/tokens", "integration/browser"],
     ),
+    "completions": Area(
+        ["chat/completions/*.py", "chat/transcripts/*.py", "chat/turns/*.py"],
+        ["unit/chat", "property/test_model_output.py", "property/test_transcripts.py", "integration/completions"],
+    ),
+    "context": Area(
+        ["chat/search/*.py"],
+        ["unit/test_relevance.py", "integration/search", "integration/documents/test_message_index.py", "integration/completions"],
+    ),
+    "watches": Area(
+        ["documents/api/watches.py", "documents/changes/streams.py", "documents/changes/subscriptions.py", "chat/watchers.py"],
+        ["unit/chat/test_watchers.py", "integration/documents/test_change_streams.py", "integration/documents/test_pushed_watches.py"],
+    ),
+    "rooms": Area(
+        ["rooms/*.py"],
+        ["integration/rooms/test_storage_faults.py", "integration/rooms"],
+    ),
+    "access": Area(
+        ["core/access.py", "features/access/*_guard.py", "features/access/*_rules.py", "features/access/policy.py"],
+        ["integration/access"],
+    ),
+    "cells": Area(
+        ["cells/directory/*.py", "cells/moves/*.py", "cells/routing/*.py"],
+        ["integration/cells"],
+    ),
+    "admission": Area(
+        [f"core/routing/{name}.py" for name in ("admission", "concurrency", "gradient", "overload", "stall", "stuck")],
+        ["unit/routing", "property/routing", "sim/routing"],
+    ),
+    "planner": Area(
+        [f"core/sql/{name}.py" for name in ("analysis", "gather", "planner", "scatter")],
+        ["unit/database/test_sql_routing.py", "integration/database/test_database_differential.py"],
+    ),
 }
