@@ -46,3 +46,11 @@ def test_only_data_pods_keep_a_trail_without_a_destination():
     files = production_files(audit={"requests": "all"})
     assert [name for name, content in files.items() if "audit" in content.get("access", {})] == ["data.yaml"]
     assert files["data.yaml"]["access"]["audit"] == {"requests": "all", "directory": "/var/lib/pilotfish/audit"}
+
+
+@pytest.mark.parametrize("mode", ["permissive", "strict"])
+def test_a_sidecar_without_the_room_secret_relays_its_browser_address(mode):
+    sidecar = production_files(members={"mode": mode})["agent.yaml"]
+    assert sidecar["listen"]["tcp"] == {"pilotfish-browsers": "127.0.0.1:15031"}
+    assert sidecar["services"]["pilotfish-browsers"]["endpoints"] == ["pilotfish-rooms.pilotfish.svc:80"]
+    assert "listen" not in production_files()["agent.yaml"]

@@ -68,6 +68,11 @@ cells: { name: {{ quote . }} }
 {{- if and ($p.rooms).secret (not (include "pilotfish.membersMode" .)) }}
 {{- /* So that applications can issue tokens for the data pods' listener. */}}
 rooms: { browser: { listen: "127.0.0.1:15031", secrets: ["${ROOM_SECRET}"] } }
+{{- else if and ($p.rooms).secret (not $p.rooms.plaintextFrom) (not ((.Values.injector.agentConfig).rooms).browser) }}
+{{- /* A sidecar without the secret cannot check tokens, so the same address leads to the data pods' listener. */}}
+listen: { tcp: { pilotfish-browsers: "127.0.0.1:15031" } }
+services:
+  pilotfish-browsers: { protocol: tcp, endpoints: ["{{ include "pilotfish.name" . }}-rooms.{{ .Release.Namespace }}.svc:80"] }
 {{- end }}
 {{- if or $p.redisSecret $p.redisL3Secret }}
 tiers:
