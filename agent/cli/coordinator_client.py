@@ -16,7 +16,7 @@ from urllib.parse import quote
 from agent.cli import http_client
 from agent.cli.responses import objects_of
 from agent.coordinator.etag import policy_etag
-from agent.runtime.trust import client_context
+from agent.runtime.trust import client_context, require_server_id
 
 ADDRESS_DEFAULT: Final = "http://127.0.0.1:15040"
 TIMEOUT_S: Final = 10.0
@@ -58,8 +58,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--json", action="store_true", help="print JSON")
 
 
-def client(args: argparse.Namespace) -> "Coordinator":
-    """Build a client from the options. Raises CoordinatorError if a file cannot be read."""
+def client(args: argparse.Namespace, server_id: str = "") -> "Coordinator":
+    """Build a client from the options. With `server_id`, it trusts only that SPIFFE ID. Raises CoordinatorError."""
     try:
         token = args.token_file.read_text(encoding="utf-8").strip() if args.token_file else os.environ.get("PILOTFISH_TOKEN", "")
         context = client_context(args.authorities, args.certificate, args.key)
@@ -67,7 +67,12 @@ def client(args: argparse.Namespace) -> "Coordinator":
             context.check_hostname = False  # mesh certificates name no hosts
     except (OSError, UnicodeDecodeError) as error:
         raise CoordinatorError(f"cannot read the token or TLS files: {error}") from None
-    return Coordinator([url.strip() for url in args.coordinator.split(",") if url.strip()], token, context)
+    urls = [url.strip() for url in args.coordinator.split(",") if url.strip()]
+    if server_id:
+        if not all(url.startswith("https://") for url in urls):
+            raise CoordinatorError("--server-id needs https:// URLs in --coordinator")
+        require_server_id(context, server_id)
+    return Coordinator(urls, token, context)
 
 
 class Coordinator:

@@ -110,6 +110,8 @@ class CoordinatorConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields
     store: CoordinatorStore = CoordinatorStore()
     tls: CoordinatorTls | None = None
     """If unset, the API uses plain HTTP."""
+    identity_listen: str = ""
+    """``host:port`` of a second listener for the API, which uses HTTPS with the certificate of ``identity``. Callers send tokens."""
     tokens: tuple[CoordinatorToken, ...] = ()
     anonymous: Literal["", "viewer", "operator", "admin"] = ""
     """Role of unauthenticated callers; empty denies access. Roles above viewer are allowed only on loopback."""

@@ -1,10 +1,13 @@
 """TLS for the coordinator API, with certificate reloading and optional client certificates."""
 
 import ssl
+from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 from agent.coordinator.config import CoordinatorTls
 from agent.runtime.transport.cert_reload import ReloadingFiles
+from agent.runtime.transport.tls import MutualTls
 from agent.runtime.trust import client_context, server_context
 
 
@@ -42,3 +45,24 @@ class ApiTls(ReloadingFiles):
         if self._config.authorities:
             context.check_hostname = False  # SPIFFE certificates name no hosts; replica addresses come from the store
         return context
+
+
+class WorkloadApiTls:
+    """Presents the current workload certificate, and asks clients for none. Handshakes fail until the issuer has sent one."""
+
+    def __init__(self, workload: Callable[[], MutualTls | None]) -> None:
+        self._workload = workload
+        self._mutual: ssl.SSLContext | None = None  # changes with each renewal
+        self.listener = self._server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        self.listener.minimum_version = ssl.TLSVersion.TLSv1_3
+        self.listener.num_tickets = 0
+        self.listener.sni_callback = self._switch
+
+    def _switch(self, stream: Any, name: str | None, context: ssl.SSLContext) -> None:
+        workload = self._workload()
+        if workload is not None and workload.server_context() is not self._mutual:
+            # The workload's own context offers HTTP/2, which the API does not speak.
+            with suppress(OSError):  # its files are being replaced
+                self._server = server_context(workload.files.certificate, workload.files.key)
+                self._mutual = workload.server_context()
+        stream.context = self._server

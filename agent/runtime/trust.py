@@ -44,6 +44,20 @@ def require_certificate(context: ssl.SSLContext, authorities: str | Path) -> Non
     trust_intermediates(context)
 
 
+def require_server_id(context: ssl.SSLContext, spiffe_id: str) -> None:
+    """Make a client context's blocking sockets refuse any other server, before they send a request."""
+
+    class CheckingSocket(_ExplainingSocket):
+        def do_handshake(self, block: bool = False) -> None:
+            super().do_handshake(block)
+            names = (self.getpeercert() or {}).get("subjectAltName", ())
+            found = [name[1] for name in names if name[0] == "URI"]
+            if found != [spiffe_id]:
+                raise ssl.SSLError(ssl.SSL_ERROR_SSL, f"the server's identity: found {found}, expected {spiffe_id}")
+
+    context.sslsocket_class = CheckingSocket
+
+
 def trust_intermediates(context: ssl.SSLContext) -> ssl.SSLContext:
     """Let a chain end at any trusted CA, as Python 3.13, Go and Envoy do. OpenSSL otherwise also needs the self-signed root."""
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN

@@ -35,6 +35,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     coordinator_client.add_arguments(save)
     add_admin(save)
     save.add_argument("--coordinator", help="use the coordinator's API at these comma-separated URLs instead of --admin")
+    save.add_argument("--server-id", default="", metavar="ID", help="the SPIFFE ID that the coordinator's certificate must have")
     save.add_argument("--documents", type=Path, metavar="DIR", help="read this `documents.data` directory instead; it may be in use")
     save.add_argument("--keep", type=int, metavar="N", help="with a directory: afterwards, delete all but the newest N backups")
     save.add_argument("--stale", action="store_true", help="save the local replica without asking a quorum")
@@ -88,7 +89,7 @@ def _save(args: argparse.Namespace) -> int:
     if args.keep is not None and (args.keep < 1 or not path.is_dir()):
         print("pilotfish backup save: --keep needs an existing directory and a count of at least 1", file=sys.stderr)
         return 2
-    if not args.coordinator and (args.token_file or args.certificate or args.authorities):
+    if not args.coordinator and (args.token_file or args.certificate or args.authorities or args.server_id):
         print("pilotfish backup save: token and TLS options need --coordinator; --admin uses $PILOTFISH_ACCESS_TOKEN", file=sys.stderr)
         return 2
     if args.documents and (args.coordinator or args.stale):
@@ -105,8 +106,10 @@ def _save(args: argparse.Namespace) -> int:
         from agent.backup.local_documents import archive_of
 
         download = archive_of(args.documents, None if recipients else path.parent)
+    elif args.coordinator:
+        download = coordinator_client.client(args, args.server_id).download(f"/v1{route}")
     else:
-        download = coordinator_client.client(args).download(f"/v1{route}") if args.coordinator else Admin(args.admin).download(route)
+        download = Admin(args.admin).download(route)
     progress = Progress("saving")
     omitted: list[str] = []
     with atomic_file.replacing(path) as file, download as response:

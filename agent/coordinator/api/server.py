@@ -65,10 +65,16 @@ class Api:
             await web.SockSite(self._runner, UnixSocket(address[5:]).socket, ssl_context=context).start()
             self.address = address
             return
+        self.address = await self.listen(address, context)
+
+    async def listen(self, address: str, context: ssl.SSLContext | None) -> str:
+        """Add a TCP listener, and return its bound address. Raises OSError."""
+        assert self._runner is not None
+        earlier = len(self._runner.addresses)
         host, port = host_and_port(address)
         await web.TCPSite(self._runner, host, port, ssl_context=context).start()
-        host, bound = self._runner.addresses[0][:2]
-        self.address = join_address(host, bound)
+        host, bound = self._runner.addresses[earlier][:2]
+        return join_address(host, bound)
 
     async def stop(self) -> None:
         if self._runner is not None:

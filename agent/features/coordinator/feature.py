@@ -20,6 +20,7 @@ from agent.coordinator.service import Coordinator
 from agent.coordinator.shards.part import ShardsPart
 from agent.coordinator.store.factory import make_store
 from agent.coordinator.stream import AgentStream
+from agent.coordinator.tls import WorkloadApiTls
 from agent.core.control.lease import Timings
 from agent.core.host_port import host_and_port
 from agent.features.access.spec import SYSTEM_TOKEN
@@ -52,6 +53,19 @@ class CoordinatorFeature(Feature):
         assert agent.settings.coordinator is not None
         self.coordinator = agent.provide(COORDINATOR, await start_coordinator(agent, agent.settings.coordinator))
         agent.management_addresses.append(self.coordinator.api.address)
+        if address := agent.settings.coordinator.identity_listen:
+            await self._listen_with_identity(address)
+
+    async def _listen_with_identity(self, address: str) -> None:
+        agent = self.agent
+        tls = WorkloadApiTls(lambda: agent.path.connector.workload)
+        try:
+            bound = await self.coordinator.api.listen(address, tls.listener)
+        except OSError as error:
+            await self.coordinator.stop()
+            raise OSError(f"coordinator.identity_listen: {error}") from None
+        agent.addresses["coordinator_identity"] = [bound]
+        agent.management_addresses.append(bound)
 
     def collect(self, families: Families) -> None:
         coordinator_metrics(families, self.coordinator)

@@ -49,6 +49,14 @@ def validate(settings: "Settings") -> list[tuple[str, str]]:
     if config.advertise and (parse_address(config.advertise) is None or config.advertise.startswith("unix:")):
         found.append(("advertise", f"found {config.advertise!r}, expected host:port or [v6]:port"))
     local = place is not None and (config.listen.startswith("unix:") or on_loopback(place[0]))
+    if config.identity_listen:
+        place = parse_address(config.identity_listen, 0)
+        if place is None or config.identity_listen.startswith("unix:"):
+            found.append(("identity_listen", f"found {config.identity_listen!r}, expected host:port or [v6]:port"))
+        elif not on_loopback(place[0]):
+            local = False
+        if settings.identity is None:
+            found.append(("identity_listen", "is set, but needs the `identity` section for its certificate"))
     found.extend(coordinator_problems(config, settings.consensus is not None, local))
     place = parse_address(config.agents.bind, 0)
     if place is None or config.agents.bind.startswith("unix:"):

@@ -3,13 +3,15 @@
 import argparse
 
 import pytest
+import yaml
 
 from agent.cli.commands import backup
 from agent.injector.config import InjectorConfig
 from agent.injector.pod import BadPod, inject
-from tests.harness.kubernetes.chart import helm, rendered
+from tests.harness.kubernetes.chart import CHART, helm, rendered
 
 BACKUP = {"enabled": True, "existingClaim": "backups", "tokenSecret": "token"}
+PRODUCTION = yaml.safe_load((CHART / "examples/production.yaml").read_text())
 
 
 def arguments(pod):
@@ -66,8 +68,7 @@ def test_encrypted_backups_need_https_and_only_the_restore_gets_the_private_key(
     private = {"recipients": [key], "identitySecret": "age", "erasuresSchedule": "* * * * *", "restoreFile": "x"}
     values = {"mtls": {"mode": "strict"}, "platform": {"enabled": True}, "coordinator": {"enabled": True}, "backup": BACKUP | private}
     with pytest.raises(helm().HelmError, match="would travel unencrypted"):
-        rendered(values)
-    values["coordinator"]["tls"] = {"secretName": "tls"}
+        rendered(values | {"platform": {"enabled": False}})
     specs = {item["metadata"]["name"]: item["spec"] for item in rendered(values) if item["kind"] in ("CronJob", "Job")}
     for name in ("pilotfish-backup", "pilotfish-backup-platform"):
         assert arguments(specs[name]["jobTemplate"]["spec"]["template"]).recipient == [key]
@@ -75,3 +76,30 @@ def test_encrypted_backups_need_https_and_only_the_restore_gets_the_private_key(
     assert (erasures["schedule"], arguments(erasures["jobTemplate"]["spec"]["template"]).action) == ("* * * * *", "erasures")
     assert str(arguments(specs["pilotfish-restore"]["template"]).identity) == "/etc/pilotfish-age/identity"
     assert [name for name, spec in specs.items() if "pilotfish-age" in str(spec)] == ["pilotfish-restore"]
+
+
+@pytest.mark.parametrize(
+    ("values", "scheme", "port"),
+    [
+        ({}, "http", 15040),
+        (PRODUCTION, "https", 15045),
+        (PRODUCTION | {"coordinator": {"enabled": True, "tls": {"secretName": "tls"}}}, "https", 15040),
+    ],
+)
+def test_the_coordinators_backup_uses_any_certificate_that_they_have(values, scheme, port):
+    objects = rendered({"coordinator": {"enabled": True}, "backup": BACKUP} | values)
+    specs = {(item["kind"], item["metadata"]["name"]): item.get("spec") for item in objects}
+    save = arguments(specs["CronJob", "pilotfish-backup"]["jobTemplate"]["spec"]["template"])
+    assert save.coordinator == f"{scheme}://pilotfish-coordinator.pilotfish.svc:{port}"
+    assert save.server_id == ("spiffe://cluster.local/ns/pilotfish/sa/pilotfish-coordinator" if port == 15045 else "")
+    assert specs["NetworkPolicy", "pilotfish-backup"]["ingress"][0]["ports"] == [{"port": port, "protocol": "TCP"}]
+    assert port in [one["port"] for one in specs["Service", "pilotfish-coordinator"]["ports"]]
+
+
+def test_production_values_refuse_an_applications_backup_over_http():
+    app = {"name": "game", "namespace": "games", "address": "http://game:15020", "existingClaim": "b", "tokenSecret": "t"}
+    values = PRODUCTION | {"backup": BACKUP | {"applications": [app]}}
+    with pytest.raises(helm().HelmError, match="would travel unencrypted"):
+        rendered(values)
+    released = values | {"access": {"anonymous": "viewer"}}
+    assert "pilotfish-backup-game" in [item["metadata"]["name"] for item in rendered(released)]

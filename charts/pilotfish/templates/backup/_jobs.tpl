@@ -57,8 +57,12 @@ spec:
 {{- if and $b.recipients (not (hasPrefix "https://" .address)) }}
 {{- fail (printf "backup.recipients: the backup from %s would travel unencrypted; set coordinator.tls, and give applications https:// addresses" .address) }}
 {{- end }}
+{{- if and $t.name (eq (include "pilotfish.membersMode" .root) "strict") (not (hasPrefix "https://" .address)) }}
+{{- fail (printf "backup.applications: the backup from %s would travel unencrypted; with strict access.members, expected an https:// address" .address) }}
+{{- end }}
 {{- $source := printf "--%s=%s" (empty $t.name | ternary "coordinator" "admin") .address }}
 {{- $arguments := list "save" "/var/lib/backups" (printf "--keep=%d" (coalesce $t.keep $b.keep 48 | int)) $source }}
+{{- with $t.serverId }}{{ $arguments = append $arguments (print "--server-id=" .) }}{{ end }}
 {{- $token := dict "name" (required "backup.tokenSecret: expected a Secret with an admin token" $t.tokenSecret) "key" "token" }}
 {{- $env := list (dict "name" (empty $t.name | ternary "PILOTFISH_TOKEN" "PILOTFISH_ACCESS_TOKEN") "valueFrom" (dict "secretKeyRef" $token)) }}
 {{- $volumes := dict "/var/lib/pilotfish" (dict "name" "scratch" "emptyDir" dict) }}
@@ -99,4 +103,15 @@ spec:
 {{- /* Non-empty if the platform keeps documents in SQLite. */}}
 {{- define "pilotfish.embeddedDocuments" -}}
 {{- if and (.Values.platform).enabled (not .Values.platform.postgresSecret) }}true{{ end -}}
+{{- end }}
+
+{{- /* How the coordinators' backup travels: `tls` (coordinator.tls), `identity` (their workload certificate) or `plain`. Empty without one. */}}
+{{- define "pilotfish.backupTransport" -}}
+{{- $c := .Values.coordinator }}
+{{- if and (.Values.backup).enabled $c.enabled (ne $c.store.kind "memory") }}
+{{- if or $c.tls.secretName (dig "coordinator" "tls" false ($c.config | default dict)) }}tls
+{{- else if include "pilotfish.coordinatorIdentity" . }}identity
+{{- else }}plain
+{{- end }}
+{{- end }}
 {{- end }}

@@ -30,10 +30,19 @@
 {{- fail "backup.enabled needs backup.applications, or coordinator.enabled with coordinator.store.kind group or etcd" }}
 {{- end }}
 {{- else }}
-{{- $scheme := or $c.tls.secretName (dig "coordinator" "tls" false ($c.config | default dict)) | empty | ternary "http" "https" }}
-{{- $address := printf "%s://%s-coordinator.%s.svc:15040" $scheme $name .Release.Namespace }}
+{{- $transport := include "pilotfish.backupTransport" . }}
+{{- $target := deepCopy $b }}
+{{- $port := 15040 }}
+{{- if eq $transport "identity" }}
+{{- $port = 15045 }}
+{{- $domain := .Values.mtls.trustDomain | default "cluster.local" }}
+{{- $_ := set $target "serverId" (printf "spiffe://%s/ns/%s/sa/%s-coordinator" $domain .Release.Namespace $name) }}
+{{- $_ = set $target "caSecret" (print $name "-identity-ca") }}
+{{- end }}
+{{- $scheme := eq $transport "plain" | ternary "http" "https" }}
+{{- $address := printf "%s://%s-coordinator.%s.svc:%d" $scheme $name .Release.Namespace $port }}
 ---
-{{ include "pilotfish.backupCronJob" (dict "root" . "target" $b "address" $address "scheduling" (omit $c "affinity")) }}
+{{ include "pilotfish.backupCronJob" (dict "root" . "target" $target "address" $address "scheduling" (omit $c "affinity")) }}
 {{- if .Values.networkPolicy.enabled }}
 ---
 apiVersion: networking.k8s.io/v1
@@ -50,7 +59,7 @@ spec:
     - from:
         - podSelector:
             matchLabels: {{- include "pilotfish.selector" (list . "backup") | nindent 14 }}
-      ports: [{ port: 15040, protocol: TCP }]
+      ports: [{ port: {{ $port }}, protocol: TCP }]
 {{- end }}
 {{- end }}
 {{- end }}

@@ -24,6 +24,9 @@
 {{- if $c.tls.secretName }}
 {{- $_ := set $own.coordinator "tls" (dict "certificate" "/etc/pilotfish/tls/tls.crt" "key" "/etc/pilotfish/tls/tls.key") }}
 {{- end }}
+{{- if eq (include "pilotfish.backupTransport" .) "identity" }}
+{{- $_ := set $own.coordinator "identity_listen" (printf "%s:15045" $any) }}
+{{- end }}
 {{- if ($c.recovery).evict }}
 {{- $_ := set $own.coordinator "recovery" (dict "mode" "evict") }}
 {{- else if (.Values.platform).enabled }}

@@ -67,6 +67,9 @@ spec:
             - { name: gossip-udp, containerPort: 7946, protocol: UDP }
             - { name: consensus, containerPort: 7948 }
             - { name: health, containerPort: 15021 }
+            {{- if eq (include "pilotfish.backupTransport" .) "identity" }}
+            - { name: api-tls, containerPort: 15045 }
+            {{- end }}
             {{- if include "pilotfish.metricsSecret" . }}
             - { name: metrics-api, containerPort: 15443 }
             {{- end }}
@@ -261,6 +264,9 @@ spec:
     - { name: api, port: 15040, targetPort: api }
     - { name: agents, port: 7950, targetPort: agents }
     - { name: health, port: 15021, targetPort: health }
+    {{- if eq (include "pilotfish.backupTransport" .) "identity" }}
+    - { name: api-tls, port: 15045, targetPort: api-tls }
+    {{- end }}
     {{- if include "pilotfish.metricsSecret" . }}
     - { name: metrics-api, port: 443, targetPort: metrics-api }
     {{- end }}
