@@ -80,12 +80,12 @@ def apply(namespace, *objects):
     run(f"kubectl --namespace {namespace} apply --filename -", yaml.safe_dump_all(objects))
 
 
-def create_secret(name, **data):
-    apply("pilotfish", {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "stringData": data})
+def create_secret(name, namespace="pilotfish", **data):
+    apply(namespace, {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "stringData": data})
 
 
-def create_keyring():
-    create_secret("pilotfish-keys", **{"keyring.json": json.dumps([KEY])})
+def create_keyring(namespace="pilotfish"):
+    create_secret("pilotfish-keys", namespace, **{"keyring.json": json.dumps([KEY])})
 
 
 def pod(name, container, annotations=None, **spec):

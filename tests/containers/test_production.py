@@ -8,16 +8,14 @@ import pytest
 
 from agent import __version__
 from tests.containers import cluster
-from tests.containers.cluster import FULL, REPOSITORY, RESTRICTED, SLIM, TIMEOUT, apply, await_rollouts, create_secret, pod, service
+from tests.containers.cluster import FULL, REPOSITORY, RESTRICTED, SLIM, TIMEOUT, apply, await_rollouts, pod, service
+from tests.containers.region import IDLE, SCHEMA, STORES, create_secrets, start_stores
 from tests.containers.shell import attempt, build, eventually, run
 from tests.harness.access import token
 from tests.harness.agent import ROOT
 from tests.harness.tutorial import Step
 
 PLAYER = Path(__file__).with_name("player.py").read_text()
-SCHEMA = "CREATE TABLE messages (user_id bigint PRIMARY KEY, body text)"
-IDLE = {"image": FULL, "command": ["sleep", "infinity"]}
-DATABASE = "postgresql://app:secret@db.stores.svc"
 
 
 def commands(page, heading):
@@ -42,26 +40,11 @@ def get(url):
     return f"python -c 'import urllib.request as http; print(http.urlopen(\"{url}\", timeout=20).status)'"
 
 
-def start_stores():
-    variables = {"POSTGRES_USER": "app", "POSTGRES_PASSWORD": "secret", "POSTGRES_DB": "app"}
-    postgres = {
-        "image": "postgres:17-alpine",
-        "args": ["postgres", "-c", "max_prepared_transactions=100", "-c", "wal_level=logical"],
-        "env": [{"name": name, "value": value} for name, value in variables.items()],
-        "securityContext": {},
-    }
-    run("kubectl create namespace stores")
-    eventually("kubectl --namespace stores get serviceaccount default")
-    apply("stores", pod("db", postgres), service("db", 5432, 5432))
-    apply("stores", pod("redis", {"image": "redis:7.4-alpine", "securityContext": {}}), service("redis", 6379, 6379))
-    eventually("kubectl --namespace stores exec db -- pg_isready --host 127.0.0.1")
-
-
 @pytest.fixture(scope="module")
 def shell():
     build("full", "slim", "stores")
     run(f"docker tag {FULL} {REPOSITORY}:{__version__}")
-    images = (FULL, f"{REPOSITORY}:{__version__}", SLIM, "postgres:17-alpine", "redis:7.4-alpine")
+    images = (FULL, f"{REPOSITORY}:{__version__}", SLIM, *STORES)
     with cluster.new_cluster("production", *images), cluster.terminal("production") as shell:
         shell.run(Step(f"cd /state/k8s && mkdir reader && cd reader && ln -s /src/charts charts && echo '{SCHEMA}' > schema.sql", ""))
         run("kubectl create namespace games && kubectl --namespace games create serviceaccount game")
@@ -83,12 +66,7 @@ def test_install_a_region(shell):
     *create_ca, create_tables = commands("getting-started/production.md", "Install a region")
     for step in create_ca:
         shell.run(step)
-    cluster.create_keyring()
-    create_secret("documents", url=f"{DATABASE}/postgres")
-    create_secret("redis", url="redis://redis.stores.svc")
-    create_secret("rooms", secret="s" * 32)
-    create_secret("shards", password="secret")
-    create_secret("pilotfish-backup", token="ops")
+    create_secrets()
     values = {
         "image": {"repository": REPOSITORY, "sidecar": SLIM},
         "coordinator": {"tokens": [token("ops", "admin")]},

@@ -1,15 +1,14 @@
 """The tutorial's commands for one region, as written. tests/kubernetes runs the steps that need two clusters."""
 
 import re
-from pathlib import Path
 
 from tests.containers.cluster import new_cluster, restart_counts, terminal
-from tests.containers.shell import WAIT_S, build, eventually, run
+from tests.containers.game import play_on_the_page
+from tests.containers.shell import WAIT_S, build, run
 from tests.harness.agent import ROOT
 from tests.harness.tutorial import REGIONS, Step, steps
 from tests.harness.wait import wait_until
 
-PAGE = Path(__file__).with_name("page.py").read_text()
 NEED_TWO_CLUSTERS = ("Link the regions", "Lose a region")
 
 
@@ -29,7 +28,7 @@ def play_in_a_browser(shell):
     commands = readme.partition("## The page's connection")[2].partition("```sh\n")[2].partition("```")[0]
     for command in commands.splitlines():
         shell.run(Step(command, ""))
-    eventually("kubectl --namespace tavern exec -i deployment/roleplay -c roleplay -- python - http://127.0.0.1:8080", "Innkeeper: ", PAGE)
+    play_on_the_page()
 
 
 def leftovers():

@@ -1,53 +1,16 @@
 """A player keeps talking through an upgrade from 0.4.0 and through failures. The tests share one cluster, and run in order."""
 
 import json
-import threading
-from itertools import count
 
 import pytest
 
 from tests.containers import cluster
 from tests.containers.cluster import FULL, GAME, GAME_VALUES, RESTRICTED, SLIM, TIMEOUT, await_rollouts, restart_counts
-from tests.containers.shell import WAIT_S, attempt, build, control_node, eventually, run
-from tests.harness.agent import ROOT
-from tests.harness.wait import wait_until
+from tests.containers.game import MANIFEST, Player, deploy_game
+from tests.containers.shell import attempt, build, control_node, eventually, run
 
 RELEASED_AGENT = "registry.example/released:0.4.0"
 RELEASED_GAME = "registry.example/roleplay:released"
-IN_GAME = "kubectl --namespace tavern exec -i deployment/roleplay -c roleplay -- python"
-READ_HISTORY = """
-from pilotfish import Sidecar
-with Sidecar() as sidecar:
-    for message in sidecar.persona("innkeeper").history("common-room", 1000):
-        print(message.content)
-"""
-
-
-class Player(threading.Thread):
-    def __init__(self):
-        super().__init__()
-        self.acknowledged = []
-        self.stopping = threading.Event()
-
-    def run(self):
-        for number in count():
-            sentence = f"This is line {number}."
-            if attempt(f"timeout 60 {IN_GAME} -m pilotfish_roleplay.terminal Ann '{sentence}'").returncode == 0:
-                self.acknowledged.append(sentence)
-            if self.stopping.wait(2):
-                return
-
-    def assert_plays_and_has_lost_nothing(self):
-        before = len(self.acknowledged)
-        wait_until(lambda: len(self.acknowledged) > before + 1, "two more acknowledged messages", WAIT_S, interval_s=1)
-        acknowledged = set(self.acknowledged)
-        assert acknowledged - set(eventually(f"{IN_GAME} -", stdin=READ_HISTORY).splitlines()) == set()
-
-
-def deploy_game(manifest, image):
-    text = manifest.replace("registry.example/roleplay:tutorial", image).replace("imagePullPolicy: Always", "imagePullPolicy: Never")
-    run("kubectl apply --filename -", text)
-    await_rollouts("tavern")
 
 
 @pytest.fixture(scope="module")
@@ -80,7 +43,7 @@ def test_upgrade_into_a_restricted_namespace(player):
     player.assert_plays_and_has_lost_nothing()  # through the old sidecar
     assert restart_counts() == {}
     run(f"kubectl label namespace tavern {RESTRICTED}")
-    deploy_game((ROOT / "examples/roleplay/deploy/app.yaml").read_text(), GAME)
+    deploy_game(MANIFEST, GAME)
     eventually("! kubectl --namespace tavern get pods --output yaml | grep NET_ADMIN")
     player.assert_plays_and_has_lost_nothing()
     assert restart_counts() == {}

@@ -5,7 +5,7 @@
 #   repo/  the Debian packages and wheels that the Dockerfiles install
 #   env/   Kubernetes, etcd, CoreDNS and Helm
 #   helm3/ Helm 3
-#   release/, release-0.2/  the source of releases 0.4.0 and 0.2.0, from which the tests upgrade
+#   release/, release-0.2/, release-0.5/  the source of releases 0.4.0, 0.2.0 and 0.5.0, from which the tests upgrade
 set -euo pipefail
 : "${STATE:?}" "${PYTHON:?}"
 CHECKOUT=$(realpath "$(dirname "$0")/../../..")
@@ -48,9 +48,10 @@ END
 }
 
 fetch_wheels() {
-  download_requirements "$CHECKOUT" postgres ml qdrant kafka rabbitmq
+  download_requirements "$CHECKOUT" postgres ml qdrant kafka rabbitmq age
   download_requirements release
   download_requirements release-0.2
+  download_requirements release-0.5 postgres
   # BusyBox's httpd lists no directories.
   (cd repo/wheels && for file in *.whl; do echo "<a href=\"$file\">$file</a>"; done > index.html)
 }
@@ -74,10 +75,11 @@ check_tools
   { echo "The container tests need a Python 3.11 with a prefix of its own, such as pyenv's." >&2; exit 1; }
 mkdir -p "$STATE"
 cd "$STATE"
-rm -rf base root repo env helm3 release release-0.2
-mkdir -p repo/{debs,wheels} release release-0.2
+rm -rf base root repo env helm3 release release-0.2 release-0.5
+mkdir -p repo/{debs,wheels} release release-0.2 release-0.5
 git -C "$CHECKOUT" archive f5518d06 | tar -x -C release
 git -C "$CHECKOUT" archive 8a582d2c | tar -x -C release-0.2
+git -C "$CHECKOUT" archive 6312b054 | tar -x -C release-0.5
 fetch_debian
 fetch_wheels
 add_python_to_base

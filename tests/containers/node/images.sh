@@ -1,5 +1,5 @@
 #!/bin/bash
-# Runs in the node: builds images from the downloads. Usage: images.sh PILOTFISH_COMPILE [full|slim|game|release|release-0.2|stores]...
+# Runs in the node: builds images from the downloads. Usage: images.sh PILOTFISH_COMPILE [full|slim|game|release|release-0.2|release-0.5|stores]...
 set -euo pipefail
 COMPILE=$1
 
@@ -16,10 +16,10 @@ build() {
   docker build --network host --tag "$@" > /state/log/build.log 2>&1 || { tail -n 40 /state/log/build.log; return 1; }
 }
 
-# build_release VERSION SOURCE. The Dockerfile of 0.2.0 has no argument that skips compilation.
+# build_release VERSION SOURCE [EXTRAS]. The Dockerfile of 0.2.0 has no argument that skips compilation.
 build_release() {
   printf 'FROM python:3.11-slim-trixie\nENV PILOTFISH_COMPILE=0\n' | build interpreting-base -
-  build "registry.example/released:$1" --file "$2/docker/Dockerfile" --build-arg BASE=interpreting-base --build-arg EXTRAS= \
+  build "registry.example/released:$1" --file "$2/docker/Dockerfile" --build-arg BASE=interpreting-base --build-arg "EXTRAS=${3:-}" \
     --build-arg PILOTFISH_COMPILE=0 "$2"
 }
 
@@ -34,6 +34,10 @@ for name in "${@:2}"; do
       build registry.example/roleplay:released --file /state/release/examples/roleplay/Dockerfile /state/release
       ;;
     release-0.2) build_release 0.2.0 /state/release-0.2 ;;
+    release-0.5)
+      build_release 0.5.0 /state/release-0.5 "[postgres]"
+      build registry.example/roleplay:0.5.0 --file /state/release-0.5/examples/roleplay/Dockerfile /state/release-0.5
+      ;;
     stores)
       build postgres:17-alpine tests/containers/stand_ins/postgres
       build redis:7.4-alpine tests/containers/stand_ins/redis
