@@ -3,7 +3,7 @@
 import re
 from typing import Final, NamedTuple
 
-from agent.core.inference.text_size import BYTES_PER_TOKEN
+from agent.core.inference.text_size import BYTES_PER_TOKEN, escape_overhead
 
 AUDIO_BYTES_PER_TOKEN: Final = 1200
 """At 25 tokens a second, this is within a factor of two for both MP3 at 128 kbit/s and 16-bit PCM at 24 kHz."""
@@ -46,5 +46,4 @@ def content_of(start: bytes, size: int) -> Content:
 
 
 def _text_bytes(value: bytes) -> int:
-    """An escaped character counts as its three bytes of UTF-8."""
-    return len(value) - 3 * value.count(b"\\u")
+    return len(value) - escape_overhead(value)

@@ -11,7 +11,7 @@ from typing import Final
 from agent.core.inference.content_size import AUDIO_BYTES_PER_TOKEN, TEXT_KEYS, content_of
 from agent.core.inference.json_outline import JsonOutline
 from agent.core.inference.text_size import BYTES_PER_TOKEN
-from agent.core.inference.usage import NESTED_KEYS, Document, ReportedUsage, blames_request, error_of, member
+from agent.core.inference.usage import NESTED_KEYS, Document, ReportedUsage, blames_request, error_of, is_bare_error, member
 
 LINE_BYTES_MAX: Final = 16_384
 """Of a longer line of a stream, only this much is kept."""
@@ -71,6 +71,8 @@ class ResponseMeter:
         """The stream reported an error."""
         self.rejected = False
         """That error blames the request, like a 400."""
+        self.is_error_body = False
+        """The body is no stream, and holds only an error."""
         self.finished = False
         """The stream completed normally without a token."""
         self.response_id = ""
@@ -145,7 +147,9 @@ class ResponseMeter:
         outline = self._outline
         if outline is not None:
             outline.feed(piece)
-            self._has_document = outline.document is not None
+            if outline.document is not None and not self._has_document:
+                self._has_document = True
+                self.is_error_body = is_bare_error(self._items[0] if self._items else outline.document)
             if outline.document is not None and not self._is_series:
                 self._outline = None
                 self._read_response(outline.document)

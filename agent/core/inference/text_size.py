@@ -13,11 +13,23 @@ _LONG_RUN: Final = b"b" * 1024
 """No language has words this long."""
 
 
+def escape_overhead(data: bytes) -> int:
+    """About how many bytes JSON's escapes of non-Latin text add to its UTF-8. Python's `json` writes them by default."""
+    escapes = data.count(b"\\u")
+    if escapes == 0:
+        return 0
+    alphabetic = data.count(b"\\u0")  # mostly two bytes in UTF-8, and the others three
+    latin = data.count(b"\\u00")  # may be the punctuation of base64, which is not counted as text
+    return 4 * (alphabetic - latin) + 3 * (escapes - alphabetic)
+
+
 class TextSize:
     """Counts a body's bytes as they pass. A long run of base64 counts for at most `MEDIA_BYTES`."""
 
     def __init__(self) -> None:
         self._size = 0
+        self.escape_overhead = 0
+        """Included in `size`."""
         self._escape = b""
         """The end of the last piece, if it may be an unfinished escape."""
         self._run = 0
@@ -37,6 +49,7 @@ class TextSize:
 
     def _feed_slice(self, data: bytes) -> None:
         if b"\\u" in data:  # some encoders escape base64's punctuation; any higher code point is text
+            self.escape_overhead += escape_overhead(data)
             data = data.replace(b"\\u00", b"____").replace(b"\\u", b"  ")
         classes = data.translate(_CLASSES)
         at = 0

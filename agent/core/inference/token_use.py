@@ -9,6 +9,10 @@ _COUNTING: Final = (b"/count_tokens", b"/input_tokens", b"/tokenize", b"/detoken
 _MANAGEMENT: Final = re.compile(
     rb"/(?:cancel|files|uploads|uploads/[\w-]+/(?:parts|complete)|api/show)/?\Z|:cancel\Z|\A/grpc\.(?:health|reflection)\."
     rb"|/(?:conversations/[\w-]+/items|threads/[\w-]+/messages|threads|assistants|vector_stores|realtime/client_secrets)/?\Z"
+    rb"|/(?:(?:assistants/asst_|threads/thread_|conversations/conv_|chat/completions/chatcmpl-)[\w-]+|realtime/(?:transcription_)?sessions)\Z"
+    rb"|/memory_stores(?:/[\w-]+(?:/(?:memories|notes)(?:/[\w-]+)?)?)?\Z"
+    # The tokenizers and controls of llama.cpp, KoboldCpp, TabbyAPI and text-generation-webui.
+    rb"|/(?:apply-template|api/extra/(?:tokencount|abort|generate/check)|v1/(?:token|internal)/(?:encode|decode|token-count))\Z"
 )
 _SCORING: Final = re.compile(rb"/(?:rerank|score|classify|moderations|embed)/?\Z")
 

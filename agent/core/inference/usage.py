@@ -10,12 +10,14 @@ Document = dict[str, Any]
 
 ENVELOPES: Final = ("response", "message", "x_groq", "interaction")
 """Members of a stream event that hold the response so far: in the Responses API, Anthropic's, Groq's and Gemini's Interactions."""
-_DETAILS: Final = ("prompt_tokens_details", "input_tokens_details", "input_token_details")
+_DETAILS: Final = ("prompt_tokens_details", "input_tokens_details", "input_token_details", "billed_units")
+"""Objects in `usage` with further counts. The last is Cohere's."""
 NESTED_KEYS: Final = frozenset(key.encode() for key in (*ENVELOPES, *_DETAILS, "usage", "usageMetadata", "iterations", "timings", "error"))
 """The objects and arrays that this module looks into."""
 TOKENS_MAX: Final = 1_000_000_000
 AUDIO_TOKENS_PER_S: Final = 10
 """For a transcription that reports its duration instead of tokens."""
+_ERROR_MEMBERS: Final = frozenset({"error", "error_type", "type", "object", "code", "status", "id", "request_id", "user_id"})
 _REQUEST_FAULT: Final = re.compile(
     r"4(?!08|29)\d\d|invalid_\w+|image_\w+|\w+_policy(?:_violation)?|\w*content_filter|context_length_exceeded|request_too_large"
     r"|unsupported_image_media_type|empty_image_file|failed_to_download_image|data_residency_mismatch"
@@ -36,6 +38,11 @@ def error_of(event: Document) -> Document | None:
     if event.get("type") == "response.failed":
         return member(member(event, "response"), "error")
     return event if "error" in (event.get("type"), event.get("object")) else None
+
+
+def is_bare_error(document: Document) -> bool:
+    """Whether a body reports an error instead of output. A server that has already sent status 200 can report it only so."""
+    return bool(document.get("error")) and document.keys() <= _ERROR_MEMBERS
 
 
 def blames_request(error: Document) -> bool:
@@ -71,6 +78,17 @@ def _from_interaction(counts: dict[str, int]) -> dict[str, int]:
     }
 
 
+def _from_bedrock(counts: dict[str, int]) -> dict[str, int]:
+    sent = sum(counts.get(name, 0) for name in ("inputTokens", "cacheReadInputTokens", "cacheWriteInputTokens"))
+    return {"prompt_tokens": sent, "completion_tokens": counts.get("outputTokens", 0)}
+
+
+def _is_placeholder(usage: Document) -> bool:
+    """A server that does not count may fill the required fields with zeros. No real prompt has zero tokens."""
+    sent = usage.get("prompt_tokens", usage.get("input_tokens"))
+    return sent == 0 and not any(_counts(usage).values()) and not usage.get("iterations")
+
+
 def _from_duration(seconds: object) -> dict[str, int]:
     if not isinstance(seconds, int | float) or not 0 <= seconds < TOKENS_MAX / AUDIO_TOKENS_PER_S:
         return {}
@@ -93,10 +111,14 @@ class ReportedUsage:
             self._counts.update(_counts({"prompt_tokens": document.get("prompt_eval_count"), "completion_tokens": document["eval_count"]}))
         for holder in (document, *(member(document, key) for key in ENVELOPES)):
             usage = member(holder, "usage")
+            if not usage or _is_placeholder(usage):
+                continue
             for source in (*(member(usage, key) for key in _DETAILS), usage):
                 self._counts.update(_counts(source))
             if "total_input_tokens" in usage:
                 self._counts.update(_from_interaction(_counts(usage)))
+            if "inputTokens" in usage:
+                self._counts.update(_from_bedrock(_counts(usage)))
             if usage.get("type") == "duration":
                 self._counts.update(_from_duration(usage.get("seconds")))
             iterations = usage.get("iterations")

@@ -11,7 +11,7 @@ from agent.core.inference.request_body import is_form
 from agent.core.inference.response_meter import ResponseMeter
 from agent.core.inference.service import model_service
 from agent.core.inference.stats import OTHER, Labels, ServiceStats, Usage, model_label
-from agent.core.inference.text_size import BYTES_PER_TOKEN, MEDIA_BYTES, TextSize
+from agent.core.inference.text_size import BYTES_PER_TOKEN, MEDIA_BYTES, TextSize, escape_overhead
 from agent.core.inference.token_use import may_use_tokens, only_scores
 from agent.core.routing.ratelimit import Limiter
 from agent.core.routing.table import RouteTarget
@@ -68,6 +68,7 @@ class Accounting:
         self.stats: ServiceStats | None = None
         """None unless the service is marked as a model API."""
         self.prompt_bytes = 0
+        self._escape_overhead = 0
         self.unread_text: TextSize | None = None
         """Replaces `prompt_bytes` for a body that was not read as a prompt."""
         self.meter: ResponseMeter | None = None
@@ -111,13 +112,15 @@ class Accounting:
             self.unread_text = TextSize()
             self.unread_text.feed(body)
 
-    def reserve(self, target: RouteTarget, output_tokens: int, done: Callable[[Failure | None], None]) -> None:
+    def reserve(self, target: RouteTarget, output_tokens: int, done: Callable[[Failure | None], None], body: bytes = b"") -> None:
         """Charge the target's token limits for the prompt, and hold the possible output, so that concurrent calls cannot all pass.
 
         Call once the limits have admitted the request's head. `done` receives any refusal. That happens at once, unless a limit is shared
         or other calls hold its tokens.
         """
         limiters = [limiter for limiter in target.limits if limiter.counts_tokens and not self._free]
+        if limiters and not self._charges and self.unread_text is None:
+            self._escape_overhead = escape_overhead(body)
         for limiter in limiters:  # a guess must not lock the caller out for longer than one bucket takes to refill
             self._unstated_output = min(self._unstated_output, int(limiter.burst))
         self._reserved_output = self._background_output() if self._is_background else output_tokens
@@ -149,7 +152,10 @@ class Accounting:
             self._charge(self._estimated_input() + self._reserved_output)
 
     def _estimated_input(self) -> int:
-        size = self.unread_text.size if self.unread_text is not None else self.prompt_bytes
+        if self.unread_text is not None:
+            size = self.unread_text.size - self.unread_text.escape_overhead
+        else:  # the escapes may be outside the prompt, which they can at most have tripled
+            size = max(self.prompt_bytes - self._escape_overhead, self.prompt_bytes // 3)
         return max(size // BYTES_PER_TOKEN, 1)
 
     def _charge(self, total: int) -> None:
@@ -223,8 +229,10 @@ class Accounting:
     def _failed_before_output(self, error: str) -> bool:
         """Whether the server reported an error, or broke off a known kind of stream, before it generated anything."""
         meter = self.meter
-        if meter is None or meter.has_output:
+        if meter is None:
             return False
+        if meter.has_output:
+            return meter.is_error_body
         is_broken_off = error != "" and self.labels.operation != OTHER and not self._has_client_left(error)
         has_reported_work = (meter.output_tokens or 0) > 1  # Anthropic's first event reports one token
         return (meter.failed or is_broken_off) and not has_reported_work

@@ -144,7 +144,7 @@ class ModelCall(ResponseSink):
         if model is not None:
             chain.client_model = model
             self._set_sent_model(model)
-        self._reserve_tokens(policy.target, partial(self._route, body, complete, model, problem), may_fall_back=False)
+        self._reserve_tokens(policy.target, body, partial(self._route, body, complete, model, problem), may_fall_back=False)
 
     def _search(self, body: bytes, complete: bool) -> None:
         """Send a request that names a stored response, but no model."""
@@ -157,11 +157,11 @@ class ModelCall(ResponseSink):
         elif not self._try_known_owner(body, complete):
             self._send(body, complete)
 
-    def _reserve_tokens(self, target: RouteTarget, proceed: Callable[[], None], *, may_fall_back: bool) -> None:
+    def _reserve_tokens(self, target: RouteTarget, body: bytes, proceed: Callable[[], None], *, may_fall_back: bool) -> None:
         """Call `proceed` if the target's token limits admit the call. Meanwhile, the exchange holds any further body."""
         output = self._accounting.expected_output(self._request.prompt)
         self._exchange.forward = None
-        self._accounting.reserve(target, output, partial(self._on_reserved, may_fall_back, proceed))
+        self._accounting.reserve(target, output, partial(self._on_reserved, may_fall_back, proceed), body)
         if self._is_routing():  # a limit has yet to reply
             self._has_waited = True
 
@@ -241,7 +241,7 @@ class ModelCall(ResponseSink):
         elif self._request.is_retrieval:
             self._adapt_and_send(body, complete)
         else:
-            self._reserve_tokens(self._destination.target, partial(self._adapt_and_send, body, complete), may_fall_back=True)
+            self._reserve_tokens(self._destination.target, body, partial(self._adapt_and_send, body, complete), may_fall_back=True)
 
     def _adapt_and_send(self, body: bytes, complete: bool) -> None:
         self._destination.filter_credentials()

@@ -17,6 +17,7 @@ WORD = " ale"
 SHORT_PROMPT = {"prompt": WORD * PROMPT_TOKENS, "max_tokens": 8_000}
 LONG_PROMPT = {"model": "m", "stream": True, "messages": [{"role": "user", "content": WORD * 2_000}]}
 OVERLOADED = {"type": "error", "error": {"type": "overloaded_error"}}
+ERROR_LINE = b'{"error": "the runner has stopped"}\n'
 MESSAGE_START = {"type": "message_start", "message": {"usage": {"input_tokens": 2_000, "output_tokens": 1}}}
 
 
@@ -46,7 +47,15 @@ def calls_of(tokens):
     envelope = {"id": "chatcmpl-" + "a1" * 16, "object": "chat.completion", "created": 1767225600, "model": "a-model-2026-01-01"}
     usage = {"total_input_tokens": PROMPT_TOKENS, "total_thought_tokens": tokens - 5, "total_output_tokens": 5, "total_tokens": used}
     interaction = {"object": "interaction", "status": "completed", "usage": usage}
+    zeros = {"prompt_tokens": 0, "completion_tokens": 0, "total_tokens": 0}
+    billed = {"input_tokens": PROMPT_TOKENS, "output_tokens": tokens}
     return {
+        "zeros as usage": Call("/v1/completions", document({"choices": [{"text": text}], "usage": zeros}), used),
+        "zeros in a stream": Call("/v1/completions", events(*[{"choices": [{"text": WORD}], "usage": zeros}] * tokens) + END, used),
+        "Bedrock": Call("/model/m/converse", document({"usage": {"inputTokens": PROMPT_TOKENS, "outputTokens": tokens}}), used),
+        "Cohere": Call("/v2/chat", document({"usage": {"billed_units": billed}}), used),
+        "error beside output": Call("/v1/completions", document({"choices": [{"text": text}], **OVERLOADED}), used),
+        "Ollama's late error": Call("/api/generate", whole(b"application/x-ndjson", ollama * tokens + ERROR_LINE), used),
         "llama.cpp, cut short": Call("/completion", [events(*[native] * tokens), Close], used),
         "Ollama without counts": Call("/api/generate", whole(b"application/x-ndjson", ollama * tokens), used),
         "unknown events": Call("/api/extra/generate/stream", events(*[{"piece": WORD, "finish_reason": None}] * tokens) + END, used),
@@ -61,6 +70,8 @@ def calls_of(tokens):
 
 
 CALLS = {f"{name}, {tokens}": call for tokens in (20, 3_000) for name, call in calls_of(tokens).items()} | {
+    "error with status 200": Call("/v1/chat/completions", document({"error": {"code": 502}, "user_id": "u"}), 1, LONG_PROMPT),
+    "error line": Call("/api/chat", whole(b"application/x-ndjson", ERROR_LINE), 1, LONG_PROMPT),
     "error event": Call("/v1/messages", events(OVERLOADED) + END, 1, LONG_PROMPT),
     "error after the first event": Call("/v1/messages", events(MESSAGE_START, OVERLOADED) + END, 1, LONG_PROMPT),
     "cut before any output": Call("/v1/messages", [events(MESSAGE_START), Close], 1, LONG_PROMPT),
@@ -77,10 +88,11 @@ def rig():
             yield server, client
 
 
-def charged(rig, call):
+def charged(rig, call, escapes=False):
     server, client = rig
     server.handler = lambda _: call.reply
-    steps = client.post(call.path, json=call.body, headers={"X-Pilotfish-Why": "1"}).json()["steps"]
+    body = json.dumps(call.body, ensure_ascii=escapes)
+    steps = client.post(call.path, content=body, headers={"Content-Type": "application/json", "X-Pilotfish-Why": "1"}).json()["steps"]
     return sum(step["charged_tokens"] for step in steps if step["step"] == "token limit")
 
 
@@ -90,8 +102,28 @@ def test_a_call_is_charged_about_what_it_used(rig, name):
     assert call.used / 2 <= charged(rig, call) <= call.used * 2
 
 
-def test_storing_a_message_is_free(rig):
-    assert charged(rig, Call("/v1/conversations/conv_1/items", document({"object": "list"}), 0, LONG_PROMPT)) == 0
+@pytest.mark.parametrize("path", ["/v1/completions", "/completion"])
+@pytest.mark.parametrize("sentence", ["Трактирщик кивает. ", "店主点了点头。"], ids=["Russian", "Chinese"])
+def test_escaping_a_prompt_does_not_change_its_charge(rig, path, sentence):
+    call = Call(path, document({"choices": [{"text": WORD}]}), 0, {"prompt": sentence * 100})
+    assert charged(rig, call, escapes=True) == charged(rig, call) > 500
+
+
+@pytest.mark.parametrize(
+    "path",
+    [
+        "/v1/conversations/conv_1/items",
+        "/v1/chat/completions/chatcmpl-1",
+        "/v1/assistants/asst_1",
+        "/v1/memory_stores/store_1/memories",
+        "/apply-template",
+        "/api/extra/tokencount",
+        "/v1/token/encode",
+        "/v1/internal/encode",
+    ],
+)
+def test_a_call_that_runs_no_model_is_free(rig, path):
+    assert charged(rig, Call(path, document({"object": "list"}), 0, LONG_PROMPT)) == 0
 
 
 @pytest.mark.parametrize("message", [bytes(range(240)) * 4, json.dumps({"audio": "QUJD" * 320}).encode()], ids=["binary", "base64"])

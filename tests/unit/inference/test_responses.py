@@ -63,7 +63,7 @@ def metered(data, streaming, size):
     return meter
 
 
-FORGED = {"prompt_tokens": 0, "completion_tokens": 0, "usage": {"input_tokens": 0, "output_tokens": 0}, "text": 'a \\" } ] \ud83d\\'}
+FORGED = {"prompt_tokens": 1, "completion_tokens": 0, "usage": {"input_tokens": 1, "output_tokens": 0}, "text": 'a \\" } ] \ud83d\\'}
 USAGE = {"input_tokens": 70, "output_tokens": 9}
 ITERATIONS = [{"input_tokens": 50, "output_tokens": 5}, {"input_tokens": 5, "cache_read_input_tokens": 15, "output_tokens": 4}]
 RESPONSES = {
