@@ -60,6 +60,18 @@ def test_consequences_are_named(server):
         assert text in done.stdout
 
 
+def test_foreign_keys_that_change_the_shard_key_are_named(server):
+    tables = """
+        CREATE TABLE orphaned (owner int REFERENCES users ON DELETE SET NULL);
+        CREATE TABLE renamed (owner int REFERENCES users ON UPDATE CASCADE);
+        CREATE TABLE harmless (owner int REFERENCES users ON DELETE CASCADE, editor int REFERENCES users ON DELETE SET NULL,
+            n int, parent int, UNIQUE (owner, n), FOREIGN KEY (owner, parent) REFERENCES harmless (owner, n) ON DELETE SET NULL (parent))"""
+    done = check(server, "cascading", READY + tables)
+    assert "orphaned_owner_fkey changes the shard key owner, so deleting a row of" in done.stdout, done.stderr
+    assert "renamed_owner_fkey changes the shard key owner, so changing a key of" in done.stdout
+    assert done.stdout.count("changes the shard key") == 2
+
+
 def test_suggested_tables_can_be_distributed(server, tmp_path):
     done = check(server, "ready", READY)
     assert done.returncode == 0, done.stdout + done.stderr
