@@ -28,6 +28,13 @@ class LastValues:
         self.server = None
         self._runs.clear()
 
+    async def discard_stale(self, server: ServerConnection, sequences: list[str], schema: Schema) -> None:
+        """Make server-side code fail instead of reading an outdated value, or another session's. It can still read what it draws itself."""
+        is_current = server is self.server and server.last_drawer is self
+        if not is_current or any(self.is_stale(name, schema) for name in sequences):
+            server.last_drawer = None
+            await server.execute(b"DISCARD SEQUENCES")
+
     def is_stale(self, relation: str, schema: Schema) -> bool:
         """Whether the last value of a sequence, or of a table's sequence, was drawn before the current run."""
         runs = [self._runs[name] for name in self._users_of(relation, schema)]

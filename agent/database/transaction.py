@@ -262,6 +262,8 @@ class Transaction:
                 hint = "Shards have no common snapshot. Use READ COMMITTED, or a single shard key."
                 raise unsupported(f"a {level.decode()} transaction cannot read from several shards", hint)
         for server in servers:
+            if plan.hidden_last_values is not None:
+                await self.client.last_values.discard_stale(server, plan.hidden_last_values, self.backends.table.map.schema)
             server.has_read |= plan.uses_rows
             if plan.writes:
                 self.client.record_write(server, plan)

@@ -6,7 +6,7 @@ from typing import Final
 from postgast import pg_query_pb2 as pg
 
 from agent.core.sql import plan as kinds
-from agent.core.sql.analysis import Analysis
+from agent.core.sql.analysis import Analysis, TableUse
 from agent.core.sql.errors import ONE_KEY, unsupported
 from agent.core.sql.hashing import TEXT
 from agent.core.sql.plan import KeySource, StatementPlan
@@ -20,9 +20,10 @@ _SESSION_STATE: Final = re.compile(r"setseed|dblink.*|lo_.*|loread|lowrite")
 _HOME_FUNCTIONS: Final = re.compile(r"pg_(try_)?advisory_xact_lock(_shared)?")
 _CATALOG_FUNCTIONS: Final = re.compile(r"pg_get_\w+|to_reg\w+|\w+_description|format_type|pg_\w+_size|pg_(cancel|terminate)_backend")
 _CONNECTION_FUNCTIONS: Final = re.compile(
-    r"currval|lastval|pg_backend_pid|pg_my_temp_schema|inet_(client|server)_(addr|port)|pg_export_snapshot"
+    r"currval|lastval|pg_sequence_last_value|pg_backend_pid|pg_my_temp_schema|inet_(client|server)_(addr|port)|pg_export_snapshot"
     r"|txid_(current\w*|status)|pg_current_(xact_id\w*|snapshot|wal_\w+)|pg_xact_(status|commit_timestamp\w*)|pg_postmaster_start_time"
 )
+_LAST_VALUE_CALL: Final = re.compile(r"\b(currval|lastval)\(")
 _CHANGED_SETTINGS: Final = {"set_limit": "pg_trgm.similarity_threshold", "isn_weak": "isn.weak"}
 """The functions of PostgreSQL's own extensions that change a setting."""
 _VOID_ARGUMENTS_MAX: Final = 8
@@ -108,6 +109,9 @@ def apply_usage(plan: StatementPlan, usage: Usage, schema: Schema, subject: str,
     plan.tables += usage.relations
     if not runs:
         return
+    sequences = usage.relations & schema.sequences
+    if sequences or is_dynamic or "session" in usage.traits:
+        _note_hidden_last_values(plan, sequences)
     if "volatile" in usage.traits and (usage.relations - schema.sequences or plan.needs_home):
         plan.writes = plan.needs_home = plan.draws = True
     may_write_references = plan.writes and not usage.relations.isdisjoint(schema.distributed)
@@ -117,6 +121,28 @@ def apply_usage(plan: StatementPlan, usage: Usage, schema: Schema, subject: str,
         plan.pin = kinds.PINNED
         plan.cannot_prepare = True
     follow_settings(plan, usage)
+
+
+def apply_definition(plan: StatementPlan, use: TableUse, schema: Schema) -> None:
+    """Account for currval and lastval in a sharded table's defaults, or in a view."""
+    table = use.table
+    if table.key and use.written:
+        defaults = " ".join(table.defaults.values()).replace('"', "")
+        if _LAST_VALUE_CALL.search(defaults):
+            _note_hidden_last_values(plan, _passed_to("currval", defaults) - _passed_to("nextval", defaults))
+    elif not table.distributed and not table.has_sequence:
+        if sequences := schema.usage(relations=[use.node.relname]).relations & schema.sequences:
+            _note_hidden_last_values(plan, sequences)
+
+
+def _passed_to(function: str, code: str) -> frozenset[str]:
+    """The sequences that the code passes to the function as literals."""
+    return frozenset(re.findall(rf"\b{function}\('(?:public\.)?([^']+)'", code))
+
+
+def _note_hidden_last_values(plan: StatementPlan, sequences: frozenset[str]) -> None:
+    plan.hidden_last_values = sorted(sequences.union(plan.hidden_last_values or ()))
+    plan.needs_session = True
 
 
 def _route_by_argument(plan: StatementPlan, call: pg.FuncCall, analysis: Analysis, schema: Schema) -> None:
@@ -185,12 +211,12 @@ def refuse_keyed_calls(node: pg.Node, schema: Schema) -> None:
 
 def refuse_field_calls(node: pg.Node, analysis: Analysis, schema: Schema) -> None:
     """PostgreSQL reads `(7).sent` as `sent(7)`, which is not routed. A field of that name is taken from a table's row or column."""
-    if not schema.keyed_routines:
-        return
     scalars = {column for use in analysis.uses for column, type_name in use.table.columns.items() if type_name}
     for selection in find(node, pg.A_Indirection):
         name = names(selection.indirection)[0]
         operand = without_cast(selection.arg)
+        if name == "currval" and (operand.HasField("a_const") or names(selection.arg.type_cast.type_name.names)[-1:] == ["regclass"]):
+            raise unsupported("currval() differs between shards, so the router must see the call", "Write it as currval(sequence).")
         is_scalar = operand.a_const.HasField("ival") or not scalars.isdisjoint(names(operand.column_ref.fields)[-1:])
         if name in schema.keyed_routines and (is_scalar or operand.HasField("a_expr")):
             raise unsupported(f"{name}() uses sharded tables, so the router must know its shard key", f"Write the call as {name}(key).")

@@ -203,6 +203,8 @@ class StatementPlan:
         self.reads_last_value = False
         self.last_values: list[str] = []
         """The sequences that it names in currval, or their tables."""
+        self.hidden_last_values: list[str] | None = None
+        """Set if a function, view or default may call currval or lastval: the interleaved sequences that such code uses."""
         self.connection_function = ""
         """A function that it calls, whose result differs between the connections to the shards."""
         self.cannot_prepare = False

@@ -8,6 +8,7 @@ from agent.core.sql import plan as kinds
 from agent.core.sql.analysis import Analysis, Literals, TableUse
 from agent.core.sql.effects import (
     apply_calls,
+    apply_definition,
     apply_usage,
     code_block,
     follow_settings,
@@ -204,6 +205,7 @@ def _plan_use(plan: StatementPlan, use: TableUse, node: pg.Node, schema: Schema)
     if use.written and not (node.HasField("update_stmt") or node.HasField("delete_stmt")):
         plan.draws |= use.table.has_sequence or not use.table.columns or not schema.revision
         plan.drawn_for.append(name)
+    apply_definition(plan, use, schema)
     if not use.table.key:
         plan.needs_home |= use.written or not use.table.reference
         if use.table.reference and use.written:

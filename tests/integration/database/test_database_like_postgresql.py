@@ -18,7 +18,7 @@ TABLES = {
         name: {"key": "owner"}
         for name in ("notes", "files", "events", "late", "secrets", "typed", "logs", "wide", "posts", "carts", "lines", "sold")
     },
-    **{name: {"key": "owner"} for name in ("vouchers", "threads", "replies", "drawn", "drawn_too")},
+    **{name: {"key": "owner"} for name in ("vouchers", "threads", "replies", "drawn", "drawn_too", "letters", "stamps")},
     "names": {"key": "name"},
     "codes": {"key": "code"},
     "authors": {"key": "id"},
@@ -367,7 +367,8 @@ def test_values_of_one_connection_are_right_or_refused(router):
         answers = []
         for owner in range(1, 9):
             own = connection.execute("INSERT INTO drawn (owner) VALUES (%s) RETURNING id", [owner]).fetchone()
-            for call in ("currval('drawn_id_seq')", "lastval()", "pg_backend_pid()", "txid_current()"):
+            of_sequence = ("currval('drawn_id_seq')", "('drawn_id_seq'::regclass).currval", "pg_sequence_last_value('drawn_id_seq')")
+            for call in (*of_sequence, "lastval()", "pg_backend_pid()", "txid_current()"):
                 with pytest.raises(psycopg.errors.FeatureNotSupported, match="differs between shards"):
                     connection.execute(f"UPDATE drawn SET n = 1 WHERE id = {call}")
             labelled = connection.execute("UPDATE drawn SET n = 1 WHERE owner = %s AND id = currval('drawn_id_seq') RETURNING id", [owner])
@@ -378,6 +379,54 @@ def test_values_of_one_connection_are_right_or_refused(router):
                 with suppress(psycopg.errors.FeatureNotSupported):
                     answers.append(connection.execute(f"SELECT currval({sequence})").fetchone() == own)
         assert answers and all(answers)
+
+
+@pytest.fixture(scope="module")
+def letters(router):
+    with router.connect() as connection:
+        connection.execute("CREATE TABLE letters (id bigserial, owner int NOT NULL, root bigint DEFAULT currval('letters_id_seq'))")
+        connection.execute("CREATE TABLE stamps (id bigserial, owner int NOT NULL, letter bigint DEFAULT currval('letters_id_seq'))")
+        connection.execute("CREATE TABLE postings (letter bigint DEFAULT currval('letters_id_seq'))")
+        connection.execute("CREATE TABLE sacks (id serial)")
+        connection.execute("CREATE VIEW last_letter AS SELECT currval('letters_id_seq')")
+        connection.execute("CREATE FUNCTION last_drawn() RETURNS bigint LANGUAGE sql AS 'SELECT lastval()'")
+        connection.execute("CREATE FUNCTION new_sack() RETURNS bigint LANGUAGE sql AS 'INSERT INTO sacks DEFAULT VALUES; SELECT lastval()'")
+
+
+@pytest.mark.usefixtures("letters")
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "SELECT last_drawn()",
+        "TABLE last_letter",
+        "INSERT INTO postings DEFAULT VALUES RETURNING letter",
+        "INSERT INTO stamps (owner) VALUES (1) RETURNING letter",
+        "INSERT INTO stamps (owner, letter) VALUES (1, DEFAULT) RETURNING letter",
+    ],
+)
+def test_last_values_in_server_side_code_are_right_or_refused(router, sql):
+    answers = []
+    with router.connect() as connection:
+        for owner in range(1, 13):
+            with suppress(psycopg.errors.ObjectNotInPrerequisiteState), connection.transaction():
+                own = connection.execute("INSERT INTO letters (owner) VALUES (%s) RETURNING id", [owner]).fetchone()
+                answers.append(connection.execute(sql).fetchone() == own)
+    assert answers and all(answers)
+
+
+@pytest.mark.usefixtures("letters")
+def test_server_side_code_reads_the_values_of_its_own_shard(router):
+    with router.connect() as connection:
+        for owner in range(1, 9):
+            with connection.transaction():
+                own = connection.execute("INSERT INTO letters (owner) VALUES (%s) RETURNING id", [owner]).fetchone()
+                assert connection.execute("INSERT INTO stamps (owner) VALUES (%s) RETURNING letter", [owner]).fetchone() == own
+                assert connection.execute("SELECT new_sack()").fetchone() == (owner,)
+                assert connection.execute("SELECT last_drawn()").fetchone() == (owner,)
+        connection.execute("INSERT INTO letters (owner) SELECT generate_series(1, 20)")
+        with connection.pipeline():
+            connection.cursor().executemany("INSERT INTO letters (owner) VALUES (%s)", [[owner] for owner in range(8)])
+        assert connection.execute("SELECT bool_and(root = id) FROM letters").fetchone() == (True,)
 
 
 def test_views_and_policies_use_the_callers_role_and_settings(router):
