@@ -43,7 +43,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     erasures = actions.add_parser("erasures", help="only update the list of erased subjects beside the backups, as `save` does")
     erasures.add_argument("directory", type=Path, help="the backups' directory")
     add_admin(erasures)
-    erasures.add_argument("--documents", type=Path, metavar="DIR", help="read this `documents.data` directory instead; it may be in use")
+    source = erasures.add_mutually_exclusive_group()
+    source.add_argument("--documents", type=Path, metavar="DIR", help="read this `documents.data` directory instead; it may be in use")
+    source.add_argument("--postgres", action="append", metavar="URL", help="read this server of `documents.postgres` instead; repeatable")
+    repeat = actions.add_parser("repeat-erasures", help="make a restored PostgreSQL store's owners repeat the erasures that it lacks")
+    repeat.add_argument("file", type=Path, help="the list of erasures")
+    repeat.add_argument("--postgres", action="append", required=True, metavar="URL", help="each server of `documents.postgres`, in order")
     verify = actions.add_parser("verify", help="check a backup and list its contents; exit 1 if it cannot be restored")
     verify.add_argument("file", type=Path, help="backup file")
     restore = actions.add_parser("restore", help="install a backup for a stopped agent")
@@ -58,8 +63,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(args: argparse.Namespace) -> int:
+    actions = {"save": _save, "erasures": _save_erasures, "repeat-erasures": _repeat_erasures, "verify": _verify, "restore": _restore}
     try:
-        return {"save": _save, "erasures": _save_erasures, "verify": _verify, "restore": _restore}[args.action](args)
+        return actions[args.action](args)
     except (BackupError, AdminError, coordinator_client.CoordinatorError, OSError) as error:
         print(f"pilotfish backup {args.action}: {error}", file=sys.stderr)
         return 1
@@ -154,14 +160,19 @@ def _verified(response: IO[bytes], progress: Progress, omitted: list[str]) -> It
 def _extend_erasures(args: argparse.Namespace, directory: Path) -> int:
     """Returns the number of subjects that the store has erased."""
     from agent.backup import erasures
+    from agent.documents.config import DocumentsConfig
     from agent.documents.storage.sqlite import FILE_NAME
 
     if args.documents:
         found = erasures.read_store(args.documents / FILE_NAME)
+    elif args.action == "erasures" and args.postgres:
+        found = erasures.read_postgres(DocumentsConfig(postgres=tuple(args.postgres)))
     else:
         with Admin(args.admin).download("/backup/erasures") as response:
-            found = json.load(response)["erasures"]
-    erasures.extend_list(directory, found)
+            lines = json.load(response)["erasures"]
+        found = erasures.from_lines([erasures.Line(**line) for line in lines])
+    if found or args.action == "erasures":
+        erasures.extend_list(directory, found)
     return len(found)
 
 
@@ -169,6 +180,16 @@ def _save_erasures(args: argparse.Namespace) -> int:
     if not args.directory.is_dir():
         raise BackupError(f"{args.directory}: expected an existing directory")
     print(f"erased subjects: {_extend_erasures(args, args.directory):,}")
+    return 0
+
+
+def _repeat_erasures(args: argparse.Namespace) -> int:
+    from agent.backup import erasures
+    from agent.documents.config import DocumentsConfig
+
+    config = DocumentsConfig(postgres=tuple(args.postgres))
+    count = erasures.schedule_in_postgres(config, erasures.read_list(args.file))
+    print(f"erasures since the backup, which the owners repeat: {count:,}")
     return 0
 
 
