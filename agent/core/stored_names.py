@@ -63,6 +63,7 @@ class MarkerPath:
 class IndexName:
     """The first part of a name in the table of index terms."""
 
+    ARCHIVED_ERASURES: Final = "archived erasures"
     ERASURES: Final = "erasures"
     FIELDS: Final = "index"
     GUESTS: Final = "guests"
@@ -79,6 +80,7 @@ class IndexName:
 class FlagPrefix:
     """Of a flag, which one replica keeps for itself."""
 
+    ARCHIVES_ERASURES: Final = "archives erasures"
     COMPARED: Final = "compared "
     DIFFERENCE: Final = "difference "
     EMBEDDED: Final = "embedded "

@@ -26,7 +26,7 @@ from agent.documents.edits import edit_of
 from agent.documents.keys import DocumentKey
 from agent.documents.storage.batches import Term
 from agent.documents.storage.database import Database, Row, StorageError
-from agent.documents.storage.formats import RELEASE
+from agent.documents.storage.formats import HOOKS_RELEASE
 from agent.documents.store import SKEW_MAX_S, Store
 from agent.runtime.compiled import mypyc_attr
 
@@ -488,8 +488,9 @@ class Replica(ABC):
         self.revision += 1
         conflicts = count_conflicts(document, self.store.resolvers.get(key.collection, {})) if document.conflicts else 0
         self._save(key, document, added, removed, conflicts)
-        if self.store.oldest_release < RELEASE and any(hooks.needs_this_release(key, document, added) for hooks in self.store.extensions):
-            self.store.refuse_older_releases()
+        admits_older = self.store.oldest_release < HOOKS_RELEASE
+        if admits_older and any(hooks.needs_this_release(key, document, added) for hooks in self.store.extensions):
+            self.store.refuse_older_releases(HOOKS_RELEASE)
         try:
             if not document.is_being_deleted:
                 self._derive(key, document, added, removed, change)

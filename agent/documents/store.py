@@ -233,7 +233,7 @@ class Store(ABC):
             values = format, first, first, self.region, database.locate(history), self.environment.wall_time()
             database.execute("INSERT INTO @replica VALUES (?, ?, ?, ?, ?, ?, 0, 0)", *values)
             database.execute("INSERT INTO @replicator VALUES ('', 0, 0, ?)", b"")
-            database.execute("INSERT INTO @flags VALUES (?, ''), (?, '')", JOINING, UNDECIDED)
+            database.execute("INSERT INTO @flags VALUES (?, ''), (?, ''), (?, '')", JOINING, UNDECIDED, FlagPrefix.ARCHIVES_ERASURES)
         ((number,),) = database.query("SELECT format FROM @replica")
         self.oldest_release, found = FormatNumber.decode(number)
         if self.oldest_release > RELEASE:
@@ -280,15 +280,15 @@ class Store(ABC):
         ((roster,),) = self.database.query("SELECT roster FROM @replicator")
         return formats.has_partitions(self.format) or len(roster) > len(encode({}))
 
-    def refuse_older_releases(self) -> None:
+    def refuse_older_releases(self, release: int) -> None:
         """Keep earlier releases from opening the store.
 
         Call in the batch that stores something which they would damage. It must not lock out agents that are still running.
         """
         if not self.may_share_with_older:
-            number = FormatNumber(RELEASE, self.format).encode()
+            number = FormatNumber(release, self.format).encode()
             self.execute("UPDATE @replica SET format = ? WHERE format < ?", number, number)
-            self.oldest_release = RELEASE
+            self.oldest_release = release
 
     def _new_id(self) -> str:
         return f"{self.environment.random.getrandbits(48):012x}"

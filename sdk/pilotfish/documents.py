@@ -278,6 +278,10 @@ class Documents:
         """Irreversibly partition personas by user, and return the status. Needs the admin role, and raises Conflict until that is safe."""
         return await self.request("POST", "/v1/documents", {}, {"format": 2, "personas": "by_user"})
 
+    async def compact_erasures(self) -> dict[str, Any]:
+        """Irreversibly compress the erasure records of a store from before version 0.6, and return the status. Needs the admin role."""
+        return await self.request("POST", "/v1/documents", {}, {"format": 2, "erasures": "compact"})
+
     async def resend(self, webhook: str) -> int:
         """Have all stored data sent to a webhook again, and return the number of documents. Needs the admin role."""
         result = await self.request("POST", f"/v1/webhooks/{segment(webhook)}/resend", {})

@@ -81,6 +81,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     command("retire", "stop waiting for a replica that is permanently gone", "replica")
     command("upgrade", "irreversibly convert the cluster's stores to the partitioned format, and show the progress")
     command("spread-personas", "irreversibly partition the personas of an earlier version by user")
+    command("compact-erasures", "irreversibly compress the erasure records of this replica, if an earlier version created it")
     command("backup", "copy an embedded store, even while its agent runs", "directory", "file")
     command("restore", "install a backup in a new data directory", "file", "directory")
 
@@ -193,6 +194,10 @@ def _administer(documents: Documents, args: argparse.Namespace) -> int:
     if args.command == "spread-personas":
         documents.spread_personas()
         print("the agents now move the personas in the background; `pilotfish documents status` shows when each has finished")
+        return 0
+    if args.command == "compact-erasures":
+        documents.compact_erasures()
+        print("this replica now compresses its erasure records in the background")
         return 0
     if args.command == "status":
         status = documents.status()

@@ -9,7 +9,8 @@ from agent.core.replication.clock import CausalClock
 
 SPREADS_PERSONAS: Final = 1
 READS_OLDEST_RELEASE: Final = 2
-PROTOCOL: Final = READS_OLDEST_RELEASE
+READS_ARCHIVE: Final = 3
+PROTOCOL: Final = READS_ARCHIVE
 """What this version understands. Versions before 0.4 report nothing, which reads as 0."""
 Beat = tuple[int, float]
 """A replica's term, which rises whenever its replicator starts, and its own clock."""

@@ -51,9 +51,12 @@ class DocumentApi:
         return dict(self._requests.status.report())
 
     async def upgrade(self, call: Call) -> Response:
-        if call.read_body(_UPGRADE).personas:
+        request = call.read_body(_UPGRADE)
+        if request.erasures:
+            await self._upkeep.format_choice.compact_erasures()
+        if request.personas:
             await self._requests.layout.spread(self._requests.loop.time() + call.plan.timeout_s * 0.8)
-        else:
+        elif not request.erasures:
             await self._upkeep.format_choice.order_upgrade()
         return await self.status(call)
 

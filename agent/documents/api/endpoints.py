@@ -19,6 +19,8 @@ class FormatUpgrade(Struct, frozen=True, forbid_unknown_fields=True):
     format: Literal[2]
     personas: Literal["by_user"] | None = None
     """Also spread personas over the partitions. That needs format 2 already, and version 0.4 on every agent with a store."""
+    erasures: Literal["compact"] | None = None
+    """Also compress this replica's old erasure records. Versions before 0.6 then refuse its store."""
 
 
 class RepairRequest(Struct, frozen=True, forbid_unknown_fields=True):

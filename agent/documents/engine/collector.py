@@ -1,13 +1,15 @@
-"""Removes the last rows of ephemeral documents. See `core/crdt/expiry.py`. All calls block.
+"""Removes the last rows of ephemeral documents (see `core/crdt/expiry.py`), and archives old erasure records. All calls block.
 
-Each replica does so on its own, without a change, once the tombstone is stable and has been listed for `documents.history`.
+Each replica does so on its own, without a change. A tombstone goes once it is stable and has been listed for `documents.history`.
 """
 
 from agent.core.crdt import expiry
+from agent.core.replication.messages import READS_ARCHIVE
 from agent.core.replication.partitions import partition_of
 from agent.core.replication.stability import Stability
 from agent.core.stored_names import FORMER_EPHEMERAL_PREFIX
 from agent.documents.keys import DocumentKey
+from agent.documents.partitions import archiving
 from agent.documents.partitions.partition import Partition
 from agent.documents.partitions.store import PartitionedStore
 from agent.documents.replication.partitioned import PartitionedReplicator
@@ -27,6 +29,12 @@ class Collector:
         store, replicator = self._store, self._replicator
         if not replicator.knows_roster or JOINING in store.flags or store.down:
             return False
+        owners_read_archive = min(replicator.protocols().values(), default=0) >= READS_ARCHIVE
+        has_archived = owners_read_archive and archiving.step(store)
+        return self._collect_tombstones() or has_archived
+
+    def _collect_tombstones(self) -> bool:
+        store, replicator = self._store, self._replicator
         now = store.database.now()
         self._stability.advance(replicator.roster.active(), replicator.complete_before(now), now)
         cutoff = round(min(self._stability.stable_before, now - store.config.history), 3)  # as precise as a mark

@@ -3,6 +3,7 @@
 from typing import Final, NamedTuple
 
 from agent.core.replication.clock import CausalClock
+from agent.documents.erasure import archive
 from agent.documents.erasure.records import erasure_state
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import ERASURES, Replica
@@ -21,14 +22,21 @@ class Latest(NamedTuple):
     """They include every subject that was erased after this time."""
 
 
+def _complete_since(rows: list[tuple[str, float]]) -> float:
+    """After which time a list of the latest records, with their times, leaves none out."""
+    if len(rows) < SUBJECTS_MAX:
+        return 0.0
+    return min(stored for _, stored in rows) + SKEW_S
+
+
 def _latest(replica: Replica) -> Latest:
     clock = replica.clock(ERASURES)
     latest: Latest | None = replica.hints.get(_HINT)
     if latest is None or latest.clock != clock:
         rows = replica.query(_LATEST, ERASURES, SUBJECTS_MAX)
-        times = [stored for _, stored in rows]
-        since = min(times) + SKEW_S if len(rows) == SUBJECTS_MAX else 0.0
-        latest = Latest(clock, frozenset(subject for subject, _ in rows), since)
+        archived = archive.latest(replica.query, SUBJECTS_MAX) if replica.partition else []
+        since = max(_complete_since(rows), _complete_since(archived))
+        latest = Latest(clock, frozenset(subject for subject, _ in (*rows, *archived)), since)
         replica.keep_hint(_HINT, latest)
     return latest
 

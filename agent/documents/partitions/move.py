@@ -9,13 +9,16 @@ from typing import Final
 
 from msgspec.msgpack import encode
 
+from agent.core.crdt.document import Document
 from agent.core.replication.partitions import place
 from agent.core.replication.positions import Position
 from agent.core.stored_names import DocumentPrefix
+from agent.documents.erasure import archive
+from agent.documents.keys import DocumentKey
 from agent.documents.partitions.partition import Partition
 from agent.documents.partitions.server import Server
 from agent.documents.partitions.store import PartitionedStore
-from agent.documents.replica import ERASURES
+from agent.documents.replica import ERASURES, decode_entry
 from agent.documents.storage.batches import Term
 from agent.documents.storage.database import FencedError
 
@@ -70,6 +73,10 @@ class Mover:
             while _delete_some(partition, target):
                 self._fence(partition, target)
                 yield
+            for page in archive.pages(partition.query, partition.number):
+                _copy_archived(partition, target, page)
+                self._fence(partition, target)
+                yield
             erasures = partition.clock(ERASURES)
             revisions = dict[str, int]()
             logged = 0
@@ -113,6 +120,16 @@ def _delete_some(partition: Partition, server: Server) -> bool:
             server.execute(partition.sql(f"DELETE FROM ${table} WHERE ctid = ANY (ARRAY ({rows}))"))
             return True
     return False
+
+
+def _copy_archived(partition: Partition, target: Server, copies: dict[str, archive.Copy]) -> None:
+    """Store archived erasure records as documents, which the target archives again later."""
+    now = partition.database.now()
+    for subject, copy in copies.items():
+        key = DocumentKey(ERASURES, subject)
+        record = Document(map(decode_entry, copy.entries))
+        target.rows.add_entries(partition.number, key, record.entries.values())
+        target.rows.set_document(partition.number, key, record, copy.revision, now, 0, encode(copy.version))
 
 
 def _copy_documents(partition: Partition, target: Server, revisions: dict[str, int]) -> bool:

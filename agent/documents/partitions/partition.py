@@ -18,7 +18,7 @@ from agent.core.replication.partitions import origin_of, qualify
 from agent.core.replication.positions import Clocks, Cut, IndexState, Position, StagedSnapshot
 from agent.core.stored_names import RequestPrefix
 from agent.documents import damage
-from agent.documents.erasure import removal
+from agent.documents.erasure import archive, removal
 from agent.documents.keys import DocumentKey
 from agent.documents.partitions.snapshots import install
 from agent.documents.replica import ERASURES, INDEX_BYTES_PER_ENTRY, Replica, decode_change, decode_entry, memory_size
@@ -49,6 +49,8 @@ class Loaded:
     document: Document
     version: dict[str, int]
     unread_writes: int = 0
+    is_archived: bool = False
+    """It is an erasure record without rows of its own."""
 
     def covers(self, selection: Selection | None) -> bool:
         """Whether it has the selected events, or with None all."""
@@ -206,9 +208,17 @@ class Partition(Replica):
             select = "SELECT data FROM $entries WHERE {scope} AND collection = ? AND document = ?"
             rows = self.query(select, *key) if version else []
             loaded = Loaded(Document(decode_entry(data) for (data,) in rows), version)
+            if not version and key.collection == ERASURES:
+                loaded = self._archived(key.id) or loaded
             self.keep(key, loaded)
         loaded.unread_writes = 0
         return self._shown(loaded.document)
+
+    def _archived(self, subject: str) -> Loaded | None:
+        copy = archive.find(self.query, self.number, subject) if self.number and ERASURES in self.clocks else None
+        if copy is None:
+            return None
+        return Loaded(Document(decode_entry(data) for data in copy.entries), copy.version, is_archived=True)
 
     def _partial(self, key: DocumentKey) -> Document:
         loaded = self.find(key)
@@ -266,6 +276,8 @@ class Partition(Replica):
         rows = self.server.rows
         heads = self.clocks[key.collection].heads
         earlier = self.find(key)
+        if earlier is not None and earlier.is_archived:
+            added = list(document.entries.values())
         rows.add_entries(self.number, key, added)
         rows.remove_entries(self.number, key, removed)
         rows.set_document(self.number, key, document, self.revision, self._store.next_order(), conflicts, encode(heads))

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from agent.core.clocks.vector import Vector, descends
 from agent.core.crdt.entries import EntryId
 from agent.core.replication.positions import Cut
+from agent.documents.erasure import archive
 from agent.documents.replica import ERASURES, Replica, decode_version
 from agent.documents.storage.database import Database
 
@@ -60,6 +61,15 @@ class SnapshotReader:
             for collection in sorted(clocks, key=lambda name: (name != ERASURES, name)):
                 for names in self._changed_documents(reader, collection):
                     yield from map(encode, self._chunks(reader, collection, names))
+                if collection == ERASURES:
+                    yield from map(encode, self._archived_erasures(reader))
+
+    def _archived_erasures(self, reader: Database) -> Iterator[list[RawDocumentState]]:
+        """Records are small, so they travel whole. The peer ignores the entries that it has seen."""
+        seen = self._seen.get(ERASURES, {})
+        for page in archive.pages(reader.query, self._replica.partition or 0):
+            changed = {subject: copy for subject, copy in page.items() if not descends(seen, copy.version)}
+            yield [RawDocumentState(ERASURES, subject, copy.entries) for subject, copy in changed.items()]
 
     def _changed_documents(self, reader: Database, collection: str) -> Iterator[list[str]]:
         """For each range of the collection, the documents that have changed beyond the peer's vector."""

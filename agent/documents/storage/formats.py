@@ -11,8 +11,12 @@ from agent.documents.storage.database import (
     StorageError,
 )
 
-RELEASE: Final = 5
-"""The minor version of the latest release that has introduced such data."""
+HOOKS_RELEASE: Final = 5
+"""The first release that keeps the data which `StorageHooks.needs_this_release` reports."""
+ARCHIVE_RELEASE: Final = 6
+"""The first release that reads archived erasures."""
+RELEASE: Final = ARCHIVE_RELEASE
+"""The minor version of the latest release that has introduced data which earlier ones would damage."""
 _BASE: Final = 100
 
 

@@ -4,6 +4,8 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final
 
+from agent.core.replication.messages import READS_ARCHIVE
+from agent.core.stored_names import FlagPrefix
 from agent.documents.engine.jobs import Phase
 from agent.documents.legacy.upgrade import UPGRADE
 from agent.documents.replication.network import Advertisement
@@ -64,6 +66,15 @@ class FormatChoice:
             self._engine.store.load_flags()
 
         await self._worker.submit(order, Phase.WRITE)
+
+    async def compact_erasures(self) -> None:
+        """Let a store from an earlier release archive its erasure records, as a new one does. Raises ApiError."""
+        state = self._service.state
+        if not state.has_partitions:
+            raise ApiError(409, "conflict", "run `pilotfish documents upgrade` first", NO)
+        if older := sorted(name for name, protocol in state.protocols.items() if protocol < READS_ARCHIVE):
+            raise ApiError(409, "conflict", f"upgrade these agents first: {', '.join(older)}", NO)
+        await self._worker.submit(lambda: self._engine.store.set_flag(FlagPrefix.ARCHIVES_ERASURES), Phase.WRITE)
 
     async def _decide(self, existing: list[Advertisement], *, is_first: bool) -> None:
         service = self._service

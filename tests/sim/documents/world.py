@@ -81,6 +81,7 @@ class Node:
         arguments = world.config, name.partition("/")[2], self.region, world.random, lambda: world.now + self.skew, world.stats
         self.engine = Engine(Environment([self.database], *arguments, lambda: world.now, extensions=EXTENSIONS), lambda keys: None)
         self.lease, self.accepts, self.paused = "", True, False
+        self.protocol = 0
 
     @property
     def store(self):
@@ -135,7 +136,7 @@ class Node:
             self.transact(lambda: sweeper.step(self.store))
 
     def _renew(self):
-        world, candidate = self.world, Candidate(self.name, ("", 0), 1, self.accepts)
+        world, candidate = self.world, Candidate(self.name, ("", 0), 1, self.accepts, self.protocol)
         if not self.database.shared:
             return sole_lease(candidate)
         leases = world.leases[self.region] = {

@@ -1,0 +1,93 @@
+"""Keeps the partitions' copies of an old erasure record in one compressed row. All calls block.
+
+The archive is local to a database server, and loses nothing. A partition reads its copy from there, sends it in snapshots, and stores it as
+a document again when it changes. Other replicas therefore cannot tell, whatever their version. Partition 0 keeps its documents, from which
+the erasures are listed. Each owner writes a row for its own partitions, in the table of index terms.
+"""
+
+import zlib
+from collections.abc import Callable, Iterable, Iterator
+from itertools import groupby
+from typing import Final
+
+from msgspec import Raw, Struct
+from msgspec.msgpack import Decoder, encode
+
+from agent.core.stored_names import IndexName
+from agent.documents.replica import ERASURES
+from agent.documents.storage.batches import name_hash
+from agent.documents.storage.database import Row
+
+Query = Callable[..., list[Row]]
+NAME: Final = name_hash(IndexName.ARCHIVED_ERASURES)
+PAGE_ROWS: Final = 128
+_TIME_BYTES: Final = 8
+_OF_SUBJECT: Final = "FROM @partition_terms WHERE document = ? AND name + 0 = ?"
+_PAGE: Final = "SELECT key, document FROM @partition_terms WHERE name = ? AND (key, document) > (?, ?) ORDER BY key, document LIMIT ?"
+
+
+class Copy(Struct, frozen=True, array_like=True):
+    """One partition's record. Field order is the storage format."""
+
+    partition: int
+    revision: int
+    version: dict[str, int]
+    entries: list[Raw]
+
+
+_decode_copies = Decoder(list[Copy]).decode
+
+
+def unpack(data: bytes) -> list[Copy]:
+    return _decode_copies(zlib.decompress(data))
+
+
+def add(query: Query, execute: Callable[..., None], subject: str, copies: list[Copy], changed_at: float) -> None:
+    """Store copies, and drop the rows that they supersede."""
+    partitions = {copy.partition for copy in copies}
+    for (data,) in query(f"SELECT data {_OF_SUBJECT}", subject, NAME):
+        if all(copy.partition in partitions for copy in unpack(data)):
+            execute(f"DELETE {_OF_SUBJECT} AND data = ?", subject, NAME, data)
+    time = round(changed_at * 1000).to_bytes(_TIME_BYTES)
+    execute("INSERT INTO @partition_terms VALUES (-1, '', ?, ?, ?, ?)", subject, NAME, time, zlib.compress(encode(copies)))
+
+
+def find(query: Query, partition: int, subject: str) -> Copy | None:
+    """The partition's copy. It is outdated if the partition also has a document."""
+    return _newest((data for (data,) in query(f"SELECT data {_OF_SUBJECT}", subject, NAME)), partition)
+
+
+def _newest(rows: Iterable[bytes], partition: int) -> Copy | None:
+    copies = (copy for data in rows for copy in unpack(data) if copy.partition == partition)
+    return max(copies, key=lambda copy: copy.revision, default=None)
+
+
+def latest(query: Query, count: int) -> list[tuple[str, float]]:
+    """The subjects whose records changed last, each with that time."""
+    rows = query("SELECT document, key FROM @partition_terms WHERE name = ? ORDER BY key DESC LIMIT ?", NAME, count)
+    return [(subject, int.from_bytes(time) / 1000) for subject, time in rows]
+
+
+def pages(query: Query, partition: int) -> Iterator[dict[str, Copy]]:
+    """By subject, the partition's records that are only in the archive. Each appears once, and a page may be empty."""
+    after: Row = b"", ""
+    listed: set[str] = set()
+    while partition and (rows := query(_PAGE, NAME, *after, PAGE_ROWS)):
+        after = rows[-1]
+        subjects = sorted({subject for _, subject in rows} - listed)
+        listed.update(subjects)
+        yield _current_copies(query, partition, subjects) if subjects else {}
+
+
+def _current_copies(query: Query, partition: int, subjects: list[str]) -> dict[str, Copy]:
+    among = ", ".join("?" * len(subjects))
+    documents = query(
+        f"SELECT id FROM @partition_documents WHERE part = ? AND collection = ? AND id IN ({among})", partition, ERASURES, *subjects
+    )
+    rows = query(f"SELECT document, data FROM @partition_terms WHERE document IN ({among}) AND name + 0 = ?", *subjects, NAME)
+    current = {}
+    for subject, group in groupby(sorted(rows), lambda row: row[0]):
+        copy = _newest((data for _, data in group), partition)
+        if copy is not None and (subject,) not in documents:
+            current[subject] = copy
+    return current

@@ -1,0 +1,109 @@
+"""Old erasure records shrink to one archive row, and still do everything that they did."""
+
+import pytest
+
+from agent.backup import erasures as backup_list
+from agent.core.replication.messages import PROTOCOL, READS_ARCHIVE
+from agent.core.stored_names import FlagPrefix
+from agent.documents.erasure import archive, recent
+from agent.documents.erasure.records import request_erasure
+from agent.documents.keys import DocumentKey
+from agent.documents.replica import ERASURES
+from agent.documents.storage.database import PARTITIONED
+from agent.documents.storage.sqlite import FILE_NAME
+from pilotfish import Update
+from tests.sim.documents.test_collection import run
+from tests.sim.documents.test_replication import erase, pending
+from tests.sim.documents.world import World
+
+KEY = DocumentKey("notes", "tavern")
+
+
+@pytest.fixture
+def world(tmp_path, monkeypatch):
+    monkeypatch.setattr(archive, "PAGE_ROWS", 1)
+    with World(tmp_path, format=PARTITIONED, shared=("us",), history=1.0) as world:
+        for name in ("eu/1", "us/1"):
+            world.start(name).protocol = PROTOCOL
+        world.run(1)
+        yield world
+
+
+def row_counts(node):
+    """Of the records that are documents, and of the archive."""
+    documents = node.database.query("SELECT 1 FROM partition_documents WHERE collection = ?", ERASURES)
+    return len(documents), len(node.database.query("SELECT 1 FROM partition_terms WHERE name = ?", archive.NAME))
+
+
+def records(node):
+    key = DocumentKey(ERASURES, "zoe")
+    return node.transact(lambda: {number: node.store.replica(number).document(key).entries for number in node.store.owned})
+
+
+def test_archived_record_reads_the_same_and_can_be_repeated(world):
+    eu, us = world.nodes.values()
+    for _ in range(2):
+        us.write(KEY, Update().set("text", "secret"), subject="zoe")
+        erased_at = world.now
+        erase(eu, "zoe")
+        world.run(1)
+        before = records(eu)
+        run(world, 1)
+        assert row_counts(eu) == row_counts(us) == (1, 1)
+        assert records(eu) == records(us) == before
+        assert us.read(KEY) == {} and not pending(eu, "zoe")
+        assert us.transact(lambda: recent.erased_since(us.replica(KEY), "zoe", 1.0)) == erased_at
+    assert eu.database.query("SELECT format FROM replica") == [(602,)]
+
+
+def test_restored_replica_erases_what_only_it_held_and_spares_later_writes(world):
+    eu, us = world.nodes.values()
+    world.isolate("us/1")
+    us.write(KEY, Update().set("old", "secret"), subject="zoe")
+    restore = world.take_standby("us")
+    for subject in ("ann", "zoe"):
+        erase(eu, subject)
+    eu.write(KEY, Update().set("new", "welcome back"), subject="zoe")
+    run(world, 5)
+    assert row_counts(eu) == (2, 2) and not eu.database.query("SELECT 1 FROM partition_changes")
+    restore()
+    world.heal(12)
+    assert eu.read(KEY) == us.read(KEY) == {"new": "welcome back"}
+    assert records(eu) == records(us) and not pending(eu, "zoe")
+
+
+def test_owners_wait_for_an_older_one_and_read_each_others_rows(world):
+    eu, us = world.nodes.values()
+    second = world.start("us/2")
+    second.protocol = READS_ARCHIVE - 1
+    erase(eu, "zoe")
+    run(world, 4)
+    assert row_counts(us) == (32, 0)
+    second.protocol = PROTOCOL
+    run(world, 1)
+    assert row_counts(us) == (1, 2)
+    world.crash("us/2")
+    world.run(5)
+    assert records(us) == records(eu)
+
+
+def test_store_of_an_earlier_release_can_still_be_rolled_back(world):
+    eu = world.nodes["eu/1"]
+    eu.transact(lambda: eu.store.clear_flag(FlagPrefix.ARCHIVES_ERASURES))
+    erase(eu, "zoe")
+    run(world, 2)
+    assert row_counts(eu) == (32, 0)
+    assert eu.database.query("SELECT format FROM replica") == [(2,)]
+
+
+def test_restoring_a_backup_does_not_repeat_an_archived_erasure(world):
+    eu = world.nodes["eu/1"]
+    for number in reversed(range(32)):
+        eu.transact(lambda number=number: request_erasure(eu.store.replica(number), "zoe", []))
+        world.now += 0.001
+    path = eu.database.folder / FILE_NAME
+    listed = backup_list.read_store(path)
+    run(world, 2)
+    assert row_counts(eu) == (1, 1)
+    assert backup_list.read_store(path) == listed
+    assert backup_list.schedule(path, listed) == 0
