@@ -279,6 +279,15 @@ class Replica(ABC):
         """Whether some documents are ahead of the clocks, because a snapshot is being installed in steps."""
         return False
 
+    @property
+    def is_merging(self) -> bool:
+        """Whether a snapshot is being installed, or waits only for its turn."""
+        return False
+
+    def check_merged(self, key: DocumentKey | None = None) -> None:
+        """Raise MergingError if a snapshot is changing the document, or with None any."""
+        return
+
     def has_in_memory(self, after: int) -> bool:
         """Whether `read_log` needs no statement."""
         return False
@@ -330,6 +339,8 @@ class Replica(ABC):
 
     def write(self, key: DocumentKey, write: Write) -> Change:
         """Make a local change, or return the earlier one with the same idempotency key. EditError leaves everything unchanged."""
+        if key.id:
+            self.check_merged(key)
         self.begin()
         collection = key.collection
         store = self.store

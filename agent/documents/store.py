@@ -192,6 +192,10 @@ class Store(ABC):
     def received(self) -> list[Clocks]:
         return self.applied()
 
+    def hurry_merge(self) -> None:
+        """Merge the snapshot behind the last MergingError in one step, because a job that keeps failing batches would disturb more."""
+        return
+
     @abstractmethod
     def confirmed_erasures(self) -> dict[str, int]: ...
 

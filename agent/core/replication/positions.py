@@ -23,6 +23,8 @@ class StagedSnapshot(Struct, frozen=True, array_like=True):
     stored: float
     is_installing: bool = False
     """Some documents have been merged already. `chunks` has the rest."""
+    began_at: int = 0
+    """The partition's revision before that. 0 if a version before 0.6 has stored it."""
 
 
 class Cut(Struct, frozen=True):

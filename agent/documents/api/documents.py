@@ -134,7 +134,7 @@ class DocumentApi:
             required = (
                 self._requests.requirement(call, DocumentKey(collection, only))
                 if only
-                else self._requests.listing_requirement(call, collection)
+                else self._requests.listing_requirement(call, collection)._replace(lists_collection=True)
             )
             read_page = partial(self._listing.page, query, cursor, required.deadline, skip_deleted=plan.flag("skip_deleted"))
             served = await self._consistency.read(DocumentKey(collection, only), required, read_page)

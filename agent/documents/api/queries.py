@@ -73,7 +73,7 @@ class QueryApi:
         query = call.read_body(_QUERY)
         collection = self._service.check_collection(path_name(call))
         wanted = plan_query(query, collection, self._service.config.policy(collection).index_fields)
-        required = self._requests.listing_requirement(call, collection)
+        required = self._requests.listing_requirement(call, collection)._replace(lists_collection=True)
         read = partial(self._page, collection, wanted, query.limit, required.deadline)
         served = await self._requests.consistency.read(DocumentKey(collection, ""), required, read)
         return {**served.value, **envelope(served, required)}

@@ -271,6 +271,8 @@ class SubjectApi:
 
         def request(replicas: list[Replica]) -> None:
             for replica in replicas:
+                replica.check_merged()  # before anything changes, so that only this job waits
+            for replica in replicas:
                 if not _has_request(replica, query):
                     erasure.request_erasure(replica, query.subject, others, query.argument, query.time, user_only=query.user_only)
 

@@ -54,6 +54,8 @@ class Requirement(NamedTuple):
     """A partition that this agent owns, and the document's if there is one."""
     fails_fast: bool = False
     """In a lasting outage, the request does not wait for its deadline."""
+    lists_collection: bool = False
+    """The response says which documents exist, so it must not show half of a snapshot."""
 
 
 class ReadResult(NamedTuple, Generic[T]):
@@ -202,6 +204,8 @@ class Consistency:
         collection = key.collection
         if level != "eventual" and required.session:
             await self._catch_up(collection, required.session, required, "writes that this session has seen")
+        if level != "eventual" and (required.lists_collection or level == "strong"):
+            await self._wait_merged(collection, required.deadline)
         if level == "strong" and service.network is not None:
             if required.fails_fast and self._registers_for(collection).has_lost_leader:
                 raise LastingOutage("the consensus group has had no leader for several seconds (see `pilotfish doctor`)")
@@ -211,6 +215,11 @@ class Consistency:
         if level in ("bounded", "strong"):
             await self._sync(collection, required.fresh_since, required)
         return await run()
+
+    async def _wait_merged(self, collection: str, deadline: float) -> None:
+        service = self._service
+        if not await service.wait_for(lambda: collection not in service.state.merging or service.database.is_full, deadline):
+            raise LevelUnavailable("this replica is merging what it has missed")
 
     async def _sync(self, collection: str, since: float, required: Requirement) -> None:
         """Wait until this replica has the other replicas' writes from before `since`. Raises LevelUnavailable."""

@@ -26,6 +26,7 @@ from agent.documents.storage.database import (
     READ_ONLY,
     ConfigurationError,
     FormatChangedError,
+    MergingError,
     ReadOnlyError,
     RejectedError,
     ReopenError,
@@ -109,6 +110,8 @@ class State(NamedTuple):
     """Why each of the further database servers cannot be reached."""
     protocols: Mapping[str, int] = MappingProxyType({})
     """Of the agents that share the store."""
+    merging: frozenset[str] = frozenset()
+    """The collections of the snapshots that are being merged."""
 
     @property
     def is_open(self) -> bool:
@@ -247,6 +250,11 @@ class Engine:
             return job.run()
         except (NotOwnerError, UnfinishedError) as error:
             return error
+        except MergingError:
+            if self.store.mutations == mutations:
+                return NotOwnerError()
+            self.store.hurry_merge()
+            raise
         except ServerDownError as error:
             return ApiError(503, "storage_unavailable", f"document storage failed: {error}", NO)
         except EditError as error:
@@ -352,7 +360,9 @@ class Engine:
         replicas = replicator.roster.active() if replicator.knows_roster else None
         protocols = replicator.protocols()
         ownership = frozenset(store.owned), replicator.owners, replicator.links, store.lease_until
-        return State(*common, replicas, replaced, replicator.active, *ownership, tuple(store.view.positions), store.down, protocols)
+        positions = tuple(store.view.positions)
+        merging = store.merging_collections()
+        return State(*common, replicas, replaced, replicator.active, *ownership, positions, store.down, protocols, merging)
 
 
 @contextmanager

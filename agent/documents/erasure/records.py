@@ -86,6 +86,7 @@ def repeat_erasure(replica: Replica, subject: str, time: float) -> None:
 
 
 def _store_request(replica: Replica, subject: str, request: ErasureRequest, idempotency_key: str) -> None:
+    replica.check_merged()  # its cutoff must cover every stored entry
     replica.begin()
     before = replica.clock(ERASURES).seen
     write = Write(lambda editor: editor.set(("request",), request), request=idempotency_key)

@@ -15,9 +15,9 @@ def step(store: Store) -> None:
     for key in store.find_by_subject(SubjectPrefix.DELETING, SubjectPrefix.DELETING):
         steps.append(partial(deletion.step, store.replica(partition_of(key.id)), key))
     for replica in store.replicas():
-        if not replica.is_installing:
+        if not replica.is_merging:
             steps += [partial(removal.resume, replica, subject) for subject in replica.erasing]
     if steps:
         store.environment.random.choice(steps)()
     else:
-        store.has_removals = any(replica.is_installing for replica in store.replicas())
+        store.has_removals = any(replica.is_merging for replica in store.replicas())

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.msgpack import Decoder, encode
 from msgspec.structs import replace
 
-from agent.core.clocks.vector import Vector
+from agent.core.clocks.vector import Vector, descends
 from agent.core.crdt.document import Document
 from agent.core.crdt.entries import Change, Entry, EntryId
 from agent.core.crdt.partial import DUPLICATES_MAX, PartialDocument, Selection, duplicates_of, events_of_rows, surplus
@@ -20,10 +20,10 @@ from agent.core.stored_names import RequestPrefix
 from agent.documents import damage
 from agent.documents.erasure import archive, removal
 from agent.documents.keys import DocumentKey
-from agent.documents.partitions.snapshots import install
+from agent.documents.partitions.snapshots import install, staged_keys
 from agent.documents.replica import ERASURES, INDEX_BYTES_PER_ENTRY, Replica, decode_change, decode_entry, memory_size
 from agent.documents.storage.batches import Term, name_hash
-from agent.documents.storage.database import Database, FencedError, ReopenError, Row, StorageError
+from agent.documents.storage.database import Database, FencedError, MergingError, ReopenError, Row, StorageError
 
 if TYPE_CHECKING:
     from agent.documents.partitions.store import PartitionedStore
@@ -101,6 +101,8 @@ class Partition(Replica):
         self.revision = position.revision
         self.clocks = dict(position.applied)
         self.snapshots = list(position.snapshots)
+        self._staged_keys: dict[int, set[DocumentKey]] = {}
+        """The documents of staged snapshots, by stream. Read when a job first asks."""
         self.inbox = Inbox()
         self.loaded: dict[DocumentKey, Loaded] = {}
         """The current batch's documents."""
@@ -202,6 +204,7 @@ class Partition(Replica):
             self.loaded.pop(key, None)
 
     def document(self, key: DocumentKey) -> Document:
+        self.check_merged(key)
         loaded = self.find(key)
         if loaded is None or isinstance(self._shown(loaded.document), PartialDocument):
             version = loaded.version if loaded is not None else super().version(key)
@@ -221,6 +224,7 @@ class Partition(Replica):
         return Loaded(Document(decode_entry(data) for data in copy.entries), copy.version, is_archived=True)
 
     def _partial(self, key: DocumentKey) -> Document:
+        self.check_merged(key)
         loaded = self.find(key)
         return self.document(key) if loaded is None else self._shown(loaded.document)
 
@@ -263,6 +267,10 @@ class Partition(Replica):
         return events_of_rows(document, [decode_entry(data) for (data,) in rows])[:count]
 
     def version(self, key: DocumentKey) -> dict[str, int]:
+        self.check_merged(key)
+        return self._version(key)
+
+    def _version(self, key: DocumentKey) -> dict[str, int]:
         loaded = self.find(key)
         return super().version(key) if loaded is None else loaded.version
 
@@ -409,6 +417,7 @@ class Partition(Replica):
 
     def accept_snapshot(self, end: SnapshotEnd, chunks: list[int]) -> None:
         self.snapshots.append(StagedSnapshot(end, chunks, self._log_end, dict(self._received), self.database.now()))
+        self._staged_keys.pop(end.stream, None)
         for collection, clock in end.clocks.items():
             self._received[collection] = self._received.get(collection, EMPTY).join(clock)
         self._store.on_received(None)
@@ -487,15 +496,46 @@ class Partition(Replica):
         document = self._partial(DocumentKey(change.collection, change.document))
         return not isinstance(document, PartialDocument) or document.selection.ids.issuperset(change.removes)
 
-    def install_snapshot(self, chunks_max: int | None) -> bool:
-        """Install the first staged snapshot, or some of its chunks. Call when no change is ready. Returns whether a snapshot was."""
-        if not self.snapshots or not self._may_install():
-            return False
+    # -- snapshots
+
+    @property
+    def is_merging(self) -> bool:
+        return bool(self.snapshots) and self._may_install()
+
+    def check_merged(self, key: DocumentKey | None = None) -> None:
+        if not self.snapshots or self._store.is_applying or not self.is_merging:
+            return
+        if self.database.is_read_only:
+            return  # the merge cannot go on, and nobody can write
+        if key is None or self._is_changing(key):
+            self._store.awaited_partition = self.number
+            raise MergingError("a snapshot is being merged")
+
+    def _is_changing(self, key: DocumentKey) -> bool:
+        """Whether the document is in a snapshot, in a change that waits behind one, or already ahead of the clocks."""
+        if key in self.inbox.documents:
+            return True
+        for staged in self.snapshots:
+            stream = staged.end.stream
+            if stream not in self._staged_keys:
+                chunks = [number for other in self.snapshots if other.end.stream == stream for number in other.chunks]
+                self._staged_keys[stream] = staged_keys(self, stream, chunks)
+            if key in self._staged_keys[stream]:
+                return True
+        return self.is_installing and not descends(self.clock(key.collection).seen, self._version(key))
+
+    def install_snapshot(self, rows_max: int | None) -> None:
+        """Install the first staged snapshot, or some of its documents. Call while `is_merging`, when no change is ready."""
         self.begin()
         staged = self.snapshots.pop(0)
-        if remaining := install(self, staged.end, staged.chunks, limit=chunks_max, is_resumed=staged.is_installing):
-            self.snapshots.insert(0, replace(staged, chunks=remaining, is_installing=True))
-        return True
+        began_at = staged.began_at if staged.is_installing else self.revision
+        remaining = install(self, staged.end, staged.chunks, limit=rows_max, began_at=began_at if staged.is_installing else None)
+        if remaining:
+            self.snapshots.insert(0, replace(staged, chunks=remaining, is_installing=True, began_at=began_at))
+        else:
+            self._staged_keys.clear()
+
+    # -- erasure
 
     def due_for_erasure(self, key: DocumentKey, document: Document) -> list[Entry]:
         return removal.due_for_erasure(self, key, document)

@@ -1,14 +1,15 @@
 """Installs a peer's snapshot from its stored chunks.
 
-A replica that serves requests installs a partition's snapshot in one transaction, so that readers never see part of it. One that is
-still catching up has no readers, and takes a few chunks at a time. A collection's clock advances with its last document.
+A partition merges some documents in each transaction, and a collection's clock advances with its last one. Until the end, requests for the
+snapshot's documents wait, so that nobody reads an effect without its cause or builds on changes that the clocks lack. Others are served.
 """
 
 from collections.abc import Iterator
 from itertools import groupby, islice
 from typing import Final
 
-from msgspec.msgpack import Decoder
+from msgspec import Struct
+from msgspec.msgpack import Decoder, encode
 
 from agent.core.clocks.vector import descends
 from agent.core.replication.messages import DocumentState, SnapshotEnd
@@ -19,15 +20,41 @@ from agent.documents.replica import ERASURES, Replica
 PREFETCH_DOCUMENTS: Final = 256
 _decode_states = Decoder(list[DocumentState]).decode
 _SELECT_ERASED: Final = "SELECT id FROM $documents WHERE {scope} AND collection = ? AND revision > 0 AND revision > ?"
+_CHUNK: Final = "WHERE {scope} AND stream = ? AND number = ?"
+
+
+class _Named(Struct, array_like=True):
+    """The start of a `DocumentState`."""
+
+    collection: str
+    document: str
+
+
+_decode_names = Decoder(list[_Named]).decode
+
+
+def _read_chunk(replica: Replica, stream: int, number: int) -> bytes:
+    data: bytes = replica.query(f"SELECT data FROM $snapshot_chunks {_CHUNK}", stream, number)[0][0]
+    return data
+
+
+def staged_keys(replica: Replica, stream: int, chunks: list[int]) -> set[DocumentKey]:
+    keys: set[DocumentKey] = set()
+    for number in chunks:
+        names = _decode_names(_read_chunk(replica, stream, number))
+        keys.update(DocumentKey(named.collection, named.document) for named in names)
+    return keys
 
 
 class StagedDocuments:
-    """The documents of stored chunks, up to the first place after `limit` chunks at which an installation can pause."""
+    """The documents of stored chunks, up to the first place after `limit` documents and entries at which an installation can pause."""
 
-    def __init__(self, replica: Replica, stream: int, chunks: list[int], limit: int) -> None:
+    def __init__(self, replica: Replica, stream: int, chunks: list[int], limit: int | None) -> None:
         self.chunks_read = 0
         self.next_collection = ""
         """The collection of the first document that was left out. Known once the iteration has ended."""
+        self.rest_of_chunk: list[DocumentState] = []
+        """What was left out of a chunk that has been begun."""
         self._replica = replica
         self._stream = stream
         self._chunks = chunks
@@ -42,16 +69,20 @@ class StagedDocuments:
             yield state
 
     def _parts(self) -> Iterator[DocumentState]:
-        select = "SELECT data FROM $snapshot_chunks WHERE {scope} AND stream = ? AND number = ?"
         last: DocumentState | None = None
+        rows = 0
         for number in self._chunks:
-            parts = _decode_states(self._replica.query(select, self._stream, number)[0][0])
-            if self.chunks_read >= self._limit and last is not None and _may_pause_between(last, parts[0]):
-                self.next_collection = parts[0].collection
-                return
+            parts = _decode_states(_read_chunk(self._replica, self._stream, number))
+            for index, part in enumerate(parts):
+                is_enough = self._limit is not None and rows >= self._limit
+                if is_enough and last is not None and _may_pause_between(last, part):
+                    self.next_collection = part.collection
+                    self.rest_of_chunk = parts[index:] if index else []
+                    return
+                rows += 1 + len(part.entries) + len(part.unchanged)
+                last = part
+                yield part
             self.chunks_read += 1
-            yield from parts
-            last = parts[-1]
 
 
 def _may_pause_between(one: DocumentState, following: DocumentState) -> bool:
@@ -61,9 +92,12 @@ def _may_pause_between(one: DocumentState, following: DocumentState) -> bool:
     return one.collection != ERASURES and one.document != following.document
 
 
-def install(replica: Replica, end: SnapshotEnd, chunks: list[int], *, limit: int | None = None, is_resumed: bool = False) -> list[int]:
-    """Merge about `limit` chunks, or all of them, into the current batch. Returns those that remain."""
-    staged = StagedDocuments(replica, end.stream, chunks, len(chunks) if limit is None else limit)
+def install(replica: Replica, end: SnapshotEnd, chunks: list[int], *, limit: int | None = None, began_at: int | None = None) -> list[int]:
+    """Merge about `limit` documents and entries, or all, into the current batch. Returns the chunks that remain.
+
+    After an earlier step, `began_at` is the replica's revision before the first.
+    """
+    staged = StagedDocuments(replica, end.stream, chunks, limit)
     erased: list[str] = []
     for collection, states in groupby(staged, lambda state: state.collection):
         before = replica.clock(collection)
@@ -79,9 +113,11 @@ def install(replica: Replica, end: SnapshotEnd, chunks: list[int], *, limit: int
                 replica.on_erasure(subject, before.seen)
     discard_chunks(replica, end.stream, chunks[: staged.chunks_read])
     remaining = chunks[staged.chunks_read :]
+    if staged.rest_of_chunk:
+        replica.execute(f"UPDATE $snapshot_chunks SET data = ? {_CHUNK}", encode(staged.rest_of_chunk), end.stream, remaining[0])
     if not remaining:
-        if is_resumed:  # an earlier step has merged the erasures
-            erased = [subject for (subject,) in replica.query(_SELECT_ERASED, ERASURES, 0)]
+        if began_at is not None:  # an earlier step has merged the erasures
+            erased = [subject for (subject,) in replica.query(_SELECT_ERASED, ERASURES, began_at)]
         _finish(replica, end, erased)
     return remaining
 

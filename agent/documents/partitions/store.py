@@ -47,8 +47,12 @@ from agent.documents.store import (
 )
 
 APPLY_BATCH: Final = 256
-INSTALL_CHUNKS: Final = 4
-"""How much of a snapshot one batch installs while the replica is catching up."""
+INSTALL_ROWS: Final = 4000
+"""How many of a snapshot's documents and entries one batch installs while the replica is catching up."""
+MERGE_ROWS: Final = 400
+MERGE_SLICE_S: Final = 0.02
+"""A replica that serves takes steps of that many for this long. It then leaves as much time to requests."""
+MERGE_PAUSE_MAX_S: Final = 0.1
 POLL_FIRST_S: Final = 0.002
 POLL_MAX_S: Final = 0.2
 """While changes wait for other owners' partitions, the positions are read again after a delay that doubles between these."""
@@ -84,6 +88,12 @@ class PartitionedStore(Store):
         """Before which time we hold every other replica's changes."""
         self.held_until: dict[tuple[str, str, int], float] = {}
         """By collection, origin and sequence, when to try a change again that could not be applied."""
+        self.is_applying = False
+        """Remote changes and snapshots are being applied, so no document is held back."""
+        self.awaited_partition = 0
+        """The last one in which a job had to wait for a snapshot."""
+        self._merges_at_once: set[int] = set()
+        self._merge_at = 0.0
         self._used: set[Partition] = set()
         self._received: set[DocumentKey] | None = set()
         self._poll = Backoff(POLL_FIRST_S, POLL_MAX_S)
@@ -216,7 +226,11 @@ class PartitionedStore(Store):
             for partition in self.dirty:
                 if not partition.snapshots:
                     self.view.assume_received(partition.number, partition.received)
-        applied = self._apply_ready(waiting, fetched=set(map(id, expected)))
+        self.is_applying = True
+        try:
+            applied = self._apply_ready(waiting, fetched=set(map(id, expected)))
+        finally:
+            self.is_applying = False
         if applied or self._received != set():
             self._poll.reset()
         self._poll_at = self.environment.monotonic() + self._poll.next_s()
@@ -247,23 +261,57 @@ class PartitionedStore(Store):
 
         `fetched` holds the identities of the changes whose documents the batch has loaded.
         """
-        in_steps = JOINING in self.flags
-        may_install = True
         applied = False
         for partition in waiting:
-            while partition.inbox or partition.snapshots:
-                if changes := list(islice(partition.ready_changes(), APPLY_BATCH)):
-                    missing = [change for change in changes if id(change) not in fetched or not _is_loaded(partition, change)]
-                    if missing:
-                        self._fetch(map(_need_of, missing), positions=False)
-                    for change in changes:
-                        partition.apply_waiting(change)
-                elif may_install and partition.install_snapshot(INSTALL_CHUNKS if in_steps else None):
-                    may_install = not in_steps
-                else:
-                    break
-                applied = True
+            applied |= self._apply_changes(partition, fetched)
+        merging = [partition for partition in waiting if partition.is_merging]
+        if not merging or self.environment.monotonic() < self._merge_at:
+            return applied
+        if JOINING in self.flags:
+            merging[0].install_snapshot(INSTALL_ROWS)
+            self._apply_changes(merging[0], fetched)
+        else:
+            self._merge_slice(merging, fetched)
+        return True
+
+    def _apply_changes(self, partition: Partition, fetched: set[int]) -> bool:
+        applied = False
+        while partition.inbox:
+            changes = list(islice(partition.ready_changes(), APPLY_BATCH))
+            if not changes:
+                break
+            missing = [change for change in changes if id(change) not in fetched or not _is_loaded(partition, change)]
+            if missing:
+                self._fetch(map(_need_of, missing), positions=False)
+            for change in changes:
+                partition.apply_waiting(change)
+            applied = True
         return applied
+
+    def _merge_slice(self, merging: list[Partition], fetched: set[int]) -> None:
+        began = self.environment.monotonic()
+        for partition in sorted(merging, key=self._merge_order):
+            at_once = partition.number in self._merges_at_once
+            self._merges_at_once.discard(partition.number)
+            while partition.is_merging:
+                partition.install_snapshot(None if at_once else MERGE_ROWS)
+                self._apply_changes(partition, fetched)
+                now = self.environment.monotonic()
+                if now - began >= MERGE_SLICE_S and not (at_once and partition.is_merging):
+                    self._merge_at = now + min(now - began, MERGE_PAUSE_MAX_S)
+                    return
+
+    def _merge_order(self, partition: Partition) -> int:
+        """A partition that has begun is finished before the one that a job waits for."""
+        if partition.number in self._merges_at_once:
+            return 0
+        if partition.is_installing:
+            return 1
+        return 2 if partition.number == self.awaited_partition else 3
+
+    def hurry_merge(self) -> None:
+        self._merges_at_once.add(self.awaited_partition)
+        self._merge_at = 0.0
 
     def prefetch(self, keys: Iterable[DocumentKey], selection: Selection | None = None) -> None:
         self._fetch([Need(key, selection) for key in keys], positions=False)
@@ -450,6 +498,23 @@ class PartitionedStore(Store):
     def received(self) -> list[Clocks]:
         return list(self.view.available)
 
+    def readable(self) -> list[Clocks]:
+        """Like `received`, without the snapshots that are still being merged. Scans do not find their documents yet."""
+        view = self.view
+        clocks = list(view.available)
+        for number, ready in enumerate(view.ready_snapshots):
+            if ready:
+                clocks[number] = view.positions[number].applied
+        return clocks
+
+    def merging_collections(self) -> frozenset[str]:
+        collections: set[str] = set()
+        if self.has_snapshots_to_install:
+            for number, ready in enumerate(self.view.ready_snapshots):
+                for staged in self.view.positions[number].snapshots[:ready]:
+                    collections.update(staged.end.clocks)
+        return frozenset(collections)
+
     def count_conflicts(self) -> int:
         select = "SELECT part, count(*) FROM @partition_documents WHERE conflicts > 0 GROUP BY part"
         total = 0
@@ -462,7 +527,7 @@ class PartitionedStore(Store):
     def find_by_subject(self, first: str, last: str, *, skips_spread: bool = False) -> list[DocumentKey]:
         found: list[DocumentKey] = []
         skipped_prefix = DocumentPrefix.SPREAD if skips_spread else ""
-        settled = {number: partition for number, partition in self.owned.items() if not partition.is_installing}
+        settled = {number: partition for number, partition in self.owned.items() if not partition.is_merging}
         for server in self.servers:
             parts = ", ".join(str(number) for number, partition in settled.items() if partition.server is server)
             if parts:

@@ -101,7 +101,7 @@ def repair(replica: Replica, fork: Fork) -> bool:
         return False
     replica.begin()
     replica.apply_received()
-    if replica.clock(fork.source.collection).seen.get(fork.source.origin, 0) < fork.end or replica.is_installing:
+    if replica.clock(fork.source.collection).seen.get(fork.source.origin, 0) < fork.end or replica.is_merging:
         return False
     shared = _last_shared(replica, fork)
     for change in _changes_between(replica, fork.source, shared, fork.end):

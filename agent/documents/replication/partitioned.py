@@ -13,6 +13,7 @@ from msgspec.msgpack import encode
 
 from agent.core.replication.messages import READS_OLDEST_RELEASE, Changes, Owners, PartitionMessages, Progress, Report
 from agent.core.replication.partitions import PARTITIONS
+from agent.core.replication.positions import Clocks, combine
 from agent.core.replication.roster import RegionState, Roster
 from agent.documents.partitions.leases import Leases, balance, owners
 from agent.documents.partitions.move import Mover
@@ -190,7 +191,7 @@ class PartitionedReplicator(Replicator):
             self.active = self.knows_roster = True
             self._heard_at = dict.fromkeys(self.links, now)
             self._relayed = {}
-        self.roster.confirm(self._received_clocks())
+        self.roster.confirm(self._readable_clocks())
         if (roster := self._update_roster()) is not None:
             store.execute("UPDATE @replicator SET roster = ? WHERE term = ?", roster, self._term)
         self.links = {name: link for name, link in self.links.items() if now - self._heard_at[name] < LINK_KEPT_S}
@@ -201,6 +202,12 @@ class PartitionedReplicator(Replicator):
         self._relayed = {name: self._relayed.get(name, {}) for name in leaders}
         self._reports_due = sorted(leaders)
         self._state_due = True
+
+    def _readable_clocks(self) -> Clocks:
+        """What counts towards being in sync with the other replicas."""
+        if self._store.has_snapshots_to_install:
+            return combine(self._store.readable())
+        return self._received_clocks()
 
     def receive(self, name: str, message: PartitionMessages | Report | RegionState) -> None:
         store = self._store
@@ -220,7 +227,7 @@ class PartitionedReplicator(Replicator):
             self.links = {**self.links, message.replica: message.owners}
             self._heard_at[message.replica] = store.database.now()
             self._relayed.setdefault(name, {}).update((progress.replica, progress) for progress in message.progress)
-            self._observe(message.progress, self._received_clocks())
+            self._observe(message.progress, self._readable_clocks())
 
     def announce(self) -> list[tuple[str, bytes]]:
         """The leader's messages. Call right after the positions have been read, so that they cover every beat that is echoed."""

@@ -85,6 +85,10 @@ class FencedError(ReopenError):
         super().__init__("another agent has taken over a partition")
 
 
+class MergingError(ReopenError):
+    """A job needs a document that a snapshot is changing. Only if the job has already changed something must its batch fail."""
+
+
 class ReadOnlyError(ReopenError):
     """The server has stopped accepting writes."""
 

@@ -22,7 +22,7 @@ def world(tmp_path, request, monkeypatch):
     monkeypatch.setattr(snapshot_reader, "RANGE_DOCUMENTS", 3)
     monkeypatch.setattr(snapshot_reader, "PAGE_ENTRIES", 4)
     monkeypatch.setattr(snapshot_reader, "CHUNK_BYTES", 300)
-    monkeypatch.setattr(store, "INSTALL_CHUNKS", 1)
+    monkeypatch.setattr(store, "INSTALL_ROWS", 8)
     with World(tmp_path, getattr(request, "param", 0), format=PARTITIONED, shared=("us",), history=1.0) as world:
         eu = world.start("eu/1")
         for key in KEYS:

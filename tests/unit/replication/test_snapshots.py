@@ -51,7 +51,7 @@ def test_parts_of_a_document_are_joined(us):
     second = state("a", entries=[entry(4)], unchanged=[entry(2).id])
     chunks = stage(us, [first], [second, state("a", "saves")])
     whole = state("a", entries=[entry(3), entry(4)], unchanged=[entry(1).id, entry(2).id])
-    assert list(StagedDocuments(us.store.whole, STREAM, chunks, 2)) == [whole, state("a", "saves")]
+    assert list(StagedDocuments(us.store.whole, STREAM, chunks, None)) == [whole, state("a", "saves")]
 
 
 @pytest.mark.parametrize(
@@ -69,7 +69,7 @@ def test_parts_of_a_document_are_joined(us):
 )
 def test_installation_pauses_neither_within_a_document_nor_within_the_erasures(us, last, following, may_pause):
     chunks = stage(us, [state("x", "first"), state("y", "first"), last], [following, state("z", "last")])
-    staged = StagedDocuments(us.store.whole, STREAM, chunks, 1)
+    staged = StagedDocuments(us.store.whole, STREAM, chunks, 3)
     list(staged)
     assert (staged.chunks_read, staged.next_collection) == ((1, following.collection) if may_pause else (2, ""))
 
@@ -81,15 +81,21 @@ def test_step_ends_at_the_first_pause_after_its_limit(us, limit, remaining):
     assert staged_chunks(us) == [(STREAM, number) for number in remaining]
 
 
+def test_step_that_ends_within_a_chunk_leaves_only_whole_documents(us):
+    chunks = stage(us, [state("a")], [state("a"), state("b")], [state("b")])
+    remaining = install(us.store.whole, end_of("notes"), chunks, limit=1)
+    assert list(StagedDocuments(us.store.whole, STREAM, remaining, None)) == [state("b")]
+
+
 def test_clock_advances_with_the_last_document_of_its_collection(world, us):
     replica = us.store.whole
     end = end_of("chats", "notes", "saves", "unchanged")
     chunks = stage(us, [state("a", "chats"), state("b")], [state("c"), state("d", "saves")])
-    remaining = install(replica, end, chunks, limit=1)
+    remaining = install(replica, end, chunks, limit=2)
     assert documents_of(us) == ["a", "b"]
     assert [replica.clock(name) for name in end.clocks] == [clock(a=7), clock(), clock(), clock()]
     assert (replica.installs, world.stats.snapshots) == (0, 0)
-    install(replica, end, remaining, limit=1, is_resumed=True)
+    install(replica, end, remaining, limit=2, began_at=0)
     assert documents_of(us) == ["a", "b", "c", "d"]
     assert replica.clocks == end.clocks
     assert (replica.installs, world.stats.snapshots) == (1, 1)
@@ -127,5 +133,5 @@ def test_last_step_scrubs_the_erasures_of_earlier_steps(us, erasure_steps):
     chunks = stage(us, [state("zoe", ERASURES)], [state("a")])
     remaining = install(us.store.whole, end, chunks, limit=1)
     assert erasure_steps == [("erase", "zoe", {})]
-    install(us.store.whole, end, remaining, is_resumed=True)
+    install(us.store.whole, end, remaining, began_at=0)
     assert erasure_steps[1:] == [("scrub", "zoe")]
