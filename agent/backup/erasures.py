@@ -16,11 +16,11 @@ from msgspec.json import Decoder, Encoder, decode
 from agent.backup.archive import BackupError
 from agent.core.replication.partitions import PARTITIONS
 from agent.documents.config import DocumentsConfig
-from agent.documents.erasure import intents
+from agent.documents.erasure import archive, intents
 from agent.documents.erasure.records import ErasureRequest
 from agent.documents.replica import ERASURES, decode_entry
 from agent.documents.storage.database import Row, StorageError
-from agent.documents.storage.formats import FormatNumber, has_partitions
+from agent.documents.storage.formats import ARCHIVE_RELEASE, FormatNumber, has_partitions
 from agent.documents.store import FAILOVER, JOINING
 from agent.runtime import atomic_file
 
@@ -113,6 +113,8 @@ def _requests_by_partition(servers: Sequence[_Query]) -> Iterator[Erasures]:
         return
     for partition in range(PARTITIONS):
         rows = [row for query in servers for row in query(_OF_PARTITION, ERASURES, partition)]
+        if FormatNumber.decode(number).oldest_release >= ARCHIVE_RELEASE:
+            rows += [row for query in servers for row in archive.entries(query, partition)]
         yield _latest_requests(rows)
 
 

@@ -68,6 +68,13 @@ def latest(query: Query, count: int) -> list[tuple[str, float]]:
     return [(subject, int.from_bytes(time) / 1000) for subject, time in rows]
 
 
+def entries(query: Query, partition: int) -> Iterator[tuple[str, bytes]]:
+    """The encoded entries of a partition's archived records, each with its subject."""
+    for page in pages(query, partition):
+        for subject, copy in page.items():
+            yield from ((subject, bytes(entry)) for entry in copy.entries)
+
+
 def pages(query: Query, partition: int) -> Iterator[dict[str, Copy]]:
     """By subject, the partition's records that are only in the archive. Each appears once, and a page may be empty."""
     after: Row = b"", ""

@@ -26,7 +26,7 @@ def test_an_erasure_waits_while_a_snapshot_is_being_installed(node, monkeypatch)
     request_erasure(node)
     remaining = count_rows(node, "entries")
     with monkeypatch.context() as patch:
-        patch.setattr(Partition, "is_installing", True)
+        patch.setattr(Partition, "is_merging", True)
         step(node)
     assert count_rows(node, "entries") == remaining > 0
     finish(node)

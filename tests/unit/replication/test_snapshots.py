@@ -71,7 +71,7 @@ def test_installation_pauses_neither_within_a_document_nor_within_the_erasures(u
     chunks = stage(us, [state("x", "first"), state("y", "first"), last], [following, state("z", "last")])
     staged = StagedDocuments(us.store.whole, STREAM, chunks, 3)
     list(staged)
-    assert (staged.chunks_read, staged.next_collection) == ((1, following.collection) if may_pause else (2, ""))
+    assert (staged.chunks_read, staged.next_collection) == ((1, following.collection) if may_pause else (1, "last"))
 
 
 @pytest.mark.parametrize(("limit", "remaining"), [(0, [3, 4]), (1, [3, 4]), (2, [3, 4]), (3, [4]), (4, []), (None, [])])
