@@ -115,6 +115,10 @@ class Documents:
         """Irreversibly partition personas by user, and return the status. Needs the admin role, and raises Conflict until that is safe."""
         return self._portal.run(self.asynchronous.spread_personas())
 
+    def compact_erasures(self) -> dict[str, Any]:
+        """Irreversibly compress the erasure records of a store from before version 0.6, and return the status. Needs the admin role."""
+        return self._portal.run(self.asynchronous.compact_erasures())
+
     def resend(self, webhook: str) -> int:
         """Have all stored data sent to a webhook again, and return the number of documents. Needs the admin role."""
         return self._portal.run(self.asynchronous.resend(webhook))
