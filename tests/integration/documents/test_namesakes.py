@@ -7,6 +7,7 @@ from tests.harness.completions import ScriptedModel
 from tests.harness.documents.cells import Cells
 from tests.harness.documents.regions import DocumentRegions
 from tests.harness.wait import BOUND_S, wait_until
+from tests.integration.documents.test_spreading import Upgraded
 
 
 def write_both(sidecar, name):
@@ -71,3 +72,20 @@ def test_every_cell_spares_the_persona(tmp_path):
     with Cells(tmp_path, "eu", "us") as cells:
         cells.client("eu").persona("other").add_message("bo/inn", "bo", "This places the user")
         check_user_then_persona(cells.client("us"), "tove")
+
+
+@pytest.mark.slow
+def test_spreading_keeps_the_persona_while_the_users_erasure_is_pending(tmp_path):
+    with Upgraded(tmp_path, "eu", "us") as regions:
+        documents = regions.client("eu").documents
+        write_both(regions.client("us"), "tove")
+        assert counts(documents.export("tove", wait_s=BOUND_S)) == (5, 4)
+        with regions.without_sweep():
+            regions.spread("eu")
+            regions.cut()
+            assert documents.erase("tove", user_only=True, wait_s=0).pending
+            assert len(regions.client("eu").persona("tove").history("bo/inn")) == 2  # the read moves it
+        regions.heal()
+        regions.wait_moved()
+        assert documents.erasure("tove", wait_s=BOUND_S).complete
+        assert counts(documents.export("tove", wait_s=BOUND_S)) == (0, 4)
