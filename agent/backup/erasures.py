@@ -8,7 +8,7 @@ import sqlite3
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec import MsgspecError, Struct
 from msgspec.json import Decoder, Encoder, decode
@@ -75,10 +75,8 @@ def read_list(path: Path) -> Erasures:
     return from_lines(lines)
 
 
-def extend_list(directory: Path, erasures: Erasures | list[dict[str, Any]]) -> None:
+def extend_list(directory: Path, erasures: Erasures) -> None:
     """The list only grows, since the store may itself have been restored or emptied."""
-    if isinstance(erasures, list):  # from the admin API
-        erasures = from_lines([Line(**line) for line in erasures])
     path = directory / FILE_NAME
     with (directory / f".{FILE_NAME}.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
