@@ -352,8 +352,8 @@ backup:
   recipients: []
   # For the restore Job: a Secret whose `identity` key is the age private key.
   identitySecret: ""
-  # How often the list of erased users is saved beside the backups of the platform's SQLite documents. Empty: only with
-  # each backup.
+  # How often the list of erased users is saved beside the backups. Empty: with each backup of the platform's SQLite
+  # documents, and never with PostgreSQL.
   erasuresSchedule: ""
 # Network access to the chart's pods.
 networkPolicy:

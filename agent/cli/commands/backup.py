@@ -28,6 +28,16 @@ DATED_NAME: Final = re.compile(r"pilotfish-\d{8}T\d{6}\.\d{6}Z\.backup")
 PROGRESS_S: Final = 1.0
 
 
+def _database_url(text: str) -> str:
+    """`${NAME}` stands for an environment variable, which keeps a password out of the process list."""
+    if not (text.startswith("${") and text.endswith("}")):
+        return text
+    name = text[2:-1]
+    if not os.environ.get(name):
+        raise argparse.ArgumentTypeError(f"the environment variable {name} is not set")
+    return os.environ[name]
+
+
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     actions = parser.add_subparsers(dest="action", required=True)
     save = actions.add_parser("save", help="download a backup from a running agent or coordinator", conflict_handler="resolve")
@@ -45,10 +55,23 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_admin(erasures)
     source = erasures.add_mutually_exclusive_group()
     source.add_argument("--documents", type=Path, metavar="DIR", help="read this `documents.data` directory instead; it may be in use")
-    source.add_argument("--postgres", action="append", metavar="URL", help="read this server of `documents.postgres` instead; repeatable")
+    source.add_argument(
+        "--postgres",
+        action="append",
+        type=_database_url,
+        metavar="URL",
+        help="read this server of `documents.postgres` instead; repeatable",
+    )
     repeat = actions.add_parser("repeat-erasures", help="make a restored PostgreSQL store's owners repeat the erasures that it lacks")
     repeat.add_argument("file", type=Path, help="the list of erasures")
-    repeat.add_argument("--postgres", action="append", required=True, metavar="URL", help="each server of `documents.postgres`, in order")
+    repeat.add_argument(
+        "--postgres",
+        action="append",
+        type=_database_url,
+        required=True,
+        metavar="URL",
+        help="each server of `documents.postgres`, in order",
+    )
     verify = actions.add_parser("verify", help="check a backup and list its contents; exit 1 if it cannot be restored")
     verify.add_argument("file", type=Path, help="backup file")
     restore = actions.add_parser("restore", help="install a backup for a stopped agent")

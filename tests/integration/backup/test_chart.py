@@ -78,6 +78,16 @@ def test_encrypted_backups_need_https_and_only_the_restore_gets_the_private_key(
     assert [name for name, spec in specs.items() if "pilotfish-age" in str(spec)] == ["pilotfish-restore"]
 
 
+def test_the_list_of_erasures_is_saved_from_postgresql_too(monkeypatch):
+    objects = rendered(PRODUCTION | {"backup": BACKUP | {"erasuresSchedule": "* * * * *"}})
+    (job,) = (item["spec"] for item in objects if item["metadata"]["name"] == "pilotfish-erasures-platform")
+    pod = job["jobTemplate"]["spec"]["template"]
+    (variable,) = pod["spec"]["containers"][0]["env"]
+    assert variable["valueFrom"]["secretKeyRef"] == {"name": PRODUCTION["platform"]["postgresSecret"], "key": "url"}
+    monkeypatch.setenv(variable["name"], "postgresql://db/game")
+    assert (job["schedule"], arguments(pod).postgres) == ("* * * * *", ["postgresql://db/game"])
+
+
 @pytest.mark.parametrize(
     ("values", "scheme", "port"),
     [

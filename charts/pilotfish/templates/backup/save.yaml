@@ -24,6 +24,17 @@
 {{ include "pilotfish.saveCronJob" (set $job "arguments" (list "erasures" "/var/lib/backups" $store)) }}
 {{- end }}
 {{- range $b.applications }}{{ if eq .name "platform" }}{{ fail "backup.applications: the name platform is taken by the platform's documents" }}{{ end }}{{ end }}
+{{- else if and (.Values.platform).enabled $b.erasuresSchedule }}
+{{- if ((.Values.platform.config).documents).postgres }}
+{{- fail "backup.erasuresSchedule: with platform.config.documents.postgres, run `pilotfish backup erasures` in a CronJob of your own" }}
+{{- end }}
+{{- $url := dict "secretKeyRef" (dict "name" .Values.platform.postgresSecret "key" "url") }}
+{{- $job := dict "root" . "suffix" "-erasures" "scheduling" (dict "tolerations" .Values.platform.tolerations) "volumes" dict
+  "env" (list (dict "name" "DOCUMENTS_URL" "valueFrom" $url))
+  "arguments" (list "erasures" "/var/lib/backups" "--postgres=${DOCUMENTS_URL}")
+  "target" (dict "name" "platform" "existingClaim" $b.existingClaim "schedule" $b.erasuresSchedule) }}
+---
+{{ include "pilotfish.saveCronJob" $job }}
 {{- end }}
 {{- if or (not $c.enabled) (eq $c.store.kind "memory") }}
 {{- if not $b.applications }}
