@@ -114,7 +114,10 @@ UNAVAILABLE = frozenset({"no_leader", "not_ready", "read_only", "too_stale", "st
 def error_of(status: int, body: Any, item_of: Any) -> SidecarError:
     """Return the exception for an error response. `item_of` builds an `Item` from JSON."""
     fields: dict[str, Any] = body if isinstance(body, dict) else {}
-    code = str(fields.get("error", "")) or f"http_{status}"
+    error = fields.get("error", "")
+    if isinstance(error, dict):  # OpenAI's format
+        error = error.get("code") or ""
+    code = str(error) or f"http_{status}"
     detail = str(fields.get("detail", "")) or f"the agent answered {status} {code}"
     if code in UNAVAILABLE or status == 429 or (status == 504 and fields.get("applied") == "no"):
         return Unavailable(detail, code, status)

@@ -22,7 +22,11 @@ RELOAD: Final = b"\x67"
 HEARTBEAT_S: Final = 15.0
 """Presence expires after twice this time."""
 FINAL_CLOSE_CODES: Final = range(4400, 4500)
-_ERRORS: Final[dict[int, tuple[type[SidecarError], str]]] = {4410: (NotFound, "not_found"), 4413: (TooLarge, "too_large")}
+_ERRORS: Final[dict[int, tuple[type[SidecarError], str]]] = {
+    4403: (AccessDenied, "forbidden"),
+    4410: (NotFound, "not_found"),
+    4413: (TooLarge, "too_large"),
+}
 
 
 class Provider:

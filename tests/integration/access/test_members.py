@@ -29,7 +29,7 @@ from agent.features.access.journal import records_about
 from agent.features.access.member_rules import RULES
 from agent.runtime.api.declaration import Api
 from agent.runtime.peers.transport import PeerTransport
-from pilotfish import AccessDenied, SidecarError
+from pilotfish import AccessDenied
 from tests.harness.access import send
 from tests.harness.agent import ROOT
 from tests.harness.cluster.mesh import KEY
@@ -256,7 +256,7 @@ def test_every_route_refuses_a_member_without_grants_or_is_listed_in_the_guide(r
     for line, query, body in requests:
         before = len(refusals(region, "stranger"))
         if line == "GET /v1/rooms/mira":
-            with pytest.raises(SidecarError), region.client(STRANGER).rooms.join("mira"):
+            with pytest.raises(AccessDenied), region.client(STRANGER).rooms.join("mira"):
                 pass
         elif (response := send(agent, "", f"{line}?{query}", body))[0] != (200 if line in WITHOUT_STORED_DATA else 403):
             served[line] = response

@@ -496,6 +496,9 @@ def test_revoking_a_users_keys_keeps_their_chats_and_other_users_keys(agent, sid
     ann.say([], "My sister is called Liv.")
     with pytest.raises(openai.PermissionDeniedError):
         bob.client.delete(f"/api-keys/{ann.name}", cast_to=object)
+    with pytest.raises(InvalidRequest) as refusal:
+        sidecar.revoke_api_keys("a/b")
+    assert refusal.value.code == "bad_request"
     sidecar.revoke_api_keys(ann.name)
     calls = model.calls
     for text in ("Who is my sister?", "Write a title for this chat"):
