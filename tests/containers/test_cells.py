@@ -11,7 +11,7 @@ from tests.containers.shell import build, eventually, run
 from tests.harness.access import token
 
 CELLS = ("eu", "us")
-MEMBERS = {cell: {"region": cell, "addresses": [f"pilotfish-{cell}-cell.pilotfish-{cell}.svc:7952"]} for cell in CELLS}
+MEMBERS = {cell: {"region": cell, "addresses": [f"pilotfish-{cell}-cell.pilotfish-{cell}.svc:7952"], "capacity": 100} for cell in CELLS}
 IN_DATABASE = "kubectl --namespace stores exec db --"
 SENTENCE = "Hello from Ohio"
 HISTORY = "[message.content for message in sidecar.persona('mira').history('user_7/first')]"
@@ -81,7 +81,7 @@ def test_a_user_moves():
     for cell in CELLS:
         assert run(f"{cells_command(cell)} find user_7") == "eu\n"
         assert call(cell, HISTORY) == str([SENTENCE])
-    table = "eu (directory) eu 1 999,999 0 ok\nus us 0 1,000,000 0 ok"
+    table = "eu (directory) eu 1 99 0 ok\nus us 0 100 0 ok"
     eventually(f"{cells_command('us')} status | tr --squeeze-repeats ' '", table)
     assert cells_with_the_text() == ["eu"]
 
