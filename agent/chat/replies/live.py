@@ -18,7 +18,7 @@ readers have received, and between a commit that may have deleted the reply and 
 import asyncio
 import time
 import traceback
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from copy import copy
 from functools import partial
@@ -137,6 +137,8 @@ class Reply:
         self.watched_until = 0.0
         self.hold: Hold | None = None
         """While it is set, the writer may have more than `output`."""
+        self.has_only_checkpoint = True
+        """Neither the writer nor its replica has sent its text yet, and nobody has waited for that in vain."""
 
     @property
     def is_streaming(self) -> bool:
@@ -224,6 +226,11 @@ class Reply:
         with_output = partial(change, output=copy(self.output))
         return partial(reply_model.update, message_id=self.key.message, written=self.stored.version, change=with_output, now=time.time())
 
+    def on_caught_up(self) -> None:
+        if self.has_only_checkpoint:
+            self.has_only_checkpoint = False
+            self.wake()
+
     def release_writer(self) -> None:
         if self.hold is not None and not self.hold.is_released:
             self.hold.is_released = True
@@ -273,10 +280,13 @@ class Replies:
             reply.read_until = self._loop.time() + INTEREST_S
             self._allow_for_outage(reply)
             self._replies.setdefault(key.document, {})[key] = reply
-            task = self._loop.create_task(self._run(reply))
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
+            self._spawn(self._run(reply))
         return reply
+
+    def _spawn(self, work: Coroutine[None, None, None]) -> None:
+        task = self._loop.create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
 
     async def expect_tokens(self, key: ReplyKey) -> Stored | None:
         """The writer's silence counts from now, so the reply also ends if no token ever comes."""
@@ -294,12 +304,13 @@ class Replies:
             reply.checkpoint_at = now + min(CHECKPOINT_S, lease_left - SILENCE_S)
         reply.written_at = now
         has_grown = reply.extend(tokens.offset, tokens.text, tokens.parts_offset, tokens.parts)
+        reply.on_caught_up()
         if lengths is None:
             return
         if has_grown:
             self._send_from(reply, *lengths)
         else:
-            self._send(reply, Tokens(0, "", run=reply.run))  # the heartbeat, for which checkpoints cannot stand in an outage
+            self._send_heartbeat(reply)
 
     async def hold_writer(self, reply: Reply, wait_s: float) -> bool:
         """Keep a writer's request until its next tokens are wanted. Returns True at once if somebody watches. Raises NotOwnerError."""
@@ -311,11 +322,16 @@ class Replies:
         return is_watched
 
     async def catch_up(self, reply: Reply, timeout_s: float = CATCH_UP_S) -> None:
-        """Fetch the tokens that the writer has gathered. Raises NotOwnerError."""
+        """Fetch the tokens that the writer has gathered, or wait for those that its replica has been asked for. Raises NotOwnerError."""
+        timeout_s = min(timeout_s, CATCH_UP_S)
+        if reply.has_only_checkpoint and not reply.is_abandoned:
+            await self._wait_until(reply, lambda: not (reply.has_only_checkpoint and reply.is_streaming), timeout_s)
+            reply.on_caught_up()
+            return
         if (hold := reply.hold) is None:
             return
         reply.release_writer()
-        await self._wait_until(reply, lambda: reply.hold is not hold or not reply.is_streaming, min(timeout_s, CATCH_UP_S))
+        await self._wait_until(reply, lambda: reply.hold is not hold or not reply.is_streaming, timeout_s)
         if reply.hold is hold:  # the writer may be dead, so nobody else waits for it
             reply.hold = None
 
@@ -489,6 +505,11 @@ class Replies:
     def _send(self, reply: Reply, tokens: Tokens) -> None:
         self._broadcasts.send(COLLECTION, reply.key.topic, msgspec.msgpack.encode(tokens))
 
+    def _send_heartbeat(self, reply: Reply) -> None:
+        """Report the length of the text, and that the writer is alive. Checkpoints cannot show that in an outage."""
+        if reply.written_at is not None and self._loop.time() < reply.written_at + SILENCE_S:
+            self._send(reply, Tokens(len(reply.output.text), "", run=reply.run))
+
     def _send_from(self, reply: Reply, offset: int, parts_offset: int) -> None:
         """Parts that exceed a broadcast arrive with the next checkpoint."""
         text = reply.output.text
@@ -507,7 +528,18 @@ class Replies:
             reply.alive_until = self._loop.time() + SILENCE_S
             if not (reply.is_ending or reply.is_in_doubt):
                 reply.extend(tokens.offset, tokens.text, tokens.parts_offset, msgspec.json.decode(tokens.parts))
+                if tokens.offset <= len(reply.output.text):
+                    reply.on_caught_up()
         elif reply.written_at is not None:
-            reply.broadcast_until = self._loop.time() + INTEREST_S
-            reply.release_writer()
-            self._send_from(reply, tokens.offset, tokens.parts_offset)
+            self._spawn(self._serve_replica(reply, tokens))
+
+    async def _serve_replica(self, reply: Reply, request: Tokens) -> None:
+        """Send another replica all that it lacks, including what the writer has gathered. A new reader there waits for this."""
+        with suppress(NotOwnerError):
+            async with self.watching(reply, request.offset):
+                if not reply.is_streaming or reply.run != request.run:
+                    return
+                reply.broadcast_until = self._loop.time() + INTEREST_S
+                self._send_from(reply, request.offset, request.parts_offset)
+                if request.offset >= len(reply.output.text):
+                    self._send_heartbeat(reply)

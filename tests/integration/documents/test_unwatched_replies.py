@@ -6,6 +6,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
+from agent.chat.replies.live import CATCH_UP_S
 from pilotfish import AsyncSidecar
 from pilotfish.replies import ReplyWriter
 from tests.harness.documents.regions import DocumentRegions
@@ -106,6 +107,28 @@ def test_a_stop_keeps_the_tokens_that_only_the_writer_had(run):
             await write_slowly(reply, 10)
             assert await mira.stop_message(CHAT, "r") == await reply.wait_ended() == "stopped"
         assert (await mira.message(CHAT, "r")).content == "la " * 10
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("action", ["follow", "stop"])
+@pytest.mark.parametrize("tokens", [0, 10])
+def test_another_region_fetches_the_tokens_that_only_the_writer_had(run, action, tokens):
+    async def text_after_action(us, reply):
+        if action == "stop":
+            await us.stop_message(CHAT, reply.id)
+        return (await us._request("GET", "stream", conversation=CHAT, id=reply.id))["text"]
+
+    async def scenario(eu, us):
+        while True:
+            async with eu.stream_message(CHAT, "mira") as reply:
+                await anext(messages async for messages in us.watch_history(CHAT) if messages and messages[-1].id == reply.id)
+                await write_slowly(reply, tokens)
+                began = time.monotonic()
+                text = await text_after_action(us, reply)
+                if time.monotonic() - began < CATCH_UP_S:  # otherwise the machine has stalled, and the owner has given up waiting
+                    assert text == "la " * tokens
+                    return
 
     run(scenario)
 
