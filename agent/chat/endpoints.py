@@ -89,6 +89,7 @@ _PERSONAS: Final = (
         "personas/{name}/turns",
         "turns.begin",
         summary="Begin a turn: store a user's message, open the reply, and find the context for its prompt",
+        query=CONSISTENCY,
         body=TurnRequest,
         response=TurnStart,
         access=rules.write_persona,

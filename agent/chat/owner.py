@@ -57,12 +57,13 @@ class ChatOwner:
         self._replies = Replies(service, broadcasts)
         TokenSource(store.forwarder, self._replies)
         token_batches.serve_batches(store.forwarder, self._replies)
+        conversations = ConversationApi(requests, scanner, self._replies)
         self.handlers: dict[str, object] = {
             "personas": PersonaApi(requests, Memories(requests, scanner), recall, Relationships(requests, scanner)),
             "context": ContextApi(requests, searches, recall),
-            "conversations": ConversationApi(requests, scanner, self._replies),
+            "conversations": conversations,
             "replies": ReplyApi(requests, self._replies),
-            "turns": TurnApi(requests, self._replies, routes),
+            "turns": TurnApi(requests, conversations, self._replies, routes),
             "chats": UserChatApi(requests, scanner, searches),
         }
         """The objects that `endpoints` names."""

@@ -583,6 +583,10 @@ class Turn:
         return self.asynchronous.context
 
     @property
+    def dropped(self) -> list[str]:
+        return self.asynchronous.dropped
+
+    @property
     def reply(self) -> ReplyWriter:
         """The persona's live reply."""
         return ReplyWriter(self._portal, self.asynchronous.reply)

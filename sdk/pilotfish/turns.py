@@ -5,7 +5,6 @@ from functools import partial
 from typing import Self
 
 from pilotfish.context import Context
-from pilotfish.errors import OutcomeUnknown
 from pilotfish.replies import Page, ReplyWriter
 
 WriterFactory = Callable[[str, Callable[[], Awaitable[Page]]], ReplyWriter]
@@ -22,6 +21,8 @@ class Turn:
         self.conversation: str = ""
         self.context: Context = Context([], [], [])
         """What the prompt should quote."""
+        self.dropped: list[str] = []
+        """The IDs of the old messages that retention dropped for this turn."""
         self._begin = begin
         self._new_writer = new_writer
         self._reply: ReplyWriter | None = None
@@ -35,10 +36,9 @@ class Turn:
 
     async def __aenter__(self) -> Self:
         start = await self._begin()
-        if start["reply"] is None:
-            raise OutcomeUnknown(f"storage did not confirm the turn: {start['unstored_reason']}", start["unstored_reason"])
         self.conversation = start["conversation"]
         self.context = Context.of(start["context"])
+        self.dropped = start["dropped"]
         self._reply = self._new_writer(self.conversation, partial(_already_started, start["reply"]))
         await self._reply.__aenter__()
         return self

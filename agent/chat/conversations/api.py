@@ -138,7 +138,7 @@ class ConversationApi:
         served = await self._changes.poll(key, after, limit, wait_time(call), at_level)
         return {**served.value.response(), **envelope(served, requests.requirement(call, key))}
 
-    async def _write(self, call: Call, write: ConversationWrite) -> Response:
+    async def commit(self, call: Call, write: ConversationWrite) -> Response:
         """Commit the write and start its pruning. A deletion waits for that."""
         key = write.key
         written = await self._requests.commit(call, key, write.write())
@@ -196,7 +196,7 @@ class ConversationApi:
 
         keys = [name for message in batch.messages for name in (message.id, message.reply_to, message.alternative_to)]
         selection = Selection().add(MESSAGES, keys=keys, newest=1)
-        written = await self._write(call, ConversationWrite(key, edit, batch.user or "", selection))
+        written = await self.commit(call, ConversationWrite(key, edit, batch.user or "", selection))
         return {"imported": imported, **written}
 
     async def _write_after_cause(self, call: Call, key: DocumentKey, write: Callable[[], Awaitable[Response]]) -> Response:
@@ -219,7 +219,7 @@ class ConversationApi:
         message_id = required_id(call, "a message's ID")
         edit = partial(conversation.edit, message_id=message_id, change=change, now=time.time())
         selection = Selection().add(MESSAGES, keys=[message_id], newest=1 if change.branch else 0)
-        return await self._write(call, ConversationWrite(await self._key(call), edit, "", selection))
+        return await self.commit(call, ConversationWrite(await self._key(call), edit, "", selection))
 
     async def delete_message(self, call: Call) -> Response:
         message_id = required_id(call, "a message's ID")
@@ -228,14 +228,14 @@ class ConversationApi:
             alternative = check_name("alternative", call.plan.text("alternative"))
             edit = partial(conversation.delete_alternative, message_id=message_id, alternative_id=alternative, now=time.time())
         selection = Selection().add(MESSAGES, keys=[message_id], newest=1)
-        return await self._write(call, ConversationWrite(await self._key(call), edit, "", selection))
+        return await self.commit(call, ConversationWrite(await self._key(call), edit, "", selection))
 
     async def pop_message(self, call: Call) -> Response:
         key = await self._key(call)
         message_id = required_id(call, "a message's ID")
         edit = partial(conversation.delete, message_id=message_id)
         selection = Selection().add(MESSAGES, keys=[message_id])
-        return await self._write(call, ConversationWrite(key, edit, "", selection, [partial(_require_last, key, message_id)]))
+        return await self.commit(call, ConversationWrite(key, edit, "", selection, [partial(_require_last, key, message_id)]))
 
     async def describe(self, call: Call) -> Response:
         change = call.read_body(_CONVERSATION_EDIT)
@@ -247,12 +247,12 @@ class ConversationApi:
         user = change.user or ""
         edit = partial(conversation.patch_metadata, edit=change)
         if user_in(ids.conversation_name(key)):  # an erased one is not found
-            return await self._write(call, ConversationWrite(key, edit, user, Selection()))
+            return await self.commit(call, ConversationWrite(key, edit, user, Selection()))
         return await self._write_fenced(call, key, edit, user)
 
     async def _write_fenced(self, call: Call, key: DocumentKey, edit: Callable[[Editor], object], user: str) -> Response:
         fence = self._fence(call, key, user)
-        return await fence.run(partial(self._write, call, ConversationWrite(key, edit, user, Selection(), [fence.check])))
+        return await fence.run(partial(self.commit, call, ConversationWrite(key, edit, user, Selection(), [fence.check])))
 
     async def delete(self, call: Call) -> Response:
         return await self._requests.write(call, await self._key(call), Editor.delete)

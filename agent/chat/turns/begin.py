@@ -1,4 +1,8 @@
-"""Begins a turn. No storage failure fails it, since the model can answer without memory."""
+"""Begins a turn.
+
+No storage failure fails a chat client's turn: the model can answer without memory, and the client's next prompt has the message again.
+A backend sends its question only once, so that fails like any other write, and the SDKs retry it.
+"""
 
 import asyncio
 import time
@@ -37,7 +41,7 @@ class _StorageError(Exception):
 
 
 async def begin(calls: PersonaCalls, request: TurnRequest) -> TurnStart:
-    """Raises ApiError for a bad request or a revoked token."""
+    """Raises ApiError for a bad request, a revoked token, or a `question` that could not be stored."""
     check_messages(request.messages)
     turn = _Beginning(calls, request)
     try:
@@ -79,8 +83,8 @@ class _Beginning:
         context, _ = await asyncio.gather(self._calls.query(Context, "context.gather", query), key_check)
         return context
 
-    async def _store(self, conversation: str, work: Awaitable[OpenReply]) -> None:
-        self.start = replace(self.start, conversation=conversation, reply=await self._patiently(work), unstored_reason="")
+    def _on_stored(self, conversation: str, reply: OpenReply) -> None:
+        self.start = replace(self.start, conversation=conversation, reply=reply, unstored_reason="")
 
     # -- from a backend's question
 
@@ -88,17 +92,20 @@ class _Beginning:
         request = self._request
         conversation = request.conversation or self._calls.new_conversation(request.user, request.story)
         query = request.context_query(question[-CONTENT_LENGTH_MAX:], [], conversation)
-        self.start = replace(self.start, context=await self._patiently(self._context(query)))
+        context = await self._context(query)
+        question_id = self._calls.new_id("question")
+        passages = [one for one in context.passages if one.id != question_id]  # an earlier attempt may have stored it
+        self.start = replace(self.start, context=replace(context, passages=passages))
         if request.store == "never":
             return
         if request.dry_run:
             self.start = replace(self.start, conversation=conversation, unstored_reason="")
             return
-        await self._store(conversation, self._append(conversation, question))
+        self._on_stored(conversation, await self._append(conversation, question_id, question))
 
-    async def _append(self, conversation: str, question: str) -> OpenReply:
+    async def _append(self, conversation: str, question_id: str, question: str) -> OpenReply:
         request = self._request
-        message = ImportedMessage(self._calls.new_id("question"), request.user, time.time(), question)
+        message = ImportedMessage(question_id, request.user, time.time(), question)
         reply = replace(writer.new_reply(self._calls, request, conversation, request.metadata), reply_to=message.id)
         title = None if request.conversation else writer.title_of(question)
         await self._calls.add_turn(MessageImport([message], request.user, title), reply)
@@ -136,7 +143,8 @@ class _Beginning:
         if request.dry_run:
             self.start = replace(self.start, conversation=chat.conversation, unstored_reason="")
             return
-        await self._store(chat.conversation, writer.ChatWriter(self._calls, request, recognition, chat).store())
+        reply = await self._patiently(writer.ChatWriter(self._calls, request, recognition, chat).store())
+        self._on_stored(chat.conversation, reply)
 
     def _is_task(self, prompt: Prompt, chat: Chat) -> bool:
         place = chat.alignment.place

@@ -42,7 +42,7 @@ class PersonaCalls:
         self._request_key = request_key or secrets.token_hex(16)
         self.timeout_s = timeout_s
         self._routes = routes
-        self._token = {TOKEN_PARAMETER: token} if token else {}
+        self._shared_parameters = {TOKEN_PARAMETER: token} if token else {}
 
     def without_token(self) -> "PersonaCalls":
         """For the persona's reply, which the user's token may not write. Opening it has checked the token, and an erasure deletes it."""
@@ -57,7 +57,7 @@ class PersonaCalls:
 
     async def call(self, handler: str, body: object = None, *, name: str = "", **parameters: str) -> bytes:
         """`name` replaces the persona's in the route's path."""
-        encoded = {key: value.encode() for key, value in parameters.items()} | self._token
+        encoded = {key: value.encode() for key, value in parameters.items()} | self._shared_parameters
         payload = b"" if body is None else encode(body)
         return await self._routes(handler, name or self.persona, encoded, payload, self.timeout_s)
 

@@ -80,6 +80,10 @@ class TurnStart(Struct, frozen=True):
     reply: OpenReply | None = None
     """Absent if the turn is not stored."""
     unstored_reason: str = ""
-    """`background`, or the code of a storage error. Such an error does not fail the request, so that the model can still answer."""
+    """`background`, or the code of a storage error. Such an error does not fail a request with `messages`, so the model can answer."""
     query: str = ""
     """The part of `messages` that the context was chosen for. Empty if the call needs no memory."""
+    dropped: list[str] = []
+    """The IDs of the old messages that `chat.messages_max` has dropped for this turn."""
+    session: str = ""
+    """A session token that includes the turn, if it is stored."""

@@ -2,7 +2,7 @@
 
 import type { Documents, WatchOptions } from "./documents.js";
 import { type Query, segment } from "./encoding.js";
-import { Conflict, InvalidRequest, NotFound, OutcomeUnknown } from "./errors.js";
+import { Conflict, InvalidRequest, NotFound } from "./errors.js";
 import { codePoints, lengthOf } from "./parts.js";
 import { type ReplyText, TokenMerger } from "./replies.js";
 import { ReplyWriter, type StartedReply, type WriterOptions } from "./reply_writer.js";
@@ -61,8 +61,12 @@ export interface Turn {
   conversation: string;
   /** What the prompt should quote. */
   context: Schemas["Context"];
+  /** The IDs of the old messages that retention dropped for this turn. */
+  dropped: string[];
   reply: ReplyWriter;
 }
+
+type StartedTurn = Required<Schemas["TurnStart"]> & { reply: StartedReply };
 
 export class Persona {
   readonly #session: CausalSession;
@@ -124,10 +128,8 @@ export class Persona {
   ): Promise<Turn> {
     const [call, { idle_timeout_s, size = 8000, ...fields }] = splitOptions(options);
     const json = { ...fields, user, question, bytes: size };
-    const start = await this.#send<Required<Schemas["TurnStart"]>>("POST", "turns", { ...call, json });
-    const { conversation, context, reply, unstored_reason } = start;
-    if (!reply) throw new OutcomeUnknown(`storage did not confirm the turn: ${unstored_reason}`, unstored_reason);
-    return { conversation, context, reply: this.#writer(conversation, reply, call, { idle_timeout_s }) };
+    const { conversation, context, dropped, reply } = await this.#send<StartedTurn>("POST", "turns", { ...call, json });
+    return { conversation, context, dropped, reply: this.#writer(conversation, reply, call, { idle_timeout_s }) };
   }
 
   /** Write more into a message's selected version. Throws NotFound, or Conflict while it has another writer. */
@@ -140,16 +142,15 @@ export class Persona {
     const query = { conversation, id: started.id, alternative: started.alternative ?? started.id };
     const batches = tokenBatches.get(this.#session.transport);
     const post = async (json: object, hold_s?: number): Promise<Pick<ReplyText, "status" | "watched">> => {
-      call.signal?.throwIfAborted();
       const wait_s = batches && hold_s; // a browser has few connections, so it does not wait
       const isAccepted = !wait_s && (await batches?.offer(json, { persona: this.name, ...query }));
-      return isAccepted ? { status: "streaming" } : this.#send("POST", "stream", { ...call, query, json, wait_s });
+      return isAccepted ? { status: "streaming" } : this.#send("POST", "stream", { timeout_s: call.timeout_s, query, json, wait_s });
     };
     const waitForEnd = async (signal: AbortSignal) => {
       const pages = this.#replyPages(query, BEYOND_ANY_TEXT, signal);
       while (!(await pages.next()).done);
     };
-    return new ReplyWriter(started, { post, waitForEnd }, options);
+    return new ReplyWriter(started, { post, waitForEnd, signal: call.signal }, options);
   }
 
   /** End a streaming message with its text so far, and return its status. That is not `stopped` if it had already ended. */

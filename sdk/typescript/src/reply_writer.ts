@@ -35,6 +35,8 @@ interface Requests {
   post(tokens: ReplyTokens, wait_s?: number): Promise<Acknowledgement>;
   /** Settles when the reply has ended. */
   waitForEnd(signal: AbortSignal): Promise<void>;
+  /** The caller's. It interrupts the reply instead of cancelling requests, since only the writer may have the latest text. */
+  signal?: AbortSignal | undefined;
 }
 
 const now = () => performance.now() / 1000;
@@ -70,6 +72,16 @@ class Sender {
     this.#run = run;
     this.#acknowledged = { units: content.length, offset: codePoints(content), pieces: parts.length, partsOffset: lengthOf(parts) };
     this.#sending = this.#sendUntilEnded();
+    requests.signal?.addEventListener("abort", () => this.#stopWaiting(), { signal: this.ended.signal });
+  }
+
+  get #isAborted(): boolean {
+    return this.requests.signal?.aborted ?? false;
+  }
+
+  #stopWaiting(): void {
+    this.#hasNews.abort(null);
+    this.leaveHold();
   }
 
   beginWrite(): void {
@@ -87,15 +99,15 @@ class Sender {
   }
 
   async end(end: LastFields["end"], { payload, metadata }: Outcome): Promise<ReplyStatus> {
-    const fields = { end: this.status === "streaming" ? end : "interrupted", payload, metadata } as LastFields;
+    const fields = { end: this.status === "streaming" && !this.#isAborted ? end : "interrupted", payload, metadata } as LastFields;
     this.#isEnding = true;
-    this.#hasNews.abort(null);
-    this.leaveHold();
+    this.#stopWaiting();
     await this.#sending;
     try {
       if (this.#error instanceof TooLarge) throw this.#error; // the agent has ended the reply, without the rest of the text
       if (!this.#isClosed) await this.#sendPatiently(fields);
       this.#isClosed = true;
+      if (end === "complete" && this.status === "interrupted") this.requests.signal?.throwIfAborted();
       return this.status;
     } finally {
       this.ended.abort();
@@ -109,6 +121,7 @@ class Sender {
         return await this.#send(fields);
       } catch (error) {
         if (!isTransient(error) || now() >= deadline) throw error;
+        this.requests.signal?.throwIfAborted();
         await sleep(RETRY_S);
       }
     }
@@ -120,7 +133,8 @@ class Sender {
       await sleep(Math.min(HEARTBEAT_S, this.idle_timeout_s), this.#hasNews.signal);
       if (this.#isEnding) return;
       this.#hasNews = new AbortController();
-      const isAbandoned = !this.writer.deref() || now() >= this.#writtenAt + this.idle_timeout_s;
+      const isAborted = this.#isAborted;
+      const isAbandoned = isAborted || !this.writer.deref() || now() >= this.#writtenAt + this.idle_timeout_s;
       try {
         await this.#send(isAbandoned ? { end: "interrupted" } : {});
       } catch (error) {
@@ -128,6 +142,7 @@ class Sender {
         else this.#error = error as Error;
         this.#hasNews.abort(null);
       }
+      if (isAborted) this.#error ??= this.requests.signal?.reason as Error;
     }
     this.ended.abort();
   }
@@ -143,7 +158,7 @@ class Sender {
       // An agent of version 0.4 would refuse these fields.
       const parts = this.pieces.length ? { parts: joined([], batch), parts_offset: partsOffset } : {};
       const tokens = { ...(isLast ? fields : {}), ...parts, run: this.#run, offset, text };
-      const mayHold = isLast && !fields.end && !this.#isEnding && now() >= this.#offerHoldAt;
+      const mayHold = isLast && !fields.end && !this.#isEnding && !this.#isAborted && now() >= this.#offerHoldAt;
       try {
         const response = await (mayHold ? this.#postAndWait(tokens) : this.requests.post(tokens));
         if (!response) return;

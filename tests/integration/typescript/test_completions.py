@@ -32,6 +32,43 @@ SCRIPT = """
     await sidecar.close();
 """
 
+ABORTED_TURN = """
+    import assert from "node:assert/strict";
+    import { setTimeout as sleep } from "node:timers/promises";
+    import { Sidecar } from "pilotfish-sdk";
+    const sidecar = new Sidecar({ timeout_s: 60 });
+    const mira = sidecar.persona("mira");
+    const endings = [
+      async (reply) => assert.equal(await reply.interrupt(), "interrupted"),
+      (reply) => assert.rejects(reply.finish(), { name: "AbortError" }),
+      async (reply) => {
+        await new Promise((resolve) => reply.signal.addEventListener("abort", resolve));
+        assert.throws(() => reply.write("more"), { name: "AbortError" });
+      },
+    ];
+    for (const end of endings) {
+      const request = new AbortController();
+      const earlier = await mira.history("ann/inn");
+      const { reply, dropped } = await mira.turn("ann", "Sing", { conversation: "ann/inn", signal: request.signal });
+      assert.deepEqual(dropped, earlier.map(({ id }) => id));
+      for (const token of ["do ", "re ", "mi"]) {
+        reply.write(token);
+        await sleep(30);
+      }
+      request.abort();
+      await end(reply);
+      const { content, status } = await mira.message("ann/inn", reply.id);
+      assert.deepEqual([content, status], ["do re mi", "interrupted"]);
+    }
+    await sidecar.close();
+"""
+
+
+def test_an_aborted_turn_keeps_the_tokens_that_only_its_writer_had(application, tmp_path):
+    settings = {"api": {"listen": "127.0.0.1:0"}, "documents": {"data": str(tmp_path)}, "chat": {"messages_max": 2}}
+    with AgentProcess(settings) as agent:
+        node(application, "--input-type=module", "--eval", ABORTED_TURN, PILOTFISH_API=agent.addresses["api"][0])
+
 
 @pytest.mark.slow
 def test_a_key_is_revoked_and_its_chat_stays_in_the_context(application, tmp_path):
