@@ -21,6 +21,7 @@ from agent.scenes.interfaces import View
 from agent.scenes.model import Change, ChangeKind, SceneEvent, SceneState
 from agent.scenes.ordering import PREFIX, Keys, Ordering, Pointer
 from agent.scenes.records import COLLECTION, Draft, Head
+from agent.scenes.retired import COPY_EVENTS, CopyRange, RetiredScene
 from agent.scenes.storage import Load, Loaded, SceneDocuments, Store, document_id
 from agent.state.outcomes import value_of
 
@@ -92,11 +93,23 @@ class DocumentScene:
     async def view(self, keys: Keys, request: str, deadline: float) -> View | None:
         pointer = keys.stored if isinstance(keys.stored, Pointer) else None
         loaded = await self._load(pointer, request, deadline)
+        if loaded.inherited is not None:
+            await self._inherit(keys, loaded.head, loaded.inherited, deadline)
+            return None
         if pointer is None or not loaded.needs_renewal:
             return DocumentView(self, keys, loaded)
         if await self._ordering.commit(keys, [await self._ordering.point(keys, pointer, deadline)], None, deadline):
             self._renewed = pointer.draft
         return None
+
+    async def _inherit(self, keys: Keys, head: Head, scene: RetiredScene, deadline: float) -> None:
+        """Continue a retired region's scene. The current turn starts again."""
+        state = scene.head.scene
+        for first in range(scene.head.oldest, state.sequence + 1, COPY_EVENTS):
+            await self.documents.copy(CopyRange(scene, first, head.generation + 1), deadline)
+        timer_s = state.turn_s if state.players else None
+        if not await self.commit(keys, head, "move", Draft(state=state, oldest=scene.head.oldest), timer_s, deadline):
+            await self.abandon(deadline)
 
     async def commit(self, keys: Keys, head: Head, kind: ChangeKind, draft: Draft, timer_s: float | None, deadline: float) -> bool:
         pointer = await self._propose(keys, head, kind, encode(draft), deadline)

@@ -18,10 +18,11 @@ from agent.documents.interface.routes import Requests, Requirement
 from agent.documents.interface.service import DISCOVERING, NotOwnerError, Versioned
 from agent.documents.keys import DocumentKey
 from agent.runtime.api.errors import NO, ApiError
-from agent.scenes import records
+from agent.scenes import records, retired
 from agent.scenes.model import SceneEvent, SceneState
 from agent.scenes.ordering import POINTER_TTL_S, Pointer
 from agent.scenes.records import COLLECTION, Head
+from agent.scenes.retired import CopyRange, RetiredScene
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -45,6 +46,8 @@ class Loaded(Struct, frozen=True, array_like=True):
     needs_renewal: bool
     """The pointer is not settled yet."""
     replica: str = ""
+    inherited: RetiredScene | None = None
+    """What a scene that has not begun here should continue from."""
 
 
 class Store(Struct, frozen=True, array_like=True):
@@ -72,6 +75,7 @@ class Query(Struct, Generic[T], frozen=True, array_like=True):
 
 _LOAD: Final = Operation("scene.load", Query[Load], tuple[Loaded, str])
 _STORE: Final = Operation("scene.store", Query[Store], tuple[bool, str])
+_COPY: Final = Operation("scene.copy", Query[CopyRange], tuple[None, str])
 _EVENTS: Final = Operation("scene.events", Query[EventRange], tuple[list[bytes], str])
 
 
@@ -85,14 +89,16 @@ def document_id(name: str, group: str) -> str:
     return f"{name}/@{group}"
 
 
-def _inspect(load: Load, replica: Replica, key: DocumentKey) -> tuple[Loaded, bool]:
-    """The scene, and whether its pointer has yet to be settled."""
+def _inspect(load: Load, replica: Replica, key: DocumentKey, living: set[str] | None = None) -> tuple[Loaded, bool]:
+    """The scene, and whether its pointer has yet to be settled. It may inherit from the regions that are not `living`."""
     pointer = load.pointer
     document = replica.document(key)
     is_unsettled = pointer is not None and records.is_unsettled(document, pointer)
     is_old = pointer is not None and is_unsettled and records.draft_age_s(document, pointer.draft, time.time()) > RENEW_AFTER_S
     earlier = records.earlier_outcome(replica, key, load.request)
-    return Loaded(records.head_of(document), earlier, is_old and not load.is_renewed, replica.store.id), is_unsettled
+    head = records.head_of(document)
+    inherited = retired.find(replica, key, load.region, living) if living and not head.order else None
+    return Loaded(head, earlier, is_old and not load.is_renewed, replica.store.id, inherited), is_unsettled
 
 
 def _settle(load: Load, replica: Replica, key: DocumentKey) -> Loaded:
@@ -120,6 +126,9 @@ class SceneDocuments:
         """Write to the scene's documents. Returns whether deleted events remain to be purged."""
         return await self._call(_STORE, store, deadline)
 
+    async def copy(self, events: CopyRange, deadline: float) -> None:
+        await self._call(_COPY, events, deadline)
+
     async def events(self, generation: int, first: int, last: int, deadline: float) -> list[SceneEvent]:
         events = await self._call(_EVENTS, EventRange(generation, first, last), deadline)
         return [_decode_event(event) for event in events]
@@ -138,6 +147,7 @@ class SceneStorage:
         self._service = requests.service
         requests.forwarder.handle(_LOAD, self._load)
         requests.forwarder.handle(_STORE, self._store)
+        requests.forwarder.handle(_COPY, self._copy)
         requests.forwarder.handle(_EVENTS, self._events)
 
     async def _run(self, query: Query[T], job: Callable[[Replica, DocumentKey], R], phase: Phase, request: str = "") -> tuple[R, str]:
@@ -181,10 +191,19 @@ class SceneStorage:
         load = query.argument
         if load.pointer is None:
             await self._wait_until_current(load.region, self._requests.loop.time() + query.timeout_s)
-        (loaded, is_unsettled), version = await self._run(query, partial(_inspect, load), Phase.READ, load.request)
+        living = self._living_regions() if load.pointer is None and load.region else None
+        (loaded, is_unsettled), version = await self._run(query, partial(_inspect, load, living=living), Phase.READ, load.request)
         if is_unsettled and not loaded.needs_renewal:
             return await self._run(query, partial(_settle, load), Phase.WRITE, load.request)
         return loaded, version
+
+    def _living_regions(self) -> set[str] | None:
+        """Those with a replica, even an unreachable one. None while that is unknown."""
+        service = self._service
+        if service.state.replicas is None:
+            return None
+        gossiped = service.network.regions if service.network is not None else set()
+        return service.regions | gossiped
 
     async def _wait_until_current(self, region: str, deadline: float) -> None:
         """Without a pointer, a scene's last change is at least as old as a pointer's lifetime, so replicas in sync since then have it.
@@ -228,6 +247,9 @@ class SceneStorage:
             return records.has_deleted_events(replica.document(key))
 
         return await self._run(query, write, Phase.WRITE)
+
+    async def _copy(self, query: Query[CopyRange], peer: str) -> tuple[None, str]:
+        return await self._run(query, partial(retired.copy_events, query.argument), Phase.WRITE)
 
     async def _events(self, query: Query[EventRange], peer: str) -> tuple[list[bytes], str]:
         wanted = query.argument

@@ -53,6 +53,13 @@ def _request(request: ForwardedRequest) -> Iterator[ApiRequest]:
     yield ApiRequest(_ENDPOINTS.get(request.handler), request.name, request.parameters, request.body)
 
 
+def _scene_copy(query: Any) -> Iterator[RequiredGrant]:
+    """It reads the scene of the same name in another group."""
+    scene, _, _ = query.document.rpartition("/@")
+    yield on_document("read", SCENES, f"{scene}/@")
+    yield on_document("write", SCENES, query.document)
+
+
 def _scene(request: SceneRequest) -> Iterator[ApiRequest]:
     yield ApiRequest(_SCENE_ENDPOINTS.get(request.route), request.name.encode(), request.parameters, request.body)
 
@@ -101,6 +108,7 @@ RULES: Final[dict[str, Rule]] = {
     "yjs.delete_version": lambda query: [on_document("write", *query.room)],
     "scene.load": lambda query: [on_document("read", SCENES, query.document)],
     "scene.events": lambda query: [on_document("read", SCENES, query.document)],
+    "scene.copy": _scene_copy,
     "scene.store": lambda query: [on_document("write", SCENES, query.document)],
     "cells.scene": _scene,
     "external.stores": lambda _: [RequiredGrant("documents", "read", b"")],

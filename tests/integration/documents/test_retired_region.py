@@ -3,6 +3,7 @@
 import pytest
 
 from agent.cli.main import main
+from agent.scenes.retired import COPY_EVENTS
 from tests.harness.documents.regions import DocumentRegions
 from tests.harness.wait import wait_until
 
@@ -35,6 +36,15 @@ def test_only_a_retired_region_is_no_longer_awaited(tmp_path, capsys):
 
         regions.client("us").documents.document("saves", "ann", consistency="strong").put({"level": 3}, subject="ann")
         assert documents.document("saves", "ann", consistency="strong").get().value == {"level": 3}
+        for name in ("us", "ap"):
+            regions.client(name).scene(f"quest in {name}").set_turns(["ann", "bob"], turn_s=3600)
+        quest = regions.client("us").scene("quest in us")
+        for number in range(COPY_EVENTS + 1):
+            quest.act(("ann", "bob")[number % 2], number)
+        history = quest.history()
+        assert documents.export("ann").complete
+        quest = regions.client("eu").scene("quest in us")
+        assert quest.history() == []
         for region, reason in (("eu", "a region that stays"), ("mars", "not a member")):
             assert command("retire", region) == 1
             assert reason in capsys.readouterr().err
@@ -46,9 +56,16 @@ def test_only_a_retired_region_is_no_longer_awaited(tmp_path, capsys):
         regions.agents["ap"].stop()
         regions.agents["us"].stop()
         wait_until(lambda: awaited() == ["ap"], "only the retired region's replica to go")
+        wait_until(lambda: quest.history() == history, "the retired region's scene")
+        assert quest.act("bob", "onward").sequence == len(history) + 1
+        assert regions.client("eu").scene("quest in ap").history() == []
 
         regions.start("ap")
         wait_until(lambda: regions.status("eu")["replicas"][0]["reachable"], "the other region to return")
         for level in ("bounded", "strong"):
             assert documents.document("saves", "ann", consistency=level).get().value == {"level": 3}
         assert documents.erase("ann", wait_s=30).complete
+        assert {event.author for event in quest.history()} == {None, "bob"}
+        quest.delete()
+        assert regions.client("eu").kv.delete("scenes/quest%20in%20us/state")  # as when its lease expires
+        assert quest.history() == []
