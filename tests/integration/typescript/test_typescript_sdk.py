@@ -66,6 +66,23 @@ def script(code):
     return "--input-type=module", "--eval", IMPORTS + code
 
 
+@pytest.mark.parametrize(("refuses", "skips"), [("false", "true"), ("true", "true,false")])
+def test_scan_skips_deleted_documents_unless_the_listener_refuses(application, refuses, skips):
+    code = f"""
+
+        const skips = [];
+        globalThis.fetch = async (url) => {{
+            skips.push(String(url).includes("skip_deleted"));
+            if ({refuses} && skips.at(-1)) return Response.json({{ error: "forbidden", detail: "not available" }}, {{ status: 403 }});
+            return Response.json({{ documents: [{{ id: "a", value: {{}} }}], cursor: "c", more: false, session: "" }});
+        }};
+        const client = new UserClient({{ url: "http://127.0.0.1:1", token: () => "a.b.c" }});
+        for await (const {{ id }} of client.documents.scan("notes")) console.log(id, skips.join());
+        client.close();
+    """
+    assert node(application, *script(code)).strip() == f"a {skips}"
+
+
 @pytest.mark.parametrize("name", ["ai", "ai_generated", "state", "documents"])
 def test_suite(application, agent, name):
     addresses = {"PILOTFISH_API": agent.addresses["api"][0], "BROWSER_LISTENER": agent.addresses["rooms"][0]}
