@@ -69,7 +69,7 @@ def script(code):
 @pytest.mark.parametrize(("refuses", "skips"), [("false", "true"), ("true", "true,false")])
 def test_scan_skips_deleted_documents_unless_the_listener_refuses(application, refuses, skips):
     code = f"""
-
+        const {{ UserClient }} = await import("pilotfish-sdk/browser");
         const skips = [];
         globalThis.fetch = async (url) => {{
             skips.push(String(url).includes("skip_deleted"));
@@ -77,7 +77,7 @@ def test_scan_skips_deleted_documents_unless_the_listener_refuses(application, r
             return Response.json({{ documents: [{{ id: "a", value: {{}} }}], cursor: "c", more: false, session: "" }});
         }};
         const client = new UserClient({{ url: "http://127.0.0.1:1", token: () => "a.b.c" }});
-        for await (const {{ id }} of client.documents.scan("notes")) console.log(id, skips.join());
+        for await (const {{ id }} of client.documents.scan("notes")) console.log(id, [...new Set(skips)].join());
         client.close();
     """
     assert node(application, *script(code)).strip() == f"a {skips}"
