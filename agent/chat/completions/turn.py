@@ -97,7 +97,10 @@ class Turn:
     async def _begin_at_owner(self, request: TurnRequest) -> TurnStart:
         if len(self.request.fields["messages"]) <= FORWARDED_BYTES_MAX:
             try:
-                return await self._calls.query(TurnStart, "turns.begin", request)
+                async with asyncio.timeout(2 * PATIENCE_SHARE * self._calls.timeout_s):  # for its reads and its writes
+                    return await self._calls.query(TurnStart, "turns.begin", request)
+            except TimeoutError:
+                return TurnStart(unstored_reason="timeout")
             except ApiError as error:
                 if error.code != "not_implemented":  # the owner runs version 0.5
                     raise
