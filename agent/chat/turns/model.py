@@ -87,3 +87,7 @@ class TurnStart(Struct, frozen=True):
     """The IDs of the old messages that `chat.messages_max` has dropped for this turn."""
     session: str = ""
     """A session token that includes the turn, if it is stored."""
+    consistency: str = ""
+    """The level at which the turn was stored."""
+    degraded: bool = False
+    """That level is lower than the requested one."""
