@@ -13,7 +13,7 @@ from msgspec import DecodeError
 from agent.core.crdt.document import Document
 from agent.core.crdt.entries import Change, Entry, EntryId
 from agent.documents.keys import DocumentKey
-from agent.documents.replica import Replica, decode_entry
+from agent.documents.replica import Replica, decode_entry, decode_version
 
 DAMAGE: Final = (DecodeError, UnicodeDecodeError)
 _ROWS: Final = "FROM $entries WHERE {scope} AND collection = ? AND document = ?"
@@ -45,6 +45,14 @@ def _read(replica: Replica, key: DocumentKey) -> tuple[list[Entry], list[Damaged
             replica.store.stats.record_failure(f"reading a row of {key.label}", error)
             damaged.append(DamagedRow((origin, sequence, item), subject or ""))
     return readable, damaged
+
+
+def readable_version(data: bytes) -> dict[str, int] | None:
+    """A document's stored version, or None if it is damaged. The document's next change replaces it."""
+    try:
+        return decode_version(data)
+    except DAMAGE:
+        return None
 
 
 def removed_by(change: Change, rows: list[DamagedRow]) -> list[DamagedRow]:

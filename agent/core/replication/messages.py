@@ -154,11 +154,21 @@ class Checksums(Struct, frozen=True, array_like=True, tag=10):
     """The last document, if more may follow."""
 
 
+class Differing(Struct, frozen=True, array_like=True, tag=11):
+    """Names the documents that the sender has found to differ, so that the receiver need not wait for its own pass to reach them."""
+
+    partition: int
+    documents: list[tuple[str, str]]
+
+
+ComparisonMessage = ChecksumRequest | Checksums | Differing
+
+
 class PartitionMessages(Struct, frozen=True, array_like=True, tag=6):
     """Everything that two owners exchange at one time."""
 
     messages: list[tuple[int, Message]]
-    comparison: ChecksumRequest | Checksums | None = None
+    comparison: ComparisonMessage | None = None
     """Travels without `messages`. Versions before 0.6 ignore it."""
 
 

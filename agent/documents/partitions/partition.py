@@ -483,13 +483,19 @@ class Partition(Replica):
         try:
             if change.request.startswith(RequestPrefix.REISSUE):
                 self.document(key)  # if rows are missing here, the stored summary still counts them
+                if change.removes and not self._version(key):  # the document's own row is lost, but its entries may remain
+                    self._apply_to_damaged(key, change)
+                    return
             elif change.removes and not self._has_loaded(change):
                 self.load(key, Selection.of_change(change))
             self._apply(change)
         except damage.DAMAGE:
-            with damage.left_out(self, key) as rows:
-                self._apply(change)
-                damage.delete(self, key, damage.removed_by(change, rows))
+            self._apply_to_damaged(key, change)
+
+    def _apply_to_damaged(self, key: DocumentKey, change: Change) -> None:
+        with damage.left_out(self, key) as rows:
+            self._apply(change)
+            damage.delete(self, key, damage.removed_by(change, rows))
 
     def _has_loaded(self, change: Change) -> bool:
         """Whether the batch has the entries that the change removes. An earlier change may have loaded only its own."""

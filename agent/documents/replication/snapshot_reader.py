@@ -11,8 +11,9 @@ from msgspec.structs import replace
 from agent.core.clocks.vector import Vector, descends
 from agent.core.crdt.entries import EntryId
 from agent.core.replication.positions import Cut
+from agent.documents import damage
 from agent.documents.erasure import archive
-from agent.documents.replica import ERASURES, Replica, decode_version
+from agent.documents.replica import ERASURES, Replica
 from agent.documents.storage.database import Database
 
 RANGE_DOCUMENTS: Final = 256
@@ -78,7 +79,8 @@ class SnapshotReader:
         last = ""
         while rows := reader.query(select, collection, last, RANGE_DOCUMENTS):
             last = rows[-1][0]
-            yield [name for name, version in rows if not descends(seen, decode_version(version))]
+            versions = {name: damage.readable_version(data) for name, data in rows}
+            yield [name for name, version in versions.items() if version is None or not descends(seen, version)]
 
     def _chunks(self, reader: Database, collection: str, names: list[str]) -> Iterator[list[RawDocumentState]]:
         """A large document continues in the next chunk."""

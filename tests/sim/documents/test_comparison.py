@@ -17,6 +17,7 @@ from tests.sim.documents.world import World
 KEYS = [DocumentKey(collection, f"ann/{number}") for collection in ("notes", "saves") for number in range(2)]
 KEY = KEYS[-1]
 ROWS = "collection = 'saves' AND document = 'ann/1'"
+DAMAGE_VERSION = "UPDATE partition_documents SET version = x'c1'"
 VALUE = {"events": ["one", "two"], "count": 3}
 
 
@@ -88,6 +89,41 @@ def test_lost_document_is_repaired_after_a_restart(world):
     assert repair(world.start("eu/1")) == 1
     run_until(world, [], [])
     assert us.read(KEY) == VALUE
+
+
+def test_intact_replica_repairs_what_only_its_peer_has_found(world, monkeypatch):
+    eu, us = world.nodes.values()
+    beyond = DocumentKey("saves", "z")
+    read_cursor = findings.read_cursor
+    monkeypatch.setattr(findings, "read_cursor", lambda store, *place: beyond if store is eu.store else read_cursor(store, *place))
+    world.run(1)
+    tamper(us, f"DELETE FROM partition_entries WHERE {ROWS} AND item = 1")
+    run_until(world, [(KEY, 1, 0)], [(KEY, 0, 1)])
+    assert repair(eu) == 1
+    run_until(world, [], [])
+    assert us.read(KEY) == VALUE
+
+
+@pytest.mark.parametrize("damage", ["DELETE FROM partition_documents", DAMAGE_VERSION], ids=["lost", "damaged"])
+def test_document_row_is_repaired_and_hides_no_other_difference(world, damage):
+    eu, us = world.nodes.values()
+    other = KEYS[-2]
+    tamper(us, f"{damage} WHERE collection = ? AND id = ?", *other)
+    tamper(us, f"DELETE FROM partition_entries WHERE {ROWS} AND item = 1")
+    run_until(world, [(other, 3, 0), (KEY, 1, 0)], [(other, 0, 3), (KEY, 0, 1)])
+    assert repair(eu) == 2
+    run_until(world, [], [])
+    assert us.read(other) == us.read(KEY) == VALUE
+
+
+def test_damaged_version_does_not_stop_a_snapshot(world):
+    world.crash("us/1")
+    tamper(world.nodes["eu/1"], f"{DAMAGE_VERSION} WHERE collection = ? AND id = ?", *KEY)
+    world.run(25)
+    assert world.nodes["eu/1"].database.query("SELECT count(*) FROM partition_changes") == [(0,)]
+    new = world.start("ap/1")
+    world.run(3)
+    assert [new.read(key) for key in KEYS] == [VALUE] * len(KEYS)
 
 
 def test_repair_keeps_the_order_of_events_from_one_change(world):

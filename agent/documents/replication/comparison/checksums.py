@@ -15,7 +15,7 @@ from agent.core.crdt import expiry
 from agent.core.replication.messages import ChecksumRequest, Checksums, DocumentChecksums
 from agent.documents import damage
 from agent.documents.keys import DocumentKey
-from agent.documents.replica import Replica, decode_entry, decode_version
+from agent.documents.replica import Replica, decode_entry
 from agent.documents.replication.snapshot_reader import large_entry, stored_entries
 from agent.documents.storage.database import Database, Row
 
@@ -39,13 +39,19 @@ def read(replica: Replica, request: ChecksumRequest) -> Checksums | None:
         rows, end = _first_page(_document_rows(replica, reader, request))
         documents = []
         for collection, group in groupby(rows, lambda row: row[0]):
-            versions = {name: decode_version(version) for _, name, version, _ in group}
+            versions = _readable_versions(group)
             for name, checksums in _of_entries(replica, reader, collection, list(versions)).items():
                 if checksums and not request.only:
                     checksums[:] = [checksum(b"".join(checksums))]
                 documents.append(DocumentChecksums(collection, name, versions[name], checksums))
     seen = {name: clock.seen for name, clock in cut.clocks.items() if name in request.collections}
     return Checksums(request.number, seen, documents, end)
+
+
+def _readable_versions(rows: Iterator[Row]) -> dict[str, dict[str, int]]:
+    """No request can read a document whose version is damaged, so it counts as lost, and a peer can repair it."""
+    versions = {name: damage.readable_version(data) for _, name, data, _ in rows}
+    return {name: version for name, version in versions.items() if version is not None}
 
 
 def _document_rows(replica: Replica, reader: Database, request: ChecksumRequest) -> Iterator[Row]:

@@ -2,7 +2,8 @@
 
 A page has one checksum for each document. Documents that differ are compared again in the next round, entry by entry, and only then
 reported: a scrubbed change or an expiry makes replicas differ for a moment. Each round also looks again at some known differences, and at
-all that an operator wants repaired. The background thread does the reading.
+all that an operator wants repaired. The peer is notified of each difference, since the repair may have to start there. The background
+thread does the reading.
 """
 
 from collections.abc import Collection, Generator, Iterator, Mapping
@@ -13,7 +14,7 @@ from typing import Final, NamedTuple
 from msgspec.msgpack import encode
 from msgspec.structs import replace
 
-from agent.core.replication.messages import ChecksumRequest, Checksums, Owners, PartitionMessages
+from agent.core.replication.messages import ChecksumRequest, Checksums, ComparisonMessage, Differing, Owners, PartitionMessages
 from agent.core.replication.roster import Roster
 from agent.documents.keys import DocumentKey
 from agent.documents.partitions.store import PartitionedStore
@@ -51,8 +52,10 @@ class Comparer:
         self._request_number = self._rounds * 1000
         self._response: Checksums | None = None
         self._suspects: dict[Counterpart, list[DocumentKey]] = {}
+        self._reported: dict[tuple[int, str], set[DocumentKey]] = {}
+        """By partition and the peer's owner, the differences that peers have reported since the last round."""
         self._serving: dict[str, Future[Checksums | None]] = {}
-        self._outbox: list[tuple[str, ChecksumRequest | Checksums]] = []
+        self._outbox: list[tuple[str, ComparisonMessage]] = []
 
     def reset(self) -> None:
         """Abandon the round, whose last step may not have been committed."""
@@ -79,10 +82,14 @@ class Comparer:
 
     # -- messages
 
-    def receive(self, peer: str, message: ChecksumRequest | Checksums) -> None:
+    def receive(self, peer: str, message: ComparisonMessage) -> None:
         if isinstance(message, Checksums):
             if message.number == self._request_number:
                 self._response = message
+        elif isinstance(message, Differing):
+            reported = self._reported.setdefault((message.partition, peer), set())
+            if len(reported) < DIFFERENCES_MAX:
+                reported.update(map(DocumentKey._make, message.documents))
         elif message.partition in self._store.owned and peer not in self._serving:
             allowed = self._shared_collections(message.collections, peer)
             self._serving[peer] = self._read(replace(message, collections=allowed))
@@ -147,7 +154,7 @@ class Comparer:
         return current
 
     def _due_for_inspection(self, counterparts: list[Counterpart], known: list[Difference]) -> dict[Counterpart, list[DocumentKey]]:
-        """The last round's suspects, the requested repairs, and one counterpart's known differences."""
+        """The last round's suspects, the peers' new findings, the requested repairs, and one counterpart's known differences."""
         due = self._suspects
         self._suspects = {}
         by_place = {(counterpart.partition, counterpart.label): counterpart for counterpart in counterparts}
@@ -159,6 +166,12 @@ class Comparer:
             has_turn = index == self._rounds % len(groups)
             if keys := [difference.key for difference in differences if has_turn or difference.repair]:
                 due.setdefault(counterpart, []).extend(keys)
+        for counterpart in counterparts:
+            reported = self._reported.get((counterpart.partition, counterpart.owner), set())
+            listed = {difference.key for difference in groups.get(counterpart, ())}
+            if new := reported - listed:  # otherwise two replicas would notify each other in every round
+                due.setdefault(counterpart, []).extend(new)
+        self._reported.clear()
         return due
 
     def _exchange(self, counterpart: Counterpart, after: DocumentKey, only: list[DocumentKey]) -> Generator[None, None, PagePair | None]:
@@ -211,6 +224,7 @@ class Comparer:
         """Returns the differences to repair. A request lapses if more entries are at stake than the operator has seen."""
         known = {difference.flag: difference for difference in findings.read(self._store)}
         repairs = []
+        differing: list[tuple[str, str]] = []
         for key in keys:
             only_here, only_there = pages.unshared(key)
             found = Difference(counterpart.label, key, len(only_here), len(only_there))
@@ -223,6 +237,10 @@ class Comparer:
                 repairs.append(replace(found, repair=earlier.repair))
             elif found != earlier:
                 findings.save(self._store, found)
+            if (only_here or only_there) and found.flag in known:
+                differing.append(key)
+        if differing:
+            self._outbox.append((counterpart.owner, Differing(counterpart.partition, differing)))
         return repairs
 
     def _repair(self, difference: Difference, pages: PagePair) -> None:
