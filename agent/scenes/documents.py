@@ -108,7 +108,8 @@ class DocumentScene:
         for first in range(scene.head.oldest, state.sequence + 1, COPY_EVENTS):
             await self.documents.copy(CopyRange(scene, first, head.generation + 1), deadline)
         timer_s = state.turn_s if state.players else None
-        if not await self.commit(keys, head, "move", Draft(state=state, oldest=scene.head.oldest), timer_s, deadline):
+        draft = Draft(state=state, oldest=scene.head.oldest, copied_from=scene.head.draft)
+        if not await self.commit(keys, head, "move", draft, timer_s, deadline):
             await self.abandon(deadline)
 
     async def commit(self, keys: Keys, head: Head, kind: ChangeKind, draft: Draft, timer_s: float | None, deadline: float) -> bool:
@@ -159,7 +160,7 @@ class DocumentScene:
         return await self.commit(inline.keys, head, "move", Draft(state=inline.state, oldest=oldest), None, deadline)
 
     async def purge(self, deadline: float) -> None:
-        while await self.documents.store(Store(purge=True), deadline):
+        while await self.documents.store(Store(purge=True, region=self._region or ""), deadline):
             pass
 
     async def subscribe(self, on_change: Callable[[], None], deadline: float) -> "HeadSubscription | None":

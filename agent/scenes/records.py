@@ -51,6 +51,8 @@ class Head(Struct, frozen=True):
     oldest: int = 1
     turn_started_ms: int = 0
     """The Unix time just before the turn's timer started, or 0 if unknown. It tells watchers when to look, and never ends a turn."""
+    copied_from: str = ""
+    """If the scene began as a copy of a retired region's, the last `draft` of that original."""
 
 
 class Draft(Struct, frozen=True, omit_defaults=True):
@@ -61,6 +63,7 @@ class Draft(Struct, frozen=True, omit_defaults=True):
     oldest: int = 1
     request: str = ""
     fingerprint: bytes = b""
+    copied_from: str = ""
 
 
 _decode_head = Decoder(Head).decode
@@ -130,6 +133,8 @@ def settle(replica: Replica, key: DocumentKey, pointer: Pointer) -> None:
     draft = _decode_draft(entries[0].value) if entries else Draft()  # its author was erased meanwhile
     change = Change(pointer.kind, draft.author, bytes(draft.data))
     head = replace(before, scene=draft.state or change.apply(before.scene), draft=pointer.draft, order=pointer.order)
+    if draft.copied_from:
+        head = replace(head, copied_from=draft.copied_from)
     replaces_events = pointer.kind in ("delete", "move")
     if replaces_events:
         head = replace(head, generation=before.generation + 1, oldest=draft.oldest, turn_started_ms=0)
@@ -148,6 +153,20 @@ def settle(replica: Replica, key: DocumentKey, pointer: Pointer) -> None:
 
     replica.write(key, Write(advance, request=draft.request, fingerprint=draft.fingerprint))
     purge(replica, key)
+
+
+def delete_unordered(replica: Replica, key: DocumentKey) -> None:
+    """Delete a scene whose consensus group no longer exists. `purge` then removes its events."""
+    before = head_of(replica.document(key))
+    head = replace(before, scene=EMPTY, order=before.order + 1, generation=before.generation + 1, oldest=1, turn_started_ms=0)
+
+    def delete(editor: Editor) -> None:
+        editor.drop(editor.document.entries_below((_DRAFTS,)))
+        editor.set(_HEAD, head)
+        editor.set((_DELETED, str(before.generation)), (before.oldest, before.scene.sequence))
+
+    if before.scene.sequence:
+        replica.write(key, Write(delete))
 
 
 def earlier_outcome(replica: Replica, key: DocumentKey, request: str) -> tuple[bytes, SceneState] | None:

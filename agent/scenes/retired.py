@@ -1,7 +1,7 @@
-"""Finds and copies the scene that a retired region has left. These functions run on the storage thread.
+"""Finds, copies and deletes the scene that a retired region has left. These functions run on the storage thread.
 
 A region that has never had a scene of that name copies its events, and commits its state through consensus like any other change. The
-original stays, since further regions may also continue from it.
+original stays until a copy is deleted, since further regions may also continue from it.
 """
 
 from collections.abc import Collection, Iterator
@@ -17,7 +17,7 @@ from agent.core.crdt.entries import Entry
 from agent.documents.interface.jobs import Replica, Write
 from agent.documents.interface.scans import id_scans
 from agent.documents.keys import DocumentKey
-from agent.scenes.records import COLLECTION, Head, event_key, head_of
+from agent.scenes.records import COLLECTION, Head, delete_unordered, event_key, has_deleted_events, head_of, purge
 
 GROUPS_MAX: Final = 32
 COPY_EVENTS: Final = 64
@@ -41,16 +41,36 @@ class CopyRange(Struct, frozen=True, array_like=True):
 
 def find(replica: Replica, key: DocumentKey, region: str, living: Collection[str]) -> RetiredScene | None:
     """The scene of the same name and group in a region that is not `living`. Of several, the longest."""
+    found = [retired for retired in _namesakes(replica, key, region, living) if retired.head.scene.sequence]
+    return max(found, key=lambda retired: retired.head.scene.sequence, default=None)
+
+
+def purge_originals(replica: Replica, key: DocumentKey, region: str, living: Collection[str]) -> bool:
+    """Delete the scene from which a deleted one was copied, and that scene's own original. Returns whether events remain to be purged.
+
+    An original stays if its region has returned, or has changed it since the copy.
+    """
+    draft = head_of(replica.document(key)).copied_from
+    if not draft:
+        return False
+    by_draft = {retired.head.draft: retired for retired in _namesakes(replica, key, region, living)}
+    while draft and (retired := by_draft.pop(draft, None)):
+        original = _in_group(key, retired.label)
+        delete_unordered(replica, original)
+        purge(replica, original)
+        if has_deleted_events(replica.document(original)):
+            return True
+        draft = retired.head.copied_from
+    return False
+
+
+def _namesakes(replica: Replica, key: DocumentKey, region: str, living: Collection[str]) -> Iterator[RetiredScene]:
     _, _, own_label = key.id.rpartition(_SEPARATOR)
     group = unquote(own_label).removeprefix(region)
-    found = []
     for label in islice(_labels(replica, key), GROUPS_MAX):
         name = unquote(label)
         if label != own_label and name.endswith(group) and name.removesuffix(group) not in living:
-            head = head_of(replica.document(_in_group(key, label)))
-            if head.scene.sequence:
-                found.append(RetiredScene(label, head))
-    return max(found, key=lambda retired: retired.head.scene.sequence, default=None)
+            yield RetiredScene(label, head_of(replica.document(_in_group(key, label))))
 
 
 def _in_group(key: DocumentKey, label: str) -> DocumentKey:

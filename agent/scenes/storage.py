@@ -57,6 +57,8 @@ class Store(Struct, frozen=True, array_like=True):
     generation: int = 0
     events: list[bytes] = []
     purge: bool = False
+    region: str = ""
+    """With `purge`, as in `Load`."""
 
 
 class EventRange(Struct, frozen=True, array_like=True):
@@ -234,6 +236,7 @@ class SceneStorage:
 
     async def _store(self, query: Query[Store], peer: str) -> tuple[bool, str]:
         store = query.argument
+        living = self._living_regions() if store.region else None
 
         def write(replica: Replica, key: DocumentKey) -> bool:
             for event in store.events:
@@ -244,6 +247,8 @@ class SceneStorage:
                 records.drop_draft(replica, key, store.draft)
             if store.purge:
                 records.purge(replica, key)
+                if living and retired.purge_originals(replica, key, store.region, living):
+                    return True
             return records.has_deleted_events(replica.document(key))
 
         return await self._run(query, write, Phase.WRITE)
