@@ -229,6 +229,15 @@ class ClusterNode(ClusterState):
         """Return the members whose hot key filter matches any of these cache keys, and how many publish a filter."""
         return member_queries.holders(self, keys)
 
+    def _problem(self) -> str:
+        """The membership problem that the status shows. On a gateway, it may be one among the regions' gateways."""
+        if not self.running:
+            return "this agent has left the cluster and no longer receives updates"
+        wan = self.gateway.wan if self.gateway is not None else None
+        if self.diagnostics.trouble or wan is None or not wan.diagnostics.trouble:
+            return self.diagnostics.trouble
+        return f"cluster.wan: {wan.diagnostics.trouble}"
+
     def snapshot(self) -> NodeSnapshot:
         """Return the cluster status for the admin API."""
         rows = self.members()
@@ -246,7 +255,7 @@ class ClusterNode(ClusterState):
                 "encrypted": self.keys.ring is not None,
                 "health_score": self.swim.health,
                 "health": health_json(health if isinstance(health, Health) else Health()),
-                "trouble": self.diagnostics.trouble if self.running else "this agent has left the cluster and no longer receives updates",
+                "trouble": self._problem(),
             },
             "members": [member_json(each, self.facts_of(each.name)) for each in sorted(rows, key=lambda each: each.name)],
             "keys": self.keys.fingerprints(),

@@ -10,7 +10,7 @@ import pytest
 from agent.cli.main import main
 from pilotfish import CompareFailed, Sidecar, Unavailable, Update
 from tests.harness.agent import AgentProcess
-from tests.harness.cluster.mesh import OTHER_KEY
+from tests.harness.cluster.mesh import KEY, OTHER_KEY
 from tests.harness.documents.regions import DocumentRegions, impatiently
 from tests.harness.net.addresses import loopback_address
 from tests.harness.postgres.server import RUN_AS, PostgresServer, server_programs
@@ -176,6 +176,21 @@ def test_key_rotation_waits_for_a_replica_that_membership_has_forgotten(tmp_path
         errors = wait_until(lambda: staying.post("/cluster/keys", install)["errors"], "the replica to be missed")
         assert f"documents retire {replica_id}" in errors["eu-2"]
         assert staying.call("/cluster/keys", {"op": "use", "key": OTHER_KEY}, "POST")[0] == 400
+
+
+@pytest.mark.slow
+def test_region_that_missed_a_key_rotation_reports_it(tmp_path):
+    with DocumentRegions(tmp_path, "eu", "us") as regions:
+        eu = regions.agents["eu"]
+        regions.agents["us"].stop()
+        for operation, key in (("install", OTHER_KEY), ("use", OTHER_KEY), ("remove", KEY)):
+            eu.post("/cluster/keys", {"op": operation, "key": key, "force": True})
+        regions.start("us")
+        us = regions.agents["us"]
+        wait_until(lambda: "cluster.wan: no member accepts" in us.get("/cluster/health")["problem"], "the report")
+        for operation in ("install", "use"):
+            us.post("/cluster/keys", {"op": operation, "key": OTHER_KEY, "force": True})
+        wait_until(lambda: not us.get("/cluster/health")["problem"], "the region to rejoin", 90)
 
 
 def test_session_recovers_after_a_failover_that_loses_a_write():
