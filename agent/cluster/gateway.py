@@ -68,6 +68,8 @@ class Gateway:
         self.bridge = Bridge(lan.region, lan.name)
         self.endpoint_relay = EndpointRelay(lan)
         self.remote_regions: RemoteRegions | None = None
+        self.retired: list[str] = []
+        """The regions that were retired and have stopped, oldest first."""
         self._started_at = 0.0
 
     async def start(self) -> None:
@@ -183,6 +185,7 @@ class Gateway:
         lan, wan = self.lan, self.wan
         if wan is None or not wan.running or not lan.running:
             return
+        self.retired = [name for name in self.retired[-REGIONS_MAX:] if name not in self.by_region()]
         self.remote_regions = self._remote_regions(wan)
         lan.publisher.publish_regions(self.remote_regions)
         self.endpoint_relay.poll(wan)
@@ -208,9 +211,8 @@ class Gateway:
 
     def _remote_regions(self, wan: ClusterNode) -> RemoteRegions:
         by_region = self.by_region()
-        return RemoteRegions(
-            self.lan.region, {name: round(wan.swim.rtt_s(names[0]), 5) for name, names in list(by_region.items())[:REGIONS_MAX]}
-        )
+        round_trips = {name: round(wan.swim.rtt_s(names[0]), 5) for name, names in list(by_region.items())[:REGIONS_MAX]}
+        return RemoteRegions(self.lan.region, round_trips, tuple(self.retired))
 
     def members(self) -> list[GatewayMember]:
         """The gateways of all regions, as this one sees them."""

@@ -108,8 +108,7 @@ class Publisher:
     def publish_regions(self, regions: RemoteRegions) -> None:
         """Publish the other regions if the set or a round-trip time changed."""
         before = self._regions
-        steady = before is not None and before.own == regions.own and before.seconds.keys() == regions.seconds.keys()
-        if before is None or not steady or any(_moved(before.seconds[name], now) for name, now in regions.seconds.items()):
+        if before is None or _regions_changed(before, regions):
             self._regions = regions
             self._publish_items([("regions", encode(regions))], urgent=True)
 
@@ -162,6 +161,12 @@ class Publisher:
                 self._published.pop(key, None)
             else:
                 self._published[key] = value
+
+
+def _regions_changed(before: RemoteRegions, after: RemoteRegions) -> bool:
+    if before.own != after.own or before.retired != after.retired or before.seconds.keys() != after.seconds.keys():
+        return True
+    return any(_moved(before.seconds[name], seconds) for name, seconds in after.seconds.items())
 
 
 def _moved(before: float, now: float) -> bool:

@@ -99,7 +99,8 @@ class WanRpc:
                 before = nearest.get(name, 0.0)
                 nearest[name] = min(seconds, before) if seconds and before else seconds or before
         # Keep regions that lost their gateways, so that they are reported as unreachable.
-        self._known = {**dict.fromkeys(self._known, UNREACHABLE), **nearest}
+        retired = {name for fact in reports.values() for name in fact.retired}
+        self._known = {**dict.fromkeys(self._known.keys() - retired, UNREACHABLE), **nearest}
 
     def gateway_reports(self) -> dict[str, RemoteRegions]:
         """Return each local gateway's report on other regions."""
@@ -111,8 +112,11 @@ class WanRpc:
 
     @property
     def names(self) -> tuple[str, ...]:
-        """All regions seen so far, reachable or not."""
+        """All regions seen so far, reachable or not, except those that were retired and have stopped."""
         return tuple(sorted(self._known))
+
+    def unreachable(self) -> set[str]:
+        return {name for name, seconds in self._known.items() if seconds == UNREACHABLE}
 
     def round_trips(self) -> dict[str, float]:
         """Return the gateway round-trip time to each reachable region, in seconds, or 0 if unmeasured."""

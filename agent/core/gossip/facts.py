@@ -100,11 +100,12 @@ class RemoteRegions(Struct, frozen=True, array_like=True):
     """Key `regions`, published by gateways.
 
     `own` is this region's name. `seconds` maps each region with a live gateway to the round-trip time to its nearest one, or 0 if
-    unmeasured.
+    unmeasured. `retired` names the regions that an operator has closed for good.
     """
 
     own: Short = ""
     seconds: Annotated[dict[Short, Share], Meta(max_length=64)] = {}
+    retired: Annotated[tuple[Short, ...], Meta(max_length=64)] = ()
 
 
 class HotKeys(Struct, frozen=True, array_like=True):

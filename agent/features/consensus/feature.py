@@ -1,5 +1,6 @@
 """Runs the agent's consensus replica, the optional cross-region group, and their state APIs."""
 
+import asyncio
 import sys
 from collections.abc import Callable, Mapping
 from pathlib import Path
@@ -42,6 +43,8 @@ this raised write throughput with 64 clients by a third (docs/design/consensus.m
 
 
 class ConsensusFeature(Feature):
+    _retirement: asyncio.Task[None] | None = None
+
     async def start(self) -> None:
         agent = self.agent
         assert agent.settings.consensus is not None
@@ -51,6 +54,12 @@ class ConsensusFeature(Feature):
         agent.provide(STATE, self.state)
         if (control := agent.get(CONTROL)) is not None:
             control.report("consensus", self._report)
+        node = agent.require(CLUSTER)
+        if node.config.wan is not None and (global_state := agent.get(GLOBAL_STATE)):
+            from agent.features.consensus.retirement import announce_retired_regions
+            from agent.state.retired_regions import RetiredRegions
+
+            self._retirement = asyncio.create_task(announce_retired_regions(node, RetiredRegions(global_state)))
 
     def _report(self) -> list[ConsensusReport]:
         """The groups that this agent replicates: its own, and the group of regions while it represents its region."""
@@ -86,6 +95,8 @@ class ConsensusFeature(Feature):
         return host is None or not host.leads or len(host.members.voters) < 2 or self.consensus.status()["mode"] != "ordered"
 
     async def stop(self) -> None:
+        if self._retirement is not None:
+            self._retirement.cancel()
         if self.hierarchy is not None:
             await self.hierarchy.stop()
         await self.consensus.stop()

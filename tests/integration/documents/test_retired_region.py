@@ -34,6 +34,14 @@ def test_only_a_retired_region_is_no_longer_awaited(tmp_path, capsys):
         def awaited():
             return [peer["region"] for peer in regions.status("eu")["replicas"]]
 
+        def unreachable():
+            return [name for name, round_trip in eu.get("/cluster/wan")["regions"].items() if round_trip is None]
+
+        def stored_events(prefix):
+            return [found.id for found in documents.scan("scene-events", prefix=prefix) if "event" in found.value]
+
+        for name in ("eu", "us"):
+            regions.client(name).scene("namesake").post("bob", name)
         regions.client("us").documents.document("saves", "ann", consistency="strong").put({"level": 3}, subject="ann")
         assert documents.document("saves", "ann", consistency="strong").get().value == {"level": 3}
         for name in ("us", "ap"):
@@ -59,6 +67,7 @@ def test_only_a_retired_region_is_no_longer_awaited(tmp_path, capsys):
         wait_until(lambda: quest.history() == history, "the retired region's scene")
         assert quest.act("bob", "onward").sequence == len(history) + 1
         assert regions.client("eu").scene("quest in ap").history() == []
+        wait_until(lambda: unreachable() == ["ap"], "membership to forget only the retired region")
 
         regions.start("ap")
         wait_until(lambda: regions.status("eu")["replicas"][0]["reachable"], "the other region to return")
@@ -66,6 +75,19 @@ def test_only_a_retired_region_is_no_longer_awaited(tmp_path, capsys):
             assert documents.document("saves", "ann", consistency=level).get().value == {"level": 3}
         assert documents.erase("ann", wait_s=30).complete
         assert {event.author for event in quest.history()} == {None, "bob"}
+        wait_until(lambda: main(["cluster", "keys", "list", "--admin", "{}:{}".format(*eu.admin)]) == 0, "key commands to succeed")
+        regions.client("eu").scene("namesake").delete()
+        assert stored_events("namesake/") == ["namesake/@us.main/0.1"]
         quest.delete()
+        assert stored_events("quest in us/") == []
         assert regions.client("eu").kv.delete("scenes/quest%20in%20us/state")  # as when its lease expires
         assert quest.history() == []
+
+        regions.start("us")
+        wait_until(lambda: "us" in awaited() and "us" in eu.get("/cluster/wan")["regions"], "the retired region to return")
+        change("add", "us", {"eu", "us"})
+        returned = regions.client("us").scene("quest in us")
+        wait_until(lambda: returned.history() == [], "the deletion to reach the original")
+        assert returned.post("bob", "again").sequence == 1
+        regions.agents["us"].stop()
+        wait_until(lambda: unreachable() == ["us"], "the region to be missed again")
