@@ -208,6 +208,11 @@ coordinator:
     evict: false
     # Where the coordinator may evict pods. With `evict`, empty means everywhere.
     namespaces: []
+# The coordinators' consensus group.
+consensus:
+  # The [consensus mode](../../docs/concepts/consensus-modes.md). Empty means `ordered`. With `auto`, each write takes the
+  # faster path, and linked regions get a global group, which rules out a switch to `byzantine`.
+  mode: ""
 # Settings shared by agents and coordinators. Used only if the coordinator is enabled.
 fleet:
   # Gossip cluster name. Members with a different name are ignored.

@@ -178,16 +178,18 @@ imagePullSecrets: {{- toYaml . | nindent 2 }}
 {{- define "pilotfish.whyNotGlobal" -}}
 {{- $own := dig "consensus" dict (.Values.coordinator.config | default dict) | default dict -}}
 {{- $regions := include "pilotfish.regions" . | fromJsonArray -}}
-{{- /* A global group rules out Byzantine mode and changes what `strong` documents depend on, so `auto` must opt in. */ -}}
-{{- $mode := $own.mode | default "" -}}
+{{- /* A global group rules out Byzantine mode and changes what `strong` documents depend on, so `auto` in coordinator.config,
+which releases had without a global group, must opt in. */ -}}
+{{- $chartMode := (.Values.consensus).mode | default "" -}}
+{{- $mode := $own.mode | default $chartMode -}}
 {{- if eq (toString .Values.platform.globalConsensus) "false" -}}
 platform.globalConsensus is false
 {{- else if and (hasKey $own "hierarchy") (not ($own.hierarchy).adopt_groups) -}}
 coordinator.config has a consensus.hierarchy of its own, without adopt_groups
 {{- else if eq $mode "byzantine" -}}
 the coordinators use Byzantine consensus
-{{- else if and (eq $mode "auto") (not ($own.hierarchy).adopt_groups) -}}
-the coordinators may use Byzantine consensus; to give that up, set consensus.hierarchy.adopt_groups in coordinator.config
+{{- else if and (eq $mode "auto") (ne $chartMode "auto") (not ($own.hierarchy).adopt_groups) -}}
+the coordinators may use Byzantine consensus; to give that up, set the chart's own consensus.mode to auto
 {{- else if gt (len $regions) 7 -}}
 a global group starts with at most 7 regions
 {{- else if not (regexMatch "^[a-z0-9-]{1,28}( [a-z0-9-]{1,28})*$" (join " " $regions)) -}}

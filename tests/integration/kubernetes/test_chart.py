@@ -567,6 +567,13 @@ def test_values_that_rule_out_a_global_group_still_install(overrides: dict[str, 
     assert hierarchies({**LINKED, **overrides}) == [None, None, None]
 
 
+@pytest.mark.parametrize(("mode", "is_global"), [("auto", True), ("byzantine", False)])
+def test_one_value_sets_the_mode_and_decides_the_global_group(mode: str, is_global: bool) -> None:
+    values = {**LINKED, "coordinator": {"enabled": True, "replicas": 5}, "consensus": {"mode": mode}}
+    assert hierarchies(values) == (hierarchies(LINKED) if is_global else [None, None, None])
+    assert agent_config(values, "coordinator")["consensus"]["mode"] == mode
+
+
 @pytest.mark.parametrize("replicas", [3, 5])
 def test_automatic_mode_can_opt_in_to_a_global_group(replicas: int) -> None:
     consensus = {"mode": "auto", "hierarchy": {"adopt_groups": True}}

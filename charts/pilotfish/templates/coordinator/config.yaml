@@ -51,6 +51,9 @@
 {{- $names := list }}
 {{- range until (int $c.replicas) }}{{ $names = append $names (printf "%s-%d" $name .) }}{{ end }}
 {{- $_ := set $own "consensus" (dict "bind" (include "pilotfish.bind" (list . "consensus")) "data" "/var/lib/pilotfish/consensus" "voters" (int $c.replicas) "bootstrap" $names) }}
+{{- with (.Values.consensus).mode }}{{ $_ := set $own.consensus "mode" . }}{{ end }}
+{{- else if (.Values.consensus).mode }}
+{{- fail "consensus.mode needs coordinator.store.kind: group" }}
 {{- end }}
 {{- with (.Values.database | default dict).config }}{{ $_ := set $own "database" (deepCopy .) }}{{ end }}
 {{- if and $own.database (.Values.database).passwordSecret }}{{ $_ := set $own.database "password_file" "/etc/pilotfish/shard-password/password" }}{{ end }}
