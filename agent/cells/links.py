@@ -64,6 +64,7 @@ class _Channel:
         # Cells that disagree about the directory fail the handshake.
         self.transport = PeerTransport(f"cells of {directory}", name, self._on_frames, self.on_unreachable, log, Random(), keys)
         self.transport.on_connected = self._on_connected
+        self.transport.announces_renewals = False
         self.rpc = Rpc(self, serve, log)
 
     def forward(self, peer: str, payload: bytes) -> bool:

@@ -18,6 +18,7 @@ from agent.runtime.peers.transport import PeerTransport, no_keys
 from agent.runtime.peers.wire import Frame
 from agent.runtime.transport.tls import MutualTls
 from tests.harness.net.certificate_authority import Authority
+from tests.harness.net.slow_link import SlowLink
 from tests.harness.wait import until
 
 KEY, OTHER = bytes(range(32)), bytes(range(1, 33))
@@ -285,5 +286,61 @@ def test_transport_stops_during_a_hanging_connect(tmp_path: Path) -> None:
             assert silent.fileno() >= 0
             accepted[0].close()
         _peers.remove(a)
+
+    run(work)
+
+
+@pytest.mark.parametrize("kind", ["plain", "keys", "tls"])
+def test_renewal_neither_loses_nor_reorders_frames(kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("agent.runtime.peers.transport.AGE_S", 0.05)
+
+    async def work() -> None:
+        ours, theirs = security(kind, tmp_path)
+        a, b = await started("a", **ours), await started("b", **theirs)
+        with SlowLink(b.transport.place, 0.01) as path:
+            a.transport.want({"b": (path.host, path.port)})
+            await until(lambda: a.transport.connected("b") and b.transport.connected("a"), "a connection")
+            sent: list[bytes] = []
+
+            def exchange() -> bool:
+                sent.append(b"%d" % len(sent))
+                assert a.send("b", sent[-1]) and b.send("a", sent[-1])
+                return path.accepted > 5
+
+            await until(exchange, "several renewals")
+            await until(lambda: sent[-1] in a.payloads() and sent[-1] in b.payloads(), "the last frames")
+            assert a.payloads() == b.payloads() == sent
+            assert a.unreachable == b.unreachable == []
+            monkeypatch.undo()
+            await until(lambda: path.open_count == 1, "the old connections to close")
+
+    run(work)
+
+
+@pytest.mark.parametrize("recovers", [True, False])
+def test_renewal_waits_a_while_for_a_stalled_connection(recovers: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("agent.runtime.peers.transport.AGE_S", 0.05)
+    monkeypatch.setattr(links, "HANDOVER_S", 60 if recovers else 0.1)
+
+    async def work() -> None:
+        a, b = await started("a", [KEY]), await started("b", [KEY])
+        sockets = []
+
+        def stall_first(name: str) -> None:
+            sockets.append(a.transport._outgoing[name]._transport)
+            if len(sockets) == 1:
+                sockets[0].pause_reading()
+            else:
+                monkeypatch.setattr("agent.runtime.peers.transport.AGE_S", 3600)
+
+        payloads = [b"old", b"new"]
+        a.transport.on_connected = stall_first
+        b.transport.on_connected = lambda name: b.send(name, payloads.pop(0))
+        a.want(b)
+        if recovers:
+            await until(lambda: len(sockets) == 2 and a.transport._outgoing["b"]._held, "a frame on the new connection")
+            sockets[0].resume_reading()
+        await until(lambda: b"new" in a.payloads(), "its delivery")
+        assert a.payloads() == ([b"old", b"new"] if recovers else [b"new"])
 
     run(work)

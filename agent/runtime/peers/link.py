@@ -1,4 +1,13 @@
-"""One connection with a peer."""
+"""One connection with a peer.
+
+A renewal loses and reorders no frames. It uses markers, which are records without frames:
+
+1. The dialler sends a marker on the old connection to announce the renewal, and opens the new one.
+2. Once the new one is open, each side sends a marker as its last record on the old one.
+3. Each side holds back the new connection's records until it has read that last marker. It then closes the old connection.
+
+Versions before 0.6 ignore markers, and close the old connection at step 2.
+"""
 
 import asyncio
 import contextlib
@@ -17,6 +26,8 @@ if TYPE_CHECKING:
     from agent.runtime.transport.tls import MutualTls
 
 HANDSHAKE_S: Final = 5.0
+HANDOVER_S: Final = 5.0
+"""How long a renewed connection may take to deliver its remaining frames."""
 QUEUE_BYTES_MAX: Final = 16 * 1024 * 1024
 """Send queue limit for a peer that is not reading. On overflow the whole queue is dropped, because its frames are obsolete."""
 QUEUE_FRAMES_MAX: Final = 16_384
@@ -86,6 +97,11 @@ class Link(asyncio.Protocol):
         self.key = b""
         self._seal: Callable[[bytes], bytes] | None = None
         self._unseal: Callable[[bytes], bytes] | None = None
+        self._is_renewing = False
+        self._has_read_all = False
+        self._successor: Link | None = None
+        self._held: list[bytes] | None = None
+        """Records that wait for the rest of the predecessor's. None if there is nothing to wait for."""
 
     # -- transport callbacks
 
@@ -110,10 +126,19 @@ class Link(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         self._owner.counters.bytes_in += len(data)
+        self._read(data)
+
+    def _read(self, data: bytes, held: list[bytes] | None = None) -> None:
+        """Process the records that were held back, and then those that `data` completes."""
         try:
+            if held is not None:
+                for earlier in held:
+                    self._on_record(earlier)
             body = self._reader.one(data)
             while body is not None:
-                if self.open:
+                if self._held is not None:
+                    self._hold(self._held, body)
+                elif self.open:
                     self._on_record(body)
                 else:
                     self._on_handshake_record(body)
@@ -146,6 +171,7 @@ class Link(asyncio.Protocol):
             self.ended.set_result(None)
         if was_open:
             self._owner.on_closed(self)
+        self._release_successor()
 
     # -- the handshake
 
@@ -186,12 +212,66 @@ class Link(asyncio.Protocol):
         self._owner.log.warning("peer_refused", peer=self.name or self.expected, source=str(source[0]), reason=reason, text=text)
         self._transport.abort()
 
+    # -- renewal
+
+    def announce_renewal(self) -> None:
+        """Tell the peer that the next connection continues this one."""
+        if not self._is_renewing:
+            self._is_renewing = True
+            self._write_marker()
+
+    def hand_over(self, successor: "Link") -> None:
+        """Give way to a newer connection. Without an announced renewal this one is probably dead, so nothing waits for it."""
+        if self._is_renewing:
+            self._paused = False  # the queue must precede the last marker
+            self.flush()
+            self._write_marker()
+        if self._is_renewing and not self._has_read_all:
+            self._successor = successor
+            successor._held = []
+            self._timer = self._loop.call_later(HANDOVER_S, self.abort, "the renewal timed out")
+        else:
+            self.close("replaced by another connection")
+
+    def _write_marker(self) -> None:
+        if not self._transport.is_closing():
+            body = encode_frames([])[0]
+            self._write(record(body if self._seal is None else self._seal(body)))
+
+    def _on_marker(self) -> None:
+        if not self._is_renewing:
+            self._is_renewing = True
+            return
+        self._has_read_all = True
+        if self._successor is not None:
+            self.close("replaced by another connection")
+            self._release_successor()
+
+    def _hold(self, held: list[bytes], body: bytes) -> None:
+        if not held:
+            self._transport.pause_reading()
+        held.append(body)
+
+    def _release_successor(self) -> None:
+        successor, self._successor = self._successor, None
+        if successor is not None:
+            successor._release()
+
+    def _release(self) -> None:
+        held, self._held = self._held, None
+        if held and self.open and not self._transport.is_closing():
+            self._transport.resume_reading()
+            self._read(b"", held)
+
     # -- frames
 
     def _on_record(self, body: bytes) -> None:
         if self._unseal is not None:
             body = self._unseal(body)
         frames = decode_frames(body)
+        if not frames:
+            self._on_marker()
+            return
         self._owner.counters.frames_in += len(frames)
         self._owner.on_frames(self, frames)
 

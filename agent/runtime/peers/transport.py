@@ -68,6 +68,8 @@ class PeerTransport:
         self.tls = tls
         self.needs_key_with_tls = False
         """A certificate does not stand in for the keys."""
+        self.announces_renewals = True
+        """False if the next connection may reach another process, which cannot continue the old one."""
         self.log = log
         self.counters = PeerCounters()
         self.place: Place = ("", 0)
@@ -237,7 +239,7 @@ class PeerTransport:
         old = known.get(link.name)
         known[link.name] = link
         if old is not None and old is not link:
-            old.close("replaced by another connection")
+            old.hand_over(link)
         self.on_connected(link.name)
 
     def on_frames(self, link: Link, frames: list[Frame]) -> None:
@@ -289,7 +291,11 @@ class PeerTransport:
                 moved = await self._try_dial(link.name, address, configured)
                 if moved is not None:
                     link, tunnel = moved, configured
-        return not link.ended.done()
+        if link.ended.done():
+            return False
+        if self.announces_renewals:
+            link.announce_renewal()
+        return True
 
     async def _try_dial(self, name: str, address: Place, tunnel: Place | None) -> Link | None:
         for tls in self.dial_credentials(name):
