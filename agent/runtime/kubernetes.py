@@ -9,7 +9,7 @@ from typing import Any, Final
 import aiohttp
 
 from agent.runtime.http_client import client_session
-from agent.runtime.trust import client_context
+from agent.runtime.transport.cert_reload import ClientFiles
 
 ACCOUNT: Final = "/var/run/secrets/kubernetes.io/serviceaccount"
 """The directory with the pod's token and the API server's CA certificate."""
@@ -41,6 +41,7 @@ class Kubernetes:
         self._authorities = authorities
         self._timeout = aiohttp.ClientTimeout(total=timeout_s)
         self._session: aiohttp.ClientSession | None = None
+        self._tls: ClientFiles | None = None
 
     async def close(self) -> None:
         if self._session is not None:
@@ -66,8 +67,9 @@ class Kubernetes:
             token = self._token_file.read_text(encoding="utf-8").strip()  # each time: the kubelet renews it
             if self._session is None:
                 secured = self._url.startswith("https")
-                context = client_context(self._authorities) if secured else True
-                self._session = client_session(self._timeout, connector=aiohttp.TCPConnector(ssl=context, limit=16))
+                self._tls = ClientFiles(self._authorities) if secured else None
+                self._session = client_session(self._timeout, connector=aiohttp.TCPConnector(limit=16))
+            options["ssl"] = self._tls.context() if self._tls else True
             headers = {"Authorization": f"Bearer {token}", "Accept": "application/json", "Content-Type": kind}
             async with self._session.request(method, self._url + path, headers=headers, allow_redirects=False, **options) as response:
                 if response.status >= 300:

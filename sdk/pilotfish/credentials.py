@@ -2,6 +2,7 @@
 
 import os
 import ssl
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -13,7 +14,7 @@ class Credentials:
     """A bearer token, a client certificate, or neither.
 
     token_file: read for each request, so the token can be rotated. `token` takes precedence.
-    ca, cert, key: PEM files for ``https://`` addresses, read when the client first connects.
+    ca, cert, key: PEM files for ``https://`` addresses, read again when they change.
     """
 
     token: str = field(default="", repr=False)
@@ -48,3 +49,22 @@ class Credentials:
         except OSError as error:
             raise SidecarError(f"cannot read the TLS files: {error}", "bad_credentials") from None
         return context
+
+
+class RenewedTls:
+    """Follows the TLS files of some credentials, so that a client outlives its first certificate."""
+
+    def __init__(self, credentials: Credentials) -> None:
+        self._credentials = credentials
+        self._paths = [path for path in (credentials.ca, credentials.cert, credentials.key) if path]
+        self._versions: list[tuple[int, int, int]] | None = None
+        self._context: ssl.SSLContext | None = None
+
+    def context(self) -> ssl.SSLContext:
+        """The context of the latest usable files. Raises SidecarError if they have never been usable."""
+        with suppress(OSError, SidecarError):  # certificate and key are written one after the other
+            versions = [(file.st_ino, file.st_size, file.st_mtime_ns) for file in map(os.stat, self._paths)]
+            if versions != self._versions:
+                self._context = self._credentials.tls()
+                self._versions = versions
+        return self._context or self._credentials.tls()

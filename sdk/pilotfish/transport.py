@@ -4,6 +4,7 @@ import asyncio
 import errno
 import json
 import random
+import ssl
 import time
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
@@ -17,7 +18,7 @@ import aiohttp
 from yarl import URL
 
 from pilotfish.address import Address
-from pilotfish.credentials import Credentials
+from pilotfish.credentials import Credentials, RenewedTls
 from pilotfish.errors import AgentUnreachable, InvalidRequest, NotFound, OutcomeUnknown, SidecarError, Unavailable, error_of
 from pilotfish.live import LiveConnection
 from pilotfish.session import Sessions
@@ -84,6 +85,7 @@ class Transport:
     def __init__(self, address: Address, timeout_s: float | None, credentials: Credentials | None = None) -> None:
         self.address = address
         self._credentials = credentials or Credentials.from_environment()
+        self._tls = RenewedTls(self._credentials)
         self.timeout_s = TIMEOUT_S if timeout_s is None else timeout_s
         self._fails_fast = timeout_s is None
         self._http: dict[bool, aiohttp.ClientSession] = {}
@@ -96,6 +98,9 @@ class Transport:
         accepted: list[bool] = (await self.ask(call, ANSWER_S, tells_server=False)).json()["accepted"]
         return accepted
 
+    def _ssl(self) -> ssl.SSLContext | bool:
+        return self._tls.context() if self.address.base.startswith("https:") else True
+
     def _session(self, *, waits: bool = False) -> aiohttp.ClientSession:
         """Watches and queued requests (`waits`) use a separate, unlimited pool so that they cannot block lease renewals."""
         if self._closed:
@@ -106,9 +111,7 @@ class Transport:
             if self.address.socket:
                 connector = aiohttp.UnixConnector(self.address.socket, limit=limit)
             else:
-                connector = aiohttp.TCPConnector(
-                    limit=limit, ssl=self._credentials.tls() if self.address.base.startswith("https:") else True
-                )
+                connector = aiohttp.TCPConnector(limit=limit)
             jar = aiohttp.DummyCookieJar()
             self._http[waits] = aiohttp.ClientSession(connector=connector, cookie_jar=jar, auto_decompress=False, trust_env=False)
         return self._http[waits]
@@ -144,6 +147,7 @@ class Transport:
             data=call.body,
             timeout=timeout,
             allow_redirects=False,
+            ssl=self._ssl(),
         ) as response:
             answer = Answer(response.status, response.headers, await response.read())
         is_denied_at_start = answer.status in (401, 403) and not waits
@@ -155,7 +159,9 @@ class Transport:
         """Open a streaming response. Raises aiohttp's exceptions, or SidecarError for an error response."""
         timeout = aiohttp.ClientTimeout(total=None, sock_connect=self.timeout_s, sock_read=silence_s)
         headers = {**headers, **self._credentials.headers()}
-        response = await self._session(waits=True).get(self.url(path, query), headers=headers, timeout=timeout, allow_redirects=False)
+        response = await self._session(waits=True).get(
+            self.url(path, query), headers=headers, timeout=timeout, allow_redirects=False, ssl=self._ssl()
+        )
         if response.status != 200:
             body = await response.read()
             response.release()
@@ -167,7 +173,12 @@ class Transport:
         async with asyncio.timeout(self.timeout_s):
             timeout = aiohttp.ClientWSTimeout(ws_close=CLOSE_S)
             return await self._session(waits=True).ws_connect(
-                self.url(path, query), timeout=timeout, heartbeat=heartbeat_s, max_msg_size=0, headers=self._credentials.headers()
+                self.url(path, query),
+                timeout=timeout,
+                heartbeat=heartbeat_s,
+                max_msg_size=0,
+                ssl=self._ssl(),
+                headers=self._credentials.headers(),
             )
 
     async def ask(

@@ -1,9 +1,9 @@
 """A client for the JSON gateway that every etcd v3 member serves on its client port."""
 
 import base64
-import ssl
 import time
 from collections.abc import AsyncIterator
+from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 from typing import Any, Final
 
@@ -14,7 +14,7 @@ from agent.coordinator.config import CoordinatorStore
 from agent.coordinator.store.interfaces import OutcomeUnknown, StoreUnavailable, TooLarge
 from agent.runtime.http_client import client_session
 from agent.runtime.outbound_http import MeshConnector
-from agent.runtime.trust import client_context
+from agent.runtime.transport.cert_reload import ClientFiles
 
 SILENCE_S: Final = 15.0
 """A watch that is idle for this long reconnects, since the member may have stalled."""
@@ -38,18 +38,18 @@ class EtcdClient:
         self._at = 0
         self._token = ""
         self._session: aiohttp.ClientSession | None = None
-        self._ssl: ssl.SSLContext | bool = True
+        self._tls: ClientFiles | None = None
         if config.certificate or config.authorities:
-            self._ssl = client_context(config.authorities, config.certificate, config.key)
+            self._tls = ClientFiles(config.authorities, config.certificate, config.key)
 
-    def _http(self) -> aiohttp.ClientSession:
+    def _post(self, url: str, **options: Any) -> AbstractAsyncContextManager[aiohttp.ClientResponse]:
         if self._session is None:
             self._session = client_session(
-                aiohttp.ClientTimeout(total=self._config.timeout), connector=MeshConnector(ssl=self._ssl), json_serialize=_text
+                aiohttp.ClientTimeout(total=self._config.timeout), connector=MeshConnector(), json_serialize=_text
             )
         if self._session.closed:
             raise StoreUnavailable("the store is closed")
-        return self._session
+        return self._session.post(url, ssl=self._tls.context() if self._tls else True, **options)
 
     async def close(self) -> None:
         if self._session is not None:
@@ -78,7 +78,7 @@ class EtcdClient:
                 self._next(url)
                 continue
             try:
-                async with self._http().post(url + path, json=body, headers=headers, timeout=timeout) as response:
+                async with self._post(url + path, json=body, headers=headers, timeout=timeout) as response:
                     raw = await response.read()
                     found = msgspec.json.decode(raw, type=dict[str, Any])
                     if response.status == 200:
@@ -119,7 +119,7 @@ class EtcdClient:
         if not self._token:
             body = {"name": self._config.user, "password": self._password()}
             try:
-                async with self._http().post(f"{url}/v3/auth/authenticate", json=body, timeout=client_timeout) as response:
+                async with self._post(f"{url}/v3/auth/authenticate", json=body, timeout=client_timeout) as response:
                     text = await response.read()
                 self._token = msgspec.json.decode(text, type=_Login).token
             except msgspec.DecodeError:
@@ -142,7 +142,7 @@ class EtcdClient:
         # With `hasleader`, a member that loses its leader ends the watch instead of stalling.
         try:
             headers = {**await self._headers(url, timeout), "Grpc-Metadata-hasleader": "true"}
-            async with self._http().post(f"{url}/v3/watch", json={"create_request": create}, headers=headers, timeout=timeout) as response:
+            async with self._post(f"{url}/v3/watch", json={"create_request": create}, headers=headers, timeout=timeout) as response:
                 rest = b""
                 async for chunk in response.content.iter_any():
                     *lines, rest = (rest + chunk).split(b"\n")

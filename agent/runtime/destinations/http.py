@@ -1,7 +1,6 @@
 """The HTTP client of the webhook and Elasticsearch sinks."""
 
 import asyncio
-import ssl
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from typing import Final
@@ -11,7 +10,7 @@ import aiohttp
 from agent.runtime.destinations.interfaces import NOT_SENT, Attempt
 from agent.runtime.http_client import client_session
 from agent.runtime.outbound_http import MeshConnector
-from agent.runtime.trust import client_context
+from agent.runtime.transport.cert_reload import ClientFiles
 
 HTTP_ERRORS: Final = (OSError, ValueError, aiohttp.ClientError)
 
@@ -25,15 +24,16 @@ class HttpClient:
 
     def __init__(self, ca_file: str) -> None:
         self._ca_file = ca_file
-        self._tls: ssl.SSLContext | None = None
+        self._tls: ClientFiles | None = None
         self._session = client_session(aiohttp.ClientTimeout(), connector=MeshConnector())
 
     @asynccontextmanager
     async def request(self, method: str, url: str, body: bytes, headers: Mapping[str, str]) -> AsyncIterator[aiohttp.ClientResponse]:
         """Raises HTTP_ERRORS."""
         if self._ca_file and self._tls is None:
-            self._tls = await asyncio.to_thread(client_context, self._ca_file)
-        async with self._session.request(method, url, data=body, headers=headers, allow_redirects=False, ssl=self._tls or True) as response:
+            self._tls = await asyncio.to_thread(ClientFiles, self._ca_file)
+        context = self._tls.context() if self._tls else True
+        async with self._session.request(method, url, data=body, headers=headers, allow_redirects=False, ssl=context) as response:
             yield response
 
     async def close(self) -> None:

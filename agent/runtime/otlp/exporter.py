@@ -22,7 +22,7 @@ from agent.runtime.log import Logger
 from agent.runtime.otlp import wire
 from agent.runtime.otlp.config import TracingConfig
 from agent.runtime.outbound_http import MeshConnector
-from agent.runtime.trust import client_context
+from agent.runtime.transport.cert_reload import ClientFiles
 
 SLICE: Final = 16
 """Items encoded before yielding to the event loop, which takes about 0.3 ms."""
@@ -76,6 +76,7 @@ class Exporter:
         self.url = url if url.path.strip("/") else url.with_path("/v1/traces")
         self._full = asyncio.Event()
         self._session: aiohttp.ClientSession | None = None
+        self._tls: ClientFiles | None = None
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
@@ -170,12 +171,13 @@ class Exporter:
         """The response's status, Retry-After in seconds, and body."""
         config = self.config
         if self._session is None:
-            context = client_context(config.authorities) if self.url.scheme == "https" else False
-            self._session = client_session(aiohttp.ClientTimeout(total=config.timeout), connector=MeshConnector(ssl=context, limit=1))
+            self._tls = ClientFiles(config.authorities) if self.url.scheme == "https" else None
+            self._session = client_session(aiohttp.ClientTimeout(total=config.timeout), connector=MeshConnector(limit=1))
+        context = self._tls.context() if self._tls else True
         headers = {**config.headers, **headers_of(config.headers_file), "Content-Type": "application/x-protobuf"}
         if config.compression:
             headers["Content-Encoding"] = "gzip"
-        async with self._session.post(self.url, data=body, headers=headers, allow_redirects=False) as response:
+        async with self._session.post(self.url, data=body, headers=headers, allow_redirects=False, ssl=context) as response:
             return response.status, retry_after_s(response.headers.get("Retry-After", "")), await response.content.read(ANSWER_BYTES_MAX)
 
     def _on_accepted(self, said: bytes) -> int:

@@ -2,8 +2,11 @@
 
 import asyncio
 import os
+import ssl
+from contextlib import suppress
 
 from agent.runtime.log import Logger
+from agent.runtime.trust import client_context
 
 
 class ReloadingFiles:
@@ -48,3 +51,20 @@ class ReloadingFiles:
 
     def _signature(self) -> tuple[tuple[int, ...], ...]:
         return tuple((stat.st_dev, stat.st_ino, stat.st_size, stat.st_mtime_ns) for stat in map(os.stat, self._paths))
+
+
+class ClientFiles(ReloadingFiles):
+    """The TLS files of an HTTP client, which checks them before each request. Raises OSError if they cannot be read at first."""
+
+    def __init__(self, authorities: str, certificate: str = "", key: str = "") -> None:
+        self._files = authorities, certificate, key
+        super().__init__(*self._files)
+
+    def read(self) -> None:
+        self._context = client_context(*self._files)
+
+    def context(self) -> ssl.SSLContext:
+        """The context of the latest usable files."""
+        with suppress(OSError):  # certificate and key are written one after the other
+            self.refresh()
+        return self._context

@@ -18,6 +18,7 @@ from tests.harness.agent import ROOT, AgentProcess
 from tests.harness.documents.regions import DocumentRegions
 from tests.harness.net import host_certificate
 from tests.harness.net.certificate_authority import Authority
+from tests.harness.net.renewing_server import RenewingServer
 from tests.harness.process.browser import Browser
 from tests.harness.programs import require_program
 from tests.harness.state.sidecar import LossyRelay, StateThread
@@ -310,6 +311,21 @@ def test_a_client_certificate(application, tmp_path):
     """
     with AgentProcess({**STATE, "access": access}) as agent:
         assert node(application, *script(code), PILOTFISH_API=f"https://{agent.addresses['api_tls'][0]}", **files) == "1\n"
+
+
+def test_renewed_tls_files_need_no_restart(application, tmp_path):
+    code = """
+        const sidecar = new Sidecar({ timeout_s: 30 });
+        for await (const _ of process.stdin) console.log(await sidecar.documents.status());
+    """
+    with RenewingServer(tmp_path, mutual=True) as server:
+        certificate, key = server.files
+        files = {"PILOTFISH_ACCESS_CA": certificate, "PILOTFISH_ACCESS_CERT": certificate, "PILOTFISH_ACCESS_KEY": key}
+        with start_node(application, *script(code), PILOTFISH_API=server.url, **files) as process:
+            for change in (lambda: None, partial(os.truncate, key, 10), server.renew):
+                change()
+                print(file=process.stdin, flush=True)
+                assert process.stdout.readline() == "{}\n"
 
 
 def test_only_calls_without_a_time_limit_fail_at_once_in_a_lasting_outage(application):

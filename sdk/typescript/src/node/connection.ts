@@ -4,6 +4,7 @@ import { readFileSync, statSync } from "node:fs";
 import http from "node:http";
 import https from "node:https";
 import type net from "node:net";
+import tls from "node:tls";
 
 import { AgentUnreachable, SidecarError } from "../errors.js";
 import { LiveConnection, type Socket } from "../live.js";
@@ -33,6 +34,34 @@ function readCredential(path: string | undefined): string | undefined {
   }
 }
 
+function readTlsFiles(credentials: Credentials): tls.SecureContextOptions {
+  const [ca, cert, key] = [credentials.ca, credentials.cert, credentials.key || credentials.cert].map(readCredential);
+  return { ca, cert, key };
+}
+
+/** Reads the TLS files for each connection, so that a client outlives its first certificate. */
+class RenewingAgent extends https.Agent {
+  readonly #credentials: Credentials;
+  #files: tls.SecureContextOptions;
+
+  constructor(options: https.AgentOptions, credentials: Credentials) {
+    super({ ...options, maxCachedSessions: 0 }); // a resumed session would keep the old certificate
+    this.#credentials = credentials;
+    this.#files = readTlsFiles(credentials);
+  }
+
+  override createConnection(options: https.RequestOptions) {
+    try {
+      const files = readTlsFiles(this.#credentials);
+      tls.createSecureContext(files);
+      this.#files = files;
+    } catch {
+      // Certificate and key are written one after the other. The last matching pair stays in use.
+    }
+    return super.createConnection({ ...options, ...this.#files });
+  }
+}
+
 export class Connection {
   readonly #address: string;
   readonly #options: http.RequestOptions;
@@ -53,8 +82,7 @@ export class Connection {
     // Unlimited, so that watches and queued locks cannot delay lease renewals.
     const pool = { keepAlive: true };
     if (this.#options.protocol === "https:") {
-      const [ca, cert, key] = [credentials.ca, credentials.cert, credentials.key || credentials.cert].map(readCredential);
-      this.#pool = new https.Agent({ ...pool, ca, cert, key });
+      this.#pool = new RenewingAgent(pool, credentials);
     } else {
       this.#pool = new http.Agent(pool);
     }

@@ -3,7 +3,7 @@ export interface Credentials {
   token?: string;
   /** Read for each request, so that the token can be rotated. `token` takes precedence. */
   token_file?: string;
-  /** `ca`, `cert` and `key` are PEM files for `https://` addresses. */
+  /** `ca`, `cert` and `key` are PEM files for `https://` addresses, read for each new connection. */
   ca?: string;
   cert?: string;
   key?: string;
