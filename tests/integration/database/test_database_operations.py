@@ -15,6 +15,7 @@ from tests.harness.postgres.server import PostgresServer
 from tests.harness.postgres.sharded import ShardedDatabase
 from tests.harness.postgres.workload import ACCOUNTS, SCHEMA, TABLES, Workload
 from tests.harness.programs import require_program
+from tests.harness.traffic import Traffic
 from tests.harness.wait import wait_until
 
 # With a control section, an agent does not resume operations itself.
@@ -246,3 +247,19 @@ def test_hot_shard_is_rebalanced_only_when_enabled(server, tmp_path):
         stack.enter_context(database.router({"agent": {"id": "other"}}, rebalance=policy | {"apply": True}))
         wait_until(lambda: (status := status_under_load())["buckets_moved"] and not status["unfinished"], "the move")
     assert [shard["buckets"] for shard in database.status()["shards"]] == [7, 9]
+
+
+@pytest.mark.slow
+def test_rebalancing_repeats_after_its_interval(server, tmp_path):
+    policy = {"rate_min": 1, "buckets_max": 1, "apply": True, "interval": "1s"}
+    database = ShardedDatabase(tmp_path, {"a": server, "b": server}, tables=TABLES, rebalance=policy).init(SCHEMA, 16)
+    on_a = database.keys_on("a")
+    keys = [next(on_a) for _ in range(50)]
+    with database.router() as router, router.connect() as db:
+
+        def read(number):
+            for key in keys:
+                assert db.execute("SELECT count(*) FROM accounts WHERE id = %s", [key]).fetchone() == (0,)
+
+        with Traffic(read) as traffic:
+            traffic.until(lambda: database.status()["buckets_moved"] >= 2, "a second round")

@@ -63,6 +63,28 @@ def test_browser_example_replaces_a_refused_token(agent, tmp_path):
             wait_until(lambda: room.text("note") == "signed in again", "the edit")
 
 
+@pytest.mark.slow
+def test_browser_example_loses_no_edit_when_tokens_expire(agent, tmp_path):
+    api = agent.addresses["api"][0]
+    with Sidecar(api, timeout_s=60) as sidecar, sidecar.rooms.join("tavern") as room:
+        tokens = [sidecar.rooms.token("tavern", "write", ttl_s=ttl_s) for ttl_s in (4, 8, 600)]
+        page = f"""
+            import Socket from "ws";
+            import * as Y from "yjs";
+            import {{ WebsocketProvider }} from "y-websocket";
+            globalThis.WebSocket = class extends Socket {{ constructor(url) {{ super(url, {{ origin: "{ORIGIN}" }}); }} }};
+            const tokens = {json.dumps(tokens)};
+            const doc = new Y.Doc(), token = tokens.shift(), fetchToken = async () => tokens.shift();
+            const edits = doc.getArray("edits");
+            setInterval(() => edits.push([tokens.length ? edits.length : "renewed"]), 30);
+        """
+        with running(page + BROWSER_EXAMPLE.replace("wss://rooms.example.com", f"ws://{agent.addresses['rooms'][0]}"), tmp_path):
+            wait_until(lambda: "renewed" in room.array("edits"), "an edit with the last token")
+        edits = room.array("edits")
+        count = edits.index("renewed")
+        assert edits[:count] == list(range(count))
+
+
 def check_presence_after_a_reconnect(yjs, name, first_api, second_api):
     yjs.join(first_api, name, "a", "b")
     yjs.run("for (const client of [a, b]) clearInterval(client.awareness._checkInterval)")  # a renewal would hide a lost state

@@ -1,0 +1,68 @@
+"""An AgentProcess wrapper that shortens the long timers which have no setting, and logs `timer_expired` when one takes effect.
+
+It always runs the checkout's sources, because a compiled module has its constants built in.
+"""
+
+import json
+import os
+import sys
+from pathlib import Path
+from pkgutil import resolve_name
+
+WRAPPER = (sys.executable, "-P", __file__)
+SECONDS = {
+    "agent.chat.completions.context_limits:LIFETIME_S": 1.0,
+    "agent.chat.search.scopes:IDLE_S": 0.01,
+    "agent.chat.search.searches:SWEEP_INTERVAL_S": 0.5,
+    "agent.runtime.garbage_collection:AGAIN_S": 3.0,
+    "agent.runtime.peers.transport:AGE_S": 1.0,
+    "agent.scenes.ordering:POINTER_TTL_S": 4.0,
+}
+
+
+def expiries(agent, timer):
+    """How often the timer has taken effect in this agent."""
+    return sum(event.get("event") == "timer_expired" and event["timer"] == timer for event in agent.events)
+
+
+def shorten():
+    from msgspec.structs import force_setattr
+
+    for constant, seconds in SECONDS.items():
+        module, name = constant.split(":")
+        assert resolve_name(constant) > seconds
+        setattr(resolve_name(module), name, seconds)
+    membership = resolve_name("agent.core.swim.config:LOCAL")
+    force_setattr(membership, "gossip_to_the_dead_s", 4.0)
+    force_setattr(membership, "reap_s", 5.0)
+
+
+def log_calls(timer, method, caller):
+    """Log each call of a method that the function named `caller` makes."""
+    owner, _, name = method.rpartition(".")
+    original = resolve_name(method)
+    line = json.dumps({"event": "timer_expired", "timer": timer}) + "\n"
+
+    def logged(*arguments):
+        if sys._getframe(1).f_code.co_name == caller:
+            os.write(2, line.encode())
+        return original(*arguments)
+
+    setattr(resolve_name(owner), name, logged)
+
+
+def main():
+    sys.path.insert(0, str(Path(__file__).parents[3]))
+    from agent.cli.main import main
+
+    shorten()
+    log_calls("search index", "agent.chat.search.scopes:ActiveScopes.drop", "drop_idle")
+    log_calls("garbage", "agent.runtime.garbage_collection:Collector.settle", "poll")
+    log_calls("tombstone", "agent.documents.partitions.partition:Partition.forget", "_collect")
+    log_calls("member", "agent.core.swim.members:Members.reap", "on_reap_due")
+    log_calls("replica", "agent.core.replication.roster:Roster.retire", "expire")
+    return main(sys.argv[sys.argv.index("-m") + 2 :])
+
+
+if __name__ == "__main__":
+    sys.exit(main())

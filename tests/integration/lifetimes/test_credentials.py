@@ -1,0 +1,100 @@
+"""Certificates and tokens are renewed, and the old ones expire, under traffic."""
+
+import time
+from datetime import UTC, datetime, timedelta
+
+import httpx
+import pytest
+from cryptography import x509
+from msgspec.structs import replace
+
+from agent.injector.certificates import issue
+from pilotfish import Sidecar
+from tests.harness.agent import AgentProcess
+from tests.harness.completions import ScriptedModel
+from tests.harness.kubernetes.identity_api import IdentityApi, token
+from tests.harness.kubernetes.injector import SERVICE, InjectorProcess
+from tests.harness.proxy.tcp_server import connect, exchange
+from tests.harness.traffic import Traffic
+from tests.harness.wait import wait_until
+from tests.integration.identity.test_issuer import workloads
+
+pytestmark = pytest.mark.slow
+
+
+def has_expired(pem):
+    return datetime.now(UTC) > x509.load_pem_x509_certificate(pem).not_valid_after_utc + timedelta(seconds=1)
+
+
+class ExpiringTokens(IdentityApi):
+    """Once `first_have_expired`, only tokens that start with `renewed-` are valid."""
+
+    first_have_expired = False
+
+    def respond(self, method, path, body):
+        if path.endswith("/tokenreviews"):
+            bearer = body["spec"]["token"]
+            is_valid = bearer.startswith("renewed-") or not self.first_have_expired
+            body = {"spec": {"token": bearer.removeprefix("renewed-") if is_valid else ""}}
+        return super().respond(method, path, body)
+
+
+def test_the_ca_its_certificates_and_projected_tokens_expire(tmp_path):
+    with (
+        ExpiringTokens() as api,
+        api.injector(tmp_path / "issuer", certificate_lifetime="15s", ca_lifetime="90s") as injector,
+        workloads(api, injector, tmp_path) as (client, server),
+        connect(client.addresses["tcp:app"][0]) as held,
+    ):
+        first_ca = api.bundle().encode()
+
+        def echo(number):
+            assert exchange(client.addresses["tcp:app"][0], b"new") == b"new"
+            held.sendall(b"h")
+            assert held.recv(1) == b"h"
+
+        with Traffic(echo) as traffic:
+            for account in ("web", "orders"):
+                (tmp_path / f"{account}.token").write_text(f"renewed-{token(account)}")
+            api.first_have_expired = True
+            traffic.until(lambda: has_expired(first_ca), "the first CA to expire")
+        assert server.metric("pilotfish_tls_handshakes_total", result="failed") == 0
+
+
+def test_the_webhooks_certificate_expires(tmp_path):
+    with InjectorProcess(tmp_path) as injector:
+        first, second = (issue([SERVICE], datetime.now(UTC), timedelta(seconds=seconds)) for seconds in (30, 3600))
+        injector.certify(first)
+        wait_until(lambda: injector.ask("/healthz"), "the short certificate", interval_s=0.2)
+        injector.authority += second.authority  # the renewal job publishes the new CA first
+
+        def review(number):
+            assert injector.review(None, operation="DELETE")["allowed"]
+
+        with Traffic(review) as traffic:
+            injector.certify(replace(second, authority=injector.authority))
+            traffic.until(lambda: has_expired(first.certificate), "the first certificate to expire")
+
+
+@pytest.mark.parametrize("api_key", [False, True])
+def test_a_users_token_expires_after_the_next_was_issued(tmp_path, api_key):
+    turn = {"model": "mira", "messages": [{"role": "user", "content": "Hello"}]}
+    with (
+        ScriptedModel() as model,
+        AgentProcess({**model.sections(), "documents": {"data": str(tmp_path)}}) as agent,
+        Sidecar(agent.addresses["api"][0], timeout_s=60) as backend,
+        httpx.Client(base_url=f"http://{agent.addresses['rooms'][0]}/v1", timeout=60, trust_env=False) as http,
+    ):
+        tokens = []
+
+        def write_with(bearer):
+            return http.post("/chat/completions", json=turn, headers={"Authorization": f"Bearer {bearer}"})
+
+        def renew_and_write(number):
+            tokens.append(backend.user_token("ann", conversations={"mira": "write"}, ttl_s=8, api_key=api_key))
+            write_with(tokens[-1]).raise_for_status()
+
+        with Traffic(renew_and_write, pause_s=0.3) as traffic:
+            expires_at = time.time() + 9
+            traffic.until(lambda: time.time() > expires_at, "the first token to expire")
+        assert write_with(tokens[0]).status_code == 401

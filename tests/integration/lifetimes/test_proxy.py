@@ -1,0 +1,31 @@
+"""The proxy's long timers expire under traffic."""
+
+import ngh2
+import pytest
+
+from tests.harness.agent import AgentProcess
+from tests.harness.proxy.http2 import Peer
+from tests.harness.proxy.upstream import Upstream, response
+from tests.harness.traffic import Traffic
+
+pytestmark = pytest.mark.slow
+
+
+def test_idle_connections_and_the_sizing_window_expire():
+    with Upstream(response("ok")) as app:
+        target = {"endpoints": [app.address], "protocol": "http1"}
+        config = {
+            "listen": {"ingress": "127.0.0.1:0"},
+            "application": target,
+            "services": {"app": {"hosts": ["app"], **target}},
+            "timeouts": {"http2_idle": "8s"},
+            "insights": {"interval": "50ms", "memory_request": "1TiB", "sizing_window": "5s"},
+        }
+        with AgentProcess(config) as agent, Peer.connect(agent.egress) as busy, Peer.connect(agent.egress) as idle:
+
+            def fetch(number):
+                assert busy.fetch("app")[::2] == (200, b"ok")
+
+            with Traffic(fetch) as traffic:
+                assert idle.expect(ngh2.GoAwayReceived).error_code == 0
+                traffic.until(lambda: "Lower the memory request" in str(agent.get("/insights")["advice"]), "the sizing advice")
