@@ -62,6 +62,10 @@ class Topics:
                 self._offer(agent, name)
         return topic.version
 
+    def withdraw(self, name: str) -> None:
+        """Drop a topic's document. Subscribers keep their copies, and receive the next one that is published."""
+        self.latest.pop(name, None)
+
     def follow(self, agent: str, name: str, digest: bytes) -> None:
         """Subscribe an agent whose current document has this digest. Raises Unreadable if it has too many subscriptions."""
         subscriptions = self._subscriptions.setdefault(agent, {})

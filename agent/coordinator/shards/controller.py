@@ -28,6 +28,8 @@ class ShardController:
         self.overrides = OperatorOverrides()
         self._versions: dict[str, dict[int, int]] = {}
         self._loads: dict[str, Loads] = {}
+        self._no_load = Loads()
+        """Shared by the sets without live owners, since it holds a number for every slot."""
 
     # -- state
 
@@ -37,6 +39,12 @@ class ShardController:
         if known is not None:
             self._publish(known)
         return planner
+
+    def forget(self, name: str) -> None:
+        """Drop a set that has been deleted from the store."""
+        for by_set in (self.planners, self._versions, self._loads):
+            by_set.pop(name, None)
+        self.fleet.topics.withdraw(topic(name))
 
     def begin(self) -> None:
         """Allow leases, now that all stored sets are loaded and published."""
@@ -65,7 +73,7 @@ class ShardController:
         live = [record for record in self.fleet.agents.values() if record.state in ("alive", "suspect")]
         reports = [report for record in live if (report := shard_report(record, name)) is not None]
         base = base_rate(self.planners[name].policy.tolerance) * len(reports)
-        found = self._loads[name] = Loads(gathered(reports), base)
+        found = self._loads[name] = Loads(gathered(reports), base) if reports else self._no_load
         return found
 
     def rate(self, name: str, agent: str) -> float:

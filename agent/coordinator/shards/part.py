@@ -12,7 +12,7 @@ from agent.coordinator.part import Context, Part, Route
 from agent.coordinator.record import AgentRecord, Happening
 from agent.coordinator.shards.api import SCHEMAS, ShardRoutes
 from agent.coordinator.shards.controller import GUARD, ShardController
-from agent.coordinator.shards.owners import SECTION
+from agent.coordinator.shards.owners import SECTION, sets
 from agent.coordinator.shards.planner import Change, ShardPlanner
 from agent.coordinator.shards.policy import OperatorOverrides, PlacementHistory, ShardPolicy
 from agent.coordinator.shards.views import AppliedPlan
@@ -82,6 +82,9 @@ class ShardsPart(Part):
                 for agent in filter(self._is_alive, tuple(controller.overrides.buried)):  # before it can own shards again
                     async with self.decision_lock:
                         await self.set_override(controller, agent, None, buried=False, actor="coordinator")
+                if len(controller.planners) >= SETS_MAX and controller.unknown():
+                    async with self.decision_lock:
+                        await self._make_room(controller)
                 for name in [*controller.planners, *self._new(controller)]:
                     async with self.decision_lock:
                         await self._evaluate(controller, name)
@@ -111,6 +114,26 @@ class ShardsPart(Part):
         for name in found:
             controller.know(name, ShardPolicy(), None, PlacementHistory())
         return found
+
+    async def _make_room(self, controller: ShardController) -> None:
+        """Delete one set whose agents the fleet has forgotten. A set with a policy stays, because its fencing tokens must not restart."""
+        if not controller.fleet.old_leases_expired():
+            return
+        reported = sets(controller.fleet.agents.values())
+        unreported = [name for name, planner in controller.planners.items() if name not in reported and planner.policy == ShardPolicy()]
+        with suppress(OutcomeUnknown, StoreUnavailable):  # the next evaluation tries again
+            for name in unreported:
+                if not controller.owners(name) and await self.context.store.get(POLICIES + name) is None:
+                    await self._delete(controller, name)
+                    return
+
+    async def _delete(self, controller: ShardController, name: str) -> None:
+        event = AuditEvent("coordinator", "shards.forget", name, reason="it has no agents, and a new set needs its place")
+        await self.context.audit.commit(event, {}, (MAPS + name, PASTS + name), term=self.fence())
+        controller.forget(name)
+        self._unstored_crashes.discard(name)
+        for by_set in (self.plans, self._there, self._arrivals, self._rebalance_at, self._retry_at):
+            by_set.pop(name, None)
 
     def _on_agent(self, event: Happening, record: AgentRecord) -> None:
         """Trigger an evaluation, unless only the agent's load has changed."""
@@ -151,6 +174,8 @@ class ShardsPart(Part):
     def _decided(self, controller: ShardController, name: str, now: float) -> Change | None:
         planner = controller.planners[name]
         owners = controller.owners(name)
+        if not owners:
+            self.plans.pop(name, None)
         if planner.map is None and not self._track_arrivals(name, len(owners), now):
             return None
         healthy = frozenset(agent for agent, owner in owners.items() if owner.is_live and owner.up)

@@ -210,9 +210,10 @@ class ShardPlanner:
     def record_crashes(self, owners: Mapping[str, Owner], wall: float) -> bool:
         """Record owners whose agent or application has died since the last call. Return whether there were any."""
         found = []
+        was_up, self._up = self._up, {}
         for name, owner in owners.items():
             up = owner.up and owner.state != "dead"
-            if self._up.get(name, False) and not up and owner.state != "left" and self.map is not None:
+            if was_up.get(name, False) and not up and owner.state != "left" and self.map is not None:
                 held = tuple((one.start, one.end) for one in self.map.slices() if name in one.owners and one.generation <= owner.knows)
                 found.append(OwnerCrash(name, wall, held))
             self._up[name] = up

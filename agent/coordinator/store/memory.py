@@ -9,6 +9,14 @@ from agent.coordinator.store.interfaces import Change, Compacted, Conflict, Entr
 
 HISTORY_MAX: Final = 65_536
 """Number of changes retained for watches."""
+HISTORY_BYTES_MAX: Final = 1024 * 1024
+"""The size of those changes. The latest commit's are retained whatever their size."""
+CHANGE_BYTES: Final = 200
+"""Approximate overhead per change."""
+
+
+def _size(change: Change) -> int:
+    return CHANGE_BYTES + len(change.key) + len(change.value or b"")
 
 
 class MemoryTerm(Term):
@@ -28,6 +36,7 @@ class MemoryStore:
         self._entries: dict[str, Entry] = {}
         self._changes: deque[Change] = deque()
         self._history_max = history_max
+        self._history_bytes = 0
         self._compacted = 0
         self._terms: dict[str, MemoryTerm] = {}
         self._numbers = terms_after
@@ -57,14 +66,21 @@ class MemoryStore:
         self.revision += 1
         for key, value in puts.items():
             self._entries[key] = Entry(key, value, self.revision)
-            self._changes.append(Change(key, value, self.revision))
+            self._retain(Change(key, value, self.revision))
         for key in deletes:
             if self._entries.pop(key, None) is not None:
-                self._changes.append(Change(key, None, self.revision))
-        while len(self._changes) > self._history_max:
-            self._compacted = self._changes.popleft().revision
+                self._retain(Change(key, None, self.revision))
         self._notify()
         return self.revision
+
+    def _retain(self, change: Change) -> None:
+        changes = self._changes
+        changes.append(change)
+        self._history_bytes += _size(change)
+        while changes[0].revision < change.revision and (len(changes) > self._history_max or self._history_bytes > HISTORY_BYTES_MAX):
+            oldest = changes.popleft()
+            self._history_bytes -= _size(oldest)
+            self._compacted = oldest.revision
 
     async def watch(self, prefix: str, after: int) -> AsyncIterator[Change]:
         while True:
