@@ -35,7 +35,8 @@ from agent.runtime.api.errors import ApiError
 from agent.runtime.ticks import next_tick
 
 T = TypeVar("T")
-STEP_PARTITIONS: Final = 2
+STEP_PARTITIONS: Final = {Phase.WRITE: 2, Phase.READ: 8}
+"""Checking an erasure takes less than a quarter of the statements that carrying it out does."""
 NOT_COVERED: Final = (
     "existing backups, and PostgreSQL's WAL and unvacuumed rows",
     "the application's SQL tables",
@@ -140,8 +141,9 @@ class SubjectApi:
             return step(list(dict.fromkeys(replicas)))  # in format 1, all partitions share one replica
 
         results = []
-        for start in range(0, len(query.partitions), STEP_PARTITIONS):
-            share = query.partitions[start : start + STEP_PARTITIONS]
+        count = STEP_PARTITIONS[phase]
+        for start in range(0, len(query.partitions), count):
+            share = query.partitions[start : start + count]
             results.append(await self._worker.submit(partial(run, share), phase, fresh=True))
         return results
 
@@ -335,7 +337,7 @@ class SubjectApi:
                 is_done = is_done and erasure.has_received(replica, subject, confirmed)
             pending.update(known.label() for known in waiting)
             pending.update(pending_stores(replica, subject, regions))
-        user_only = erasure.erasure_state(replicas[0], subject).user_only
+        user_only = any(erasure.erasure_state(replica, subject).user_only for replica in replicas)
         return ErasurePart(is_known, is_done and not is_removing, list(pending), is_removing, user_only)
 
     async def _check_part(self, query: SubjectQuery, peer: str) -> ErasurePart:

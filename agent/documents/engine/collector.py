@@ -21,6 +21,7 @@ class Collector:
         self._store = store
         self._replicator = replicator
         self._stability = Stability()
+        self._archive_at = 0.0
         self._former_swept_until: dict[int, float] = {}
         """By partition, the time up to which no tombstone of version 0.4 is left."""
 
@@ -29,9 +30,19 @@ class Collector:
         store, replicator = self._store, self._replicator
         if not replicator.knows_roster or JOINING in store.flags or store.down:
             return False
-        owners_read_archive = min(replicator.protocols().values(), default=0) >= READS_ARCHIVE
-        has_archived = owners_read_archive and archiving.step(store)
+        has_archived = self._archive_erasures()
         return self._collect_tombstones() or has_archived
+
+    def _archive_erasures(self) -> bool:
+        store = self._store
+        now = store.environment.monotonic()
+        owners_read_archive = min(self._replicator.protocols().values(), default=0) >= READS_ARCHIVE
+        if not owners_read_archive or now < self._archive_at:
+            return False
+        has_archived = archiving.step(store)
+        if not has_archived:
+            self._archive_at = now + store.config.history * archiving.PAUSE_SHARE
+        return has_archived
 
     def _collect_tombstones(self) -> bool:
         store, replicator = self._store, self._replicator

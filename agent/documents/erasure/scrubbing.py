@@ -21,6 +21,8 @@ FIND_ROWS: Final = 1000
 BYTES_PER_COST: Final = 1024
 GROUP_BYTES: Final = 256 * 1024
 _FIND: Final = "SELECT revision, length(data) FROM $changes WHERE {scope} AND "
+_FIND_BY_DOCUMENT: Final = {"sqlite": _FIND.replace("{scope}", "+({scope})"), "postgres": _FIND}
+"""The `+` makes SQLite use the index of documents. Otherwise it expects few rows in a partition, and reads its whole log."""
 _FIND_IN_RANGE: Final = (
     "SELECT revision, length(data) FROM (SELECT * FROM $changes WHERE {scope} AND revision >= ? AND revision < ? LIMIT ?) AS c WHERE "
 )
@@ -35,27 +37,28 @@ _LIVE_ITEMS: Final = "SELECT item " + _ENTRIES_OF_CHANGE % ("?", "?", "?", "?")
 def scrub_subject(replica: Replica, subject: str) -> Iterator[int]:
     """Yields the cost of each piece of work, as `removal` counts it."""
     done: set[int] = set()
+    by_document = _FIND_BY_DOCUMENT[replica.database.engine]
 
-    def scrub(condition: str, *parameters: object) -> Iterator[int]:
-        for found in _find(replica, condition, parameters):
+    def scrub(select: str, condition: str, *parameters: object) -> Iterator[int]:
+        for found in _find(replica, select, condition, parameters):
             yield FIND_COST + len(found) // GROUP_CHANGES
             yield from _scrub_changes(replica, [(position, size) for position, size in found if position not in done])
             done.update(position for position, _ in found)
 
-    yield from scrub("subject = ?", subject)
-    yield from scrub(f"subject = ? AND {_MENTIONS[replica.database.engine]}", SEVERAL_SUBJECTS, encode(subject))
+    yield from scrub(_FIND, "subject = ?", subject)
+    yield from scrub(_FIND, f"subject = ? AND {_MENTIONS[replica.database.engine]}", SEVERAL_SUBJECTS, encode(subject))
     if replica.partition in (None, partition_of(subject)):
-        yield from scrub("(document = ? OR (document >= ? AND document < ?))", subject, *range_below(subject))
+        yield from scrub(by_document, "(document = ? OR (document >= ? AND document < ?))", subject, *range_below(subject))
     names = [key.id for key in extension_documents(replica, subject)]
     yield len(names) // GROUP_CHANGES
     for start in range(0, len(names), GROUP_DOCUMENTS):
         group = names[start : start + GROUP_DOCUMENTS]
-        yield from scrub(f"document IN ({', '.join('?' * len(group))})", *group)
+        yield from scrub(by_document, f"document IN ({', '.join('?' * len(group))})", *group)
 
 
-def _find(replica: Replica, condition: str, parameters: tuple[object, ...]) -> Iterator[list[Row]]:
+def _find(replica: Replica, select: str, condition: str, parameters: tuple[object, ...]) -> Iterator[list[Row]]:
     """The positions and sizes of the changes that meet a condition. No index orders them, so if they are many, it walks the log."""
-    found = replica.query(f"{_FIND}{condition} LIMIT ?", *parameters, FIND_ROWS)
+    found = replica.query(f"{select}{condition} LIMIT ?", *parameters, FIND_ROWS)
     if len(found) < FIND_ROWS:
         yield found
         return
@@ -65,7 +68,8 @@ def _find(replica: Replica, condition: str, parameters: tuple[object, ...]) -> I
 
 
 def scrub_document(replica: Replica, name: str) -> None:
-    for _ in _scrub_changes(replica, replica.query(_FIND + "document = ?", name)):
+    select = _FIND_BY_DOCUMENT[replica.database.engine] + "document = ?"
+    for _ in _scrub_changes(replica, replica.query(select, name)):
         pass
 
 

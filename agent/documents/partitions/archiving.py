@@ -18,6 +18,8 @@ from agent.documents.storage.formats import ARCHIVE_RELEASE
 STEP_SUBJECTS: Final = 8
 AGE_SHARE: Final = 0.25
 """A record is archived once it has been unchanged for this share of `documents.history`. A later acknowledgement only undoes that."""
+PAUSE_SHARE: Final = AGE_SHARE / 4
+"""The pause after a step that has found nothing. Such a step reads all younger records, so this limits how often each is read."""
 
 
 def step(store: PartitionedStore) -> bool:

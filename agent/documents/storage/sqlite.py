@@ -27,6 +27,8 @@ PRAGMA synchronous = FULL;
 PRAGMA secure_delete = ON;
 PRAGMA temp_store = MEMORY;
 """
+CACHED_STATEMENTS: Final = 512
+"""Most statements name their partition, and an erasure runs about ten in each. The default cache of 128 would keep none of them."""
 CHECKPOINT_PAGES_MAX: Final = 4000
 RECLAIM_BYTES: Final = 1024 * 1024
 REBUILD_BYTES_MAX: Final = 32 * 1024 * 1024
@@ -55,7 +57,9 @@ class SqliteDatabase(Database):
         self._owner = owner
         self._lock = None if read_only else lock(directory)
         try:
-            self._connection = sqlite3.connect(self._path, timeout=0.1, isolation_level=None, check_same_thread=False)
+            self._connection = sqlite3.connect(
+                self._path, timeout=0.1, isolation_level=None, check_same_thread=False, cached_statements=CACHED_STATEMENTS
+            )
             if self._connection.execute("PRAGMA page_count").fetchall() == [(0,)]:
                 self._connection.executescript(NEW_FILE_SETTINGS)
             self._connection.executescript(SETTINGS)
