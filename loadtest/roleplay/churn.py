@@ -19,21 +19,23 @@ from loadtest.roleplay import backend, churn_report
 from loadtest.roleplay.churn_report import Sample
 from loadtest.roleplay.rig import Rig
 from loadtest.roleplay.visitors import CHARACTER, Visitors
+from tests.harness.wait import wait_until
 
 HISTORY_S = 10
 FAULT_INTERVAL_MAX_S = 180.0
+JOIN_S = 600.0
 SAMPLES = 60
 
 
 class ChurnRig(Rig):
-    """Its links can be cut, and its timers are short."""
+    """Its links can be cut, its timers are short, and its cache fills within minutes."""
 
     def __init__(self, directory: Path, build: Path) -> None:
         super().__init__(directory, build)
         self.relayed = True
         self.eu_sections = {}
         self.sections = {
-            "documents": {"history": f"{HISTORY_S}s", "retire_after": "60s", "compare_interval": "1s"},
+            "documents": {"history": f"{HISTORY_S}s", "retire_after": "60s", "compare_interval": "1s", "cache": "4MiB"},
             "services": {"llm": {"hosts": ["llm"], "endpoints": [self.backend], "model_api": {"metrics_path": ""}}},
             "completions": {"upstream": "http://llm/v1", "model": "small", "personas": {CHARACTER: {"prompt": "You keep an inn."}}},
         }
@@ -60,6 +62,7 @@ class ChurnRig(Rig):
         name = f"eu-{len(self.agents)}"
         self.add(name)
         self.start(name)
+        wait_until(lambda: not self.status(name).get("joining"), "the new replica's copy", JOIN_S, interval_s=1.0)
         self.wait_connected()
         self.agents[name].stop()
         del self.hosts[name]
