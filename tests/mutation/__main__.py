@@ -2,6 +2,7 @@
 
 import argparse
 import contextlib
+import json
 import os
 import random
 import shlex
@@ -9,19 +10,20 @@ import shutil
 import subprocess
 import sys
 import tempfile
-import time
 from collections import Counter
 from pathlib import Path
-from typing import NamedTuple
 
 from cosmic_ray.commands import init
 from cosmic_ray.mutating import mutate_and_test
 from cosmic_ray.work_db import use_db
 from cosmic_ray.work_item import MutationSpec, TestOutcome
 
+from tests.mutation import probes
 from tests.mutation.areas import AREAS, Area
+from tests.mutation.probes import Phase, module_of
 
 ROOT = Path(__file__).resolve().parents[2]
+PYTEST = (str(ROOT / ".venv/bin/python"), "-m", "pytest", "-qx", "--strict-skips", "-m", "not slow")
 TOOLS = (".venv", ".cache", "tests/node_modules")
 IGNORED_OPERATORS = ("_Bit", "Shift", "_Pow", "_Mod", "Eq_Is")
 """These change type annotations, or make mistakes that no programmer would, and they outnumber the rest."""
@@ -51,32 +53,48 @@ def list_mutants(area: Area) -> list[MutationSpec]:
     return sorted(mutants, key=lambda mutant: (mutant.module_path, mutant.operator_name, mutant.occurrence))
 
 
-class Step(NamedTuple):
-    """One test path. Each has its own process, so that a quick catch does not wait for the others' imports."""
+def trace_tests(area: Area, sample: list[MutationSpec]) -> tuple[list[Phase], set[int]]:
+    """Runs the area's tests once with probes. Also returns the numbers of the mutants that have one."""
+    probes.HITS.mkdir(exist_ok=True)
+    probes.REPORT.write_text("")
+    originals = {mutant.module_path: mutant.module_path.read_text() for mutant in sample}
+    probed: set[int] = set()
+    for path, source in originals.items():
+        lines = {number: mutant.start_pos[0] for number, mutant in enumerate(sample) if mutant.module_path == path}
+        changed, numbers = probes.with_probes(source, lines)
+        path.write_text(changed)
+        probed |= numbers
+    paths = [f"tests/{path}" for path in area.tests]
+    if subprocess.call([*PYTEST, "-p", probes.__name__, *paths]) != 0:
+        sys.exit("the tests fail without a mutation")
+    for path, source in originals.items():
+        path.write_text(source)
+    return [Phase(*json.loads(line)) for line in probes.REPORT.read_text().splitlines()], probed
 
-    command: str
-    timeout_s: float
+
+def try_mutant(mutant: MutationSpec, tests: list[str], phases: list[Phase]) -> TestOutcome:
+    """Prints a survivor, a timeout, and a mutant that Cosmic Ray fails to apply."""
+    modules = set(map(module_of, tests))
+    seconds = sum(phase.seconds for phase in phases if module_of(phase.test) in modules)
+    command = shlex.join([*PYTEST, *tests]) if tests else "true"
+    result = mutate_and_test([mutant], command, 60 + 3 * seconds)
+    if result.test_outcome == TestOutcome.SURVIVED:
+        print(f"survived {len(tests)} tests:\n{result.diff}", flush=True)
+    elif result.test_outcome != TestOutcome.KILLED:
+        print(f"cannot test {mutant}: {result.output}", flush=True)
+    elif result.output == "timeout":
+        print(f"caught by a timeout:\n{result.diff}", flush=True)
+    return result.test_outcome
 
 
-def time_tests(path: str) -> Step:
-    command = [str(ROOT / ".venv/bin/python"), "-m", "pytest", "-qx", "--strict-skips", "-m", "not slow", f"tests/{path}"]
-    started = time.monotonic()
-    if subprocess.call(command) != 0:
-        sys.exit(f"tests/{path} fails without a mutation")
-    return Step(shlex.join(command), 15 + 3 * (time.monotonic() - started))
-
-
-def try_mutant(mutant: MutationSpec, steps: list[Step]) -> TestOutcome:
-    """Prints a survivor, and a mutant that Cosmic Ray fails to apply."""
-    for step in steps:
-        result = mutate_and_test([mutant], step.command, step.timeout_s)
-        if result.test_outcome == TestOutcome.KILLED:
-            return TestOutcome.KILLED
-        if result.test_outcome != TestOutcome.SURVIVED:
-            print(f"cannot test {mutant}: {result.output}", flush=True)
-            return TestOutcome.INCOMPETENT
-    print(result.diff, flush=True)
-    return TestOutcome.SURVIVED
+def try_sample(area: Area, sample: list[MutationSpec]) -> Counter[TestOutcome]:
+    phases, probed = trace_tests(area, sample)
+    outcomes: Counter[TestOutcome] = Counter()
+    for number, mutant in enumerate(sample):
+        chosen = probes.reaching(number, phases) if number in probed else phases
+        tests = list(dict.fromkeys(phase.test for phase in chosen))
+        outcomes[try_mutant(mutant, tests, phases)] += 1
+    return outcomes
 
 
 def main() -> None:
@@ -92,8 +110,7 @@ def main() -> None:
         for name in arguments.area or AREAS:
             mutants = list_mutants(AREAS[name])
             sample = random.Random(arguments.seed).sample(mutants, min(arguments.sample, len(mutants)))
-            steps = [time_tests(path) for path in AREAS[name].tests]
-            outcomes = Counter(try_mutant(mutant, steps) for mutant in sample)
+            outcomes = try_sample(AREAS[name], sample)
             caught = outcomes[TestOutcome.KILLED]
             tested = caught + outcomes[TestOutcome.SURVIVED]
             print(f"{name}: the tests caught {caught} of {tested} mutants, sampled from {len(mutants)}", flush=True)
