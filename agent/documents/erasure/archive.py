@@ -13,8 +13,9 @@ from typing import Final
 from msgspec import Raw, Struct
 from msgspec.msgpack import Decoder, encode
 
+from agent.core.clocks.vector import Vector, descends
 from agent.core.stored_names import IndexName
-from agent.documents.replica import ERASURES
+from agent.documents.replica import ERASURES, decode_version
 from agent.documents.storage.batches import name_hash
 from agent.documents.storage.database import Row
 
@@ -23,7 +24,7 @@ NAME: Final = name_hash(IndexName.ARCHIVED_ERASURES)
 PAGE_ROWS: Final = 128
 _TIME_BYTES: Final = 8
 _OF_SUBJECT: Final = "FROM @partition_terms WHERE document = ? AND name + 0 = ?"
-_PAGE: Final = "SELECT key, document FROM @partition_terms WHERE name = ? AND (key, document) > (?, ?) ORDER BY key, document LIMIT ?"
+_PAGE: Final = "SELECT key, document, data FROM @partition_terms WHERE name = ? AND (key, document) > (?, ?) ORDER BY key, document LIMIT ?"
 
 
 class Copy(Struct, frozen=True, array_like=True):
@@ -35,11 +36,31 @@ class Copy(Struct, frozen=True, array_like=True):
     entries: list[Raw]
 
 
+class _Packed(Struct, frozen=True, array_like=True):
+    """A row's data, in two compressed parts. Field order is the storage format."""
+
+    versions: bytes
+    """By partition. A snapshot reads these of every row, and the much larger copies only if the peer lacks them."""
+    copies: bytes
+
+
+_decode_packed = Decoder(_Packed).decode
+_decode_versions = Decoder(dict[int, Raw]).decode
 _decode_copies = Decoder(list[Copy]).decode
 
 
+def _pack(copies: list[Copy]) -> bytes:
+    versions = encode({copy.partition: copy.version for copy in copies})
+    return encode(_Packed(zlib.compress(versions), zlib.compress(encode(copies))))
+
+
 def unpack(data: bytes) -> list[Copy]:
-    return _decode_copies(zlib.decompress(data))
+    return _decode_copies(zlib.decompress(_decode_packed(data).copies))
+
+
+def _has_unseen_copy(data: bytes, partition: int, seen: Vector) -> bool:
+    versions = _decode_versions(zlib.decompress(_decode_packed(data).versions))
+    return partition in versions and not descends(seen, decode_version(versions[partition]))
 
 
 def add(query: Query, execute: Callable[..., None], subject: str, copies: list[Copy], changed_at: float) -> None:
@@ -49,7 +70,7 @@ def add(query: Query, execute: Callable[..., None], subject: str, copies: list[C
         if all(copy.partition in partitions for copy in unpack(data)):
             execute(f"DELETE {_OF_SUBJECT} AND data = ?", subject, NAME, data)
     time = round(changed_at * 1000).to_bytes(_TIME_BYTES)
-    execute("INSERT INTO @partition_terms VALUES (-1, '', ?, ?, ?, ?)", subject, NAME, time, zlib.compress(encode(copies)))
+    execute("INSERT INTO @partition_terms VALUES (-1, '', ?, ?, ?, ?)", subject, NAME, time, _pack(copies))
 
 
 def find(query: Query, partition: int, subject: str) -> Copy | None:
@@ -75,13 +96,17 @@ def entries(query: Query, partition: int) -> Iterator[tuple[str, bytes]]:
             yield from ((subject, bytes(entry)) for entry in copy.entries)
 
 
-def pages(query: Query, partition: int) -> Iterator[dict[str, Copy]]:
-    """By subject, the partition's records that are only in the archive. Each appears once, and a page may be empty."""
+def pages(query: Query, partition: int, seen: Vector | None = None) -> Iterator[dict[str, Copy]]:
+    """By subject, the partition's records that are only in the archive, except those that `seen` covers.
+
+    Each appears once, and a page may be empty.
+    """
     after: Row = b"", ""
     listed: set[str] = set()
     while partition and (rows := query(_PAGE, NAME, *after, PAGE_ROWS)):
-        after = rows[-1]
-        subjects = sorted({subject for _, subject in rows} - listed)
+        after = rows[-1][:2]
+        unseen = {subject for _, subject, data in rows if _has_unseen_copy(data, partition, seen or {})}
+        subjects = sorted(unseen - listed)
         listed.update(subjects)
         yield _current_copies(query, partition, subjects) if subjects else {}
 

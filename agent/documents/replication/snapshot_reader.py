@@ -68,9 +68,8 @@ class SnapshotReader:
     def _archived_erasures(self, reader: Database) -> Iterator[list[RawDocumentState]]:
         """Records are small, so they travel whole. The peer ignores the entries that it has seen."""
         seen = self._seen.get(ERASURES, {})
-        for page in archive.pages(reader.query, self._replica.partition or 0):
-            changed = {subject: copy for subject, copy in page.items() if not descends(seen, copy.version)}
-            yield [RawDocumentState(ERASURES, subject, copy.entries) for subject, copy in changed.items()]
+        for page in archive.pages(reader.query, self._replica.partition or 0, seen):
+            yield [RawDocumentState(ERASURES, subject, copy.entries) for subject, copy in page.items()]
 
     def _changed_documents(self, reader: Database, collection: str) -> Iterator[list[str]]:
         """For each range of the collection, the documents that have changed beyond the peer's vector."""

@@ -1,5 +1,7 @@
 """Old erasure records shrink to one archive row, and still do everything that they did."""
 
+from unittest.mock import Mock
+
 import pytest
 
 from agent.backup import erasures as backup_list
@@ -70,6 +72,19 @@ def test_restored_replica_erases_what_only_it_held_and_spares_later_writes(world
     world.heal(12)
     assert eu.read(KEY) == us.read(KEY) == {"new": "welcome back"}
     assert records(eu) == records(us) and not pending(eu, "zoe")
+
+
+def test_snapshot_unpacks_only_the_records_that_the_peer_lacks(world, monkeypatch):
+    eu = world.nodes["eu/1"]
+    erase(eu, "ann")
+    run(world, 2)
+    seen = eu.store.replica(7).clock(ERASURES).seen
+    erase(eu, "zoe")
+    run(world, 2)
+    monkeypatch.setattr(archive, "unpack", Mock(wraps=archive.unpack))
+    assert [list(page) for page in archive.pages(eu.database.query, 7, seen)] == [[], ["zoe"]]
+    assert archive.unpack.call_count == 1
+    assert [list(page) for page in archive.pages(eu.database.query, 7)] == [["ann"], ["zoe"]]
 
 
 def test_owners_wait_for_an_older_one_and_read_each_others_rows(world):
