@@ -85,13 +85,10 @@ class Bridge:
         found: list[BridgedInput] = []
         ahead: dict[tuple[bool, str, int], int] = {}
         for to_wan, stream, other in self._pairs(lan, wan):
-            theirs = (wan if to_wan else lan).streams.get((other, stream.generation))
-            known = theirs.highest if theirs is not None else 0
-            if (
-                stream.highest > known
-                and now - stream.advanced_at < RECENT_S
-                and not self._is_obsolete(wan if to_wan else lan, stream, other)
-            ):
+            target = wan if to_wan else lan
+            theirs = target.streams.get((other, stream.generation))
+            known = theirs.highest if theirs is not None else target.departed.pruned.get((other, stream.generation), 0)
+            if stream.highest > known and now - stream.advanced_at < RECENT_S and not self._is_obsolete(target, stream, other):
                 key = (to_wan, other, stream.generation)
                 if key in self._ahead:
                     found.extend(self._backfill(to_wan, stream, known, other, lan if to_wan else wan))

@@ -101,12 +101,16 @@ class DepartedOrigins:
             key = (stream.origin, stream.generation)
             gone_ms = self._started_ms + (self._gone[key] - self._started) * 1000.0
             if _all_have(members, stream, gone_ms + SKEW_MS):
-                self.core.forget(stream)
+                self.drop(stream)
                 del self._gone[key]
                 self.count += 1
-                self.pruned[key] = stream.highest
-                if len(self.pruned) > PRUNED_MAX:
-                    del self.pruned[next(iter(self.pruned))]
+
+    def drop(self, stream: StreamState) -> None:
+        """Stop tracking a stream but keep its position, so that its invalidations do not count as missed if it reappears."""
+        self.core.forget(stream)
+        self.pruned[stream.origin, stream.generation] = stream.floor
+        if len(self.pruned) > PRUNED_MAX:
+            del self.pruned[next(iter(self.pruned))]
 
 
 def _all_have(members: Mapping[str, Member], stream: StreamState, started_after_ms: float) -> bool:

@@ -182,9 +182,9 @@ class Repairs:
             core.learn(position, now, digest.sender)
 
     def _expire_streams(self, now: float) -> None:
-        """Expire long-ended streams that not all members reported as complete (see `departed`)."""
+        """Expire other regions' idle streams, and long-ended ones that not all members reported as complete (see `departed`)."""
         core = self.core
         for stream in list(core.streams.values()):
             ended = stream.generation < core.newest.get(stream.origin, 0) or stream.origin not in core.live
             if ended and stream is not core.own and now - stream.advanced_at > core.config.retain:
-                core.forget(stream)
+                core.departed.drop(stream)

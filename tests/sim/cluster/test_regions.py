@@ -114,3 +114,20 @@ def test_origin_names_round_trip_across_regions() -> None:
     assert outside(outside("web-1", "eu"), "us") == outside("web-1", "eu") == inside(outside("web-1", "eu"), "us")
     assert (region_of("web-1"), region_of(outside("web-1", "eu"))) == ("", "eu")
     assert outside("web-1", "") == "web-1" == inside("web-1", "")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("ring_entries", [8, 8192])
+def test_an_idle_stream_expires_and_resumes_without_marking_caches_stale(ring_entries, monkeypatch) -> None:
+    monkeypatch.setattr("agent.core.gossip.cross_region.RECENT_S", 60.0)
+    net = Regions(2, 4, 1, seed=1, config=GossipConfig(invalidation=InvalidationConfig(retain=120.0, ring_entries=ring_entries)))
+    net.run(1.5)
+    purge(net, "r0-web-2", 3)
+    for _ in range(30):
+        purge(net, "r0-web-3")
+        net.run(10.0)
+    assert (outside("r0-web-2", "r0"), 1) not in net.hosts["r1-web-1"].core.invalidations.streams
+    purge(net, "r0-web-2")
+    net.run(30.0)
+    assert has_all(net, "r1", "r0-web-2", range(1, 5)) and has_all(net, "r1", "r0-web-3", range(1, 31))
+    assert not any(host.stale for host in net.members())
