@@ -11,6 +11,7 @@ from confluent_kafka import KafkaError, KafkaException, Producer
 
 from agent.runtime.destinations.config import Destination
 from agent.runtime.destinations.interfaces import ACCEPTED, NOT_SENT, TIMEOUT_S, Attempt, Message
+from agent.runtime.transport.cert_reload import file_signature
 
 POLL_S: Final = 0.2
 _DEFAULTS: Final = {
@@ -27,6 +28,8 @@ _FIXED: Final = {
 }
 _UNBATCHED: Final = {"batch.num.messages": 1, "message.timeout.ms": int(TIMEOUT_S * 1000 * 0.3)}
 """For a second try within the same attempt."""
+_TLS_FILES: Final = ("ssl.ca.location", "ssl.certificate.location", "ssl.key.location", "ssl.keystore.location")
+"""librdkafka reads these files only when a producer starts."""
 
 
 class _Producer:
@@ -34,6 +37,8 @@ class _Producer:
 
     def __init__(self, properties: dict[str, Any]) -> None:
         self.is_stopped = False
+        self.is_replaced = False
+        """If set, it stops once it has reported on all its messages."""
         self.last_error = ""
         """Explains a timeout. It is about a connection, not about one message."""
         self._client = Producer({**properties, "error_cb": self._on_error})
@@ -50,6 +55,8 @@ class _Producer:
         try:
             while not self.is_stopped:
                 self._client.poll(POLL_S)
+                if self.is_replaced and len(self._client) == 0:
+                    self.is_stopped = True
         except KafkaException as error:  # a fatal one
             self.last_error, self.is_stopped = str(error), True
         self._client.purge()
@@ -66,6 +73,9 @@ class KafkaSink:
         self._properties = {**_DEFAULTS, **authorities, **destination.kafka_options, **_FIXED, "bootstrap.servers": brokers}
         self._producers: dict[bool, _Producer] = {}
         """By whether it sends each message in a batch of its own."""
+        self._replaced: list[_Producer] = []
+        self._tls_files = [str(self._properties[name]) for name in _TLS_FILES if name in self._properties]
+        self._tls_signature: object = None
         self._starting = asyncio.Lock()
 
     async def send(self, message: Message) -> Attempt:
@@ -97,13 +107,26 @@ class KafkaSink:
 
     async def _running_producer(self, *, alone: bool) -> _Producer:
         async with self._starting:
+            with suppress(OSError):  # a file is being replaced, or the new producer reports it
+                self._retire_outdated_producers()
             if alone not in self._producers or self._producers[alone].is_stopped:
                 properties = {**self._properties, **_UNBATCHED} if alone else self._properties
                 self._producers[alone] = await asyncio.to_thread(_Producer, properties)
             return self._producers[alone]
 
+    def _retire_outdated_producers(self) -> None:
+        self._replaced = [producer for producer in self._replaced if not producer.is_stopped]
+        signature = file_signature(self._tls_files)
+        if signature == self._tls_signature:
+            return
+        self._tls_signature = signature
+        self._replaced += self._producers.values()
+        self._producers.clear()
+        for producer in self._replaced:
+            producer.is_replaced = True
+
     async def close(self) -> None:
-        for producer in list(self._producers.values()):
+        for producer in (*self._replaced, *self._producers.values()):
             producer.is_stopped = True
             await asyncio.to_thread(producer.thread.join, 5 * POLL_S)
 

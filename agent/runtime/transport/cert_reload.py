@@ -3,10 +3,16 @@
 import asyncio
 import os
 import ssl
+from collections.abc import Iterable
 from contextlib import suppress
 
 from agent.runtime.log import Logger
 from agent.runtime.trust import client_context
+
+
+def file_signature(paths: Iterable[str]) -> object:
+    """A value that changes when one of the files does. Raises OSError."""
+    return tuple((stat.st_dev, stat.st_ino, stat.st_size, stat.st_mtime_ns) for stat in map(os.stat, paths))
 
 
 class ReloadingFiles:
@@ -22,7 +28,7 @@ class ReloadingFiles:
         self._paths = tuple(path for path in paths if path)
         self.reloads = 0
         self.reload_failures = 0
-        self._seen = self._signature()
+        self._seen = file_signature(self._paths)
         self.read()
 
     def read(self) -> None:
@@ -30,7 +36,7 @@ class ReloadingFiles:
 
     def refresh(self) -> bool:
         """Reload the files if they changed, and return whether they did. If `read` raises, the previous state stays in effect."""
-        signature = self._signature()
+        signature = file_signature(self._paths)
         if signature == self._seen:
             return False
         self.read()
@@ -48,9 +54,6 @@ class ReloadingFiles:
             except OSError as error:  # certificate and key are written one after the other
                 self.reload_failures += 1
                 log.warning("certificates_unreadable", certificate=self._paths[0], text=str(error))
-
-    def _signature(self) -> tuple[tuple[int, ...], ...]:
-        return tuple((stat.st_dev, stat.st_ino, stat.st_size, stat.st_mtime_ns) for stat in map(os.stat, self._paths))
 
 
 class ClientFiles(ReloadingFiles):

@@ -10,6 +10,7 @@ from tests.harness.net import host_certificate
 class _Handler(BaseHTTPRequestHandler):
     def do_GET(self):
         self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        self.server.authorization = self.headers["Authorization"]
         self.send_response(200)
         self.send_header("Content-Type", "application/json")
         self.send_header("Content-Length", "2")
@@ -30,6 +31,9 @@ class RenewingServer(ThreadingHTTPServer):
         self.url = f"https://127.0.0.1:{self.server_port}"
         self._folder = folder
         self._mutual = mutual
+        self.authorization = None
+        self.trusted = set()
+        """The TLS contexts, one for each renewal, with which a client has completed a handshake."""
         self.renew()
         threading.Thread(target=self.serve_forever, args=(0.02,), daemon=True).start()
 
@@ -39,7 +43,9 @@ class RenewingServer(ThreadingHTTPServer):
 
     def get_request(self):
         connection, address = super().get_request()
-        return self._context.wrap_socket(connection, server_side=True), address
+        secured = self._context.wrap_socket(connection, server_side=True)
+        self.trusted.add(secured.context)
+        return secured, address
 
     def __exit__(self, *_):
         self.shutdown()
