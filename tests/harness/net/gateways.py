@@ -16,7 +16,8 @@ TUNNELS = {name: PORT + index for index, name in enumerate(("echo", "direct", "r
 
 
 class Gateways(ExitStack):
-    def start(self, sections=None, **security):
+    def start(self, sections=None, wrapper=(), **security):
+        self.wrapper = wrapper
         self.sections = sections or {}
         self.security = security or {"keys": [KEY]}
         self.hosts = {region: loopback_address() for region in ("eu", "us", "ap")}
@@ -37,9 +38,8 @@ class Gateways(ExitStack):
         if region in self.links:
             gateways |= {name: {"address": link.address} for name, link in self.links.items()}
         network = {"bind": f"{self.hosts[region]}:{PORT}", "gateways": gateways, **self.security, **network}
-        return self.enter_context(
-            AgentProcess({"agent": {"id": region, "region": region}, "network": network, "services": services or {}, **self.sections})
-        )
+        config = {"agent": {"id": region, "region": region}, "network": network, "services": services or {}, **self.sections}
+        return self.enter_context(AgentProcess(config, wrapper=self.wrapper))
 
     @contextmanager
     def cut(self):

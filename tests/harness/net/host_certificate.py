@@ -18,8 +18,8 @@ class HostFiles(NamedTuple):
     key: str
 
 
-def write(folder: Path, name: str) -> HostFiles:
-    """Write a certificate with common name `name`, valid for `localhost` and 127.0.0.1 for an hour."""
+def write(folder: Path, name: str, lifetime_s: float = 3600) -> HostFiles:
+    """Write a certificate with common name `name`, valid for `localhost` and 127.0.0.1."""
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
     now = datetime.datetime.now(datetime.UTC)
@@ -31,7 +31,7 @@ def write(folder: Path, name: str) -> HostFiles:
         .public_key(key.public_key())
         .serial_number(x509.random_serial_number())
         .not_valid_before(now - datetime.timedelta(minutes=5))
-        .not_valid_after(now + datetime.timedelta(hours=1))
+        .not_valid_after(now + datetime.timedelta(seconds=lifetime_s))
         .add_extension(x509.SubjectAlternativeName(places), critical=False)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .sign(key, hashes.SHA256())

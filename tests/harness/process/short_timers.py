@@ -10,13 +10,23 @@ from pathlib import Path
 from pkgutil import resolve_name
 
 WRAPPER = (sys.executable, "-P", __file__)
-SECONDS = {
+DURATIONS = {
     "agent.chat.completions.context_limits:LIFETIME_S": 1.0,
     "agent.chat.search.scopes:IDLE_S": 0.01,
     "agent.chat.search.searches:SWEEP_INTERVAL_S": 0.5,
+    "agent.core.cache.freshness:HEURISTIC_MAX_S": 3.0,
+    "agent.documents.changes.progress:FORGET_AFTER_S": 8.0,
+    "agent.events.follower:LAPSED_S": 6.0,
+    "agent.events.follower:RENEW_S": 2.0,
+    "agent.objects.purge_stamps:CLOCK_TTL_MS": 6000,
+    "agent.proxy.remote_cache.hotlist:LASTS_S": 1.0,
+    "agent.proxy.remote_cache.hotlist:WRITE_S": 2.0,
+    "agent.proxy.remote_cache.tiers:TTL_S_MAX": 2.0,
+    "agent.runtime.destinations.webhook:REQUESTED_PAUSE_MAX_S": 2.0,
     "agent.runtime.garbage_collection:AGAIN_S": 3.0,
     "agent.runtime.peers.transport:AGE_S": 1.0,
     "agent.scenes.ordering:POINTER_TTL_S": 4.0,
+    "agent.scenes.records:ORPHAN_S": 8.0,
 }
 
 
@@ -28,10 +38,10 @@ def expiries(agent, timer):
 def shorten():
     from msgspec.structs import force_setattr
 
-    for constant, seconds in SECONDS.items():
+    for constant, duration in DURATIONS.items():
         module, name = constant.split(":")
-        assert resolve_name(constant) > seconds
-        setattr(resolve_name(module), name, seconds)
+        assert resolve_name(constant) > duration
+        setattr(resolve_name(module), name, duration)
     membership = resolve_name("agent.core.swim.config:LOCAL")
     force_setattr(membership, "gossip_to_the_dead_s", 4.0)
     force_setattr(membership, "reap_s", 5.0)
@@ -43,10 +53,10 @@ def log_calls(timer, method, caller):
     original = resolve_name(method)
     line = json.dumps({"event": "timer_expired", "timer": timer}) + "\n"
 
-    def logged(*arguments):
+    def logged(*arguments, **keywords):
         if sys._getframe(1).f_code.co_name == caller:
             os.write(2, line.encode())
-        return original(*arguments)
+        return original(*arguments, **keywords)
 
     setattr(resolve_name(owner), name, logged)
 
@@ -59,6 +69,8 @@ def main():
     log_calls("search index", "agent.chat.search.scopes:ActiveScopes.drop", "drop_idle")
     log_calls("garbage", "agent.runtime.garbage_collection:Collector.settle", "poll")
     log_calls("tombstone", "agent.documents.partitions.partition:Partition.forget", "_collect")
+    log_calls("link", "agent.runtime.peers.link:Link.hand_over", "on_open")
+    log_calls("webhook progress", "agent.core.crdt.editor:Editor.remove", "write")
     log_calls("member", "agent.core.swim.members:Members.reap", "on_reap_due")
     log_calls("replica", "agent.core.replication.roster:Roster.retire", "expire")
     return main(sys.argv[sys.argv.index("-m") + 2 :])

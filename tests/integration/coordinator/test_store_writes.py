@@ -1,5 +1,6 @@
 """Scaling decisions are written on change and still expire, and an etcd that is never compacted is reported."""
 
+import asyncio
 import time
 from types import SimpleNamespace
 
@@ -80,5 +81,25 @@ def test_warns_until_etcd_is_compacted(monkeypatch, capfd):
 
     require_program("etcd")
     monkeypatch.setattr(etcd_compaction, "REVISIONS_MAX", 5)
+    with Etcd() as etcd:
+        uvloop.run(scenario())
+
+
+@pytest.mark.slow
+def test_the_compaction_check_repeats_under_writes(monkeypatch):
+    async def scenario():
+        store = EtcdStore(CoordinatorStore(endpoints=tuple(etcd.urls), timeout=60))
+        warnings = []
+        log = SimpleNamespace(warning=lambda event, **fields: warnings.append(event))
+        checking = asyncio.create_task(etcd_compaction.EtcdCompactionPart(SimpleNamespace(log=log, store=store)).serve())
+        async with asyncio.timeout(60):
+            while warnings.count("etcd_not_compacted") < 3:
+                assert await store.commit({"a": b"b"})
+        checking.cancel()
+        await store.close()
+
+    require_program("etcd")
+    monkeypatch.setattr(etcd_compaction, "REVISIONS_MAX", 5)
+    monkeypatch.setattr(etcd_compaction, "INTERVAL_S", 0.1)
     with Etcd() as etcd:
         uvloop.run(scenario())

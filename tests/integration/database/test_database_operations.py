@@ -263,3 +263,27 @@ def test_rebalancing_repeats_after_its_interval(server, tmp_path):
 
         with Traffic(read) as traffic:
             traffic.until(lambda: database.status()["buckets_moved"] >= 2, "a second round")
+
+
+@pytest.mark.slow
+def test_abandoned_spilled_rows_expire(tmp_path):
+    large_merge = "SELECT count(DISTINCT name) FROM notes"
+    with PostgresServer() as server:
+        database = ShardedDatabase(tmp_path, {"a": server, "b": server}, tables={"notes": {"key": "id"}})
+        database.init("CREATE TABLE notes (id bigint PRIMARY KEY, name text)", 16)
+        shards = [name for (name,) in server.query("SELECT datname FROM pg_database WHERE NOT datistemplate AND datname <> 'postgres'")]
+
+        def on_shards(statement):
+            return [server.query(statement, database=shard) for shard in shards]
+
+        with database.router() as router, router.connect() as db:
+            for shard in ("a", "b"):
+                db.execute("INSERT INTO notes (id, name) VALUES (%s, %s)", [next(database.keys_on(shard)), shard * 5_000_000])
+
+            def read(number):
+                assert db.execute(large_merge).fetchone() == (2,)
+
+            with Traffic(read) as traffic:
+                on_shards("INSERT INTO pilotfish.spilled VALUES ('old', now() - interval '1 day'), ('young', now() - interval '23 hours')")
+                remaining = "SELECT token FROM pilotfish.spilled WHERE token IN ('old', 'young')"
+                traffic.until(lambda: [("young",)] in on_shards(remaining), "the merging shard to delete the old row")

@@ -1,7 +1,9 @@
 """Certificates and tokens are renewed, and the old ones expire, under traffic."""
 
+import ssl
 import time
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 
 import httpx
 import pytest
@@ -10,10 +12,14 @@ from msgspec.structs import replace
 
 from agent.injector.certificates import issue
 from pilotfish import Sidecar
+from tests.harness import access
 from tests.harness.agent import AgentProcess
 from tests.harness.completions import ScriptedModel
+from tests.harness.coordinator.processes import CoordinatorProcess
 from tests.harness.kubernetes.identity_api import IdentityApi, token
 from tests.harness.kubernetes.injector import SERVICE, InjectorProcess
+from tests.harness.net import host_certificate
+from tests.harness.process.wallclock import COMPILER, WallClocks
 from tests.harness.proxy.tcp_server import connect, exchange
 from tests.harness.traffic import Traffic
 from tests.harness.wait import wait_until
@@ -98,3 +104,42 @@ def test_a_users_token_expires_after_the_next_was_issued(tmp_path, api_key):
             expires_at = time.time() + 9
             traffic.until(lambda: time.time() > expires_at, "the first token to expire")
         assert write_with(tokens[0]).status_code == 401
+
+
+@pytest.mark.skipif(not COMPILER, reason="no C compiler")
+def test_an_access_token_expires_after_the_next_was_added(tmp_path):
+    clocks = WallClocks(tmp_path)
+    expires = (datetime.now(UTC) + timedelta(days=3)).date().isoformat()
+    tokens = [access.token("first", "admin", expires=expires), access.token("next", "admin")]
+    with AgentProcess({**access.STATE, "access": {"tokens": tokens}}, wrapper=clocks.wrapper("agent")) as agent:
+
+        def statuses(secret):
+            return {access.send(agent, secret, line)[0] for line in ("GET /status", "GET /v1/kv?prefix=a")}
+
+        def read(number):
+            assert statuses("next") == {200}
+
+        wait_until(lambda: statuses("first") == {200}, "the first token to work")
+        with Traffic(read) as traffic:
+            clocks.jump("agent", 4 * 86_400)
+            traffic.until(lambda: statuses("first") == {401}, "the first token to expire")
+
+
+def test_the_certificate_for_external_metrics_expires(tmp_path):
+    served = host_certificate.write(tmp_path, "first", lifetime_s=30)
+    renewed = host_certificate.write(tmp_path, "second")
+    first = Path(served.certificate).read_bytes()
+    trust = ssl.create_default_context(cafile=served.certificate)
+    trust.load_verify_locations(renewed.certificate)
+    with CoordinatorProcess({"scaling": {"external_metrics": {"listen": "127.0.0.1:0", "tls": served._asdict()}}}) as coordinator:
+        address = wait_until(lambda: coordinator.event("scaling_served"), "the listener")["address"]
+
+        def discover(number):
+            httpx.get(
+                f"https://{address}/apis/external.metrics.k8s.io/v1beta1", verify=trust, timeout=60, trust_env=False
+            ).raise_for_status()
+
+        with Traffic(discover, pause_s=0.2) as traffic:
+            Path(renewed.key).replace(served.key)
+            Path(renewed.certificate).replace(served.certificate)
+            traffic.until(lambda: has_expired(first), "the first certificate to expire")

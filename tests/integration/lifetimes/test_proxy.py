@@ -4,6 +4,8 @@ import ngh2
 import pytest
 
 from tests.harness.agent import AgentProcess
+from tests.harness.net.gateways import Gateways, echo, ping
+from tests.harness.process.short_timers import WRAPPER, expiries
 from tests.harness.proxy.http2 import Peer
 from tests.harness.proxy.upstream import Upstream, response
 from tests.harness.traffic import Traffic
@@ -29,3 +31,18 @@ def test_idle_connections_and_the_sizing_window_expire():
             with Traffic(fetch) as traffic:
                 assert idle.expect(ngh2.GoAwayReceived).error_code == 0
                 traffic.until(lambda: "Lower the memory request" in str(agent.get("/insights")["advice"]), "the sizing advice")
+
+
+def test_links_between_gateways_expire():
+    with Gateways() as gateways, gateways.start(wrapper=WRAPPER).connect("direct") as held:
+        for link in gateways.links.values():
+            link.latency_s = 0.02
+
+        def connect(number):
+            data = b"%d," % number * 10_000
+            with gateways.connect("direct") as fresh:
+                assert echo(fresh, data) == data
+
+        with Traffic(connect, lambda number: ping(held)) as traffic:
+            target = expiries(gateways.eu, "link") + 20
+            traffic.until(lambda: expiries(gateways.eu, "link") > target, "renewed links")

@@ -1,22 +1,24 @@
 """The long timers of links, stores and chats expire under traffic. Requests use plain HTTP, because an SDK would retry a failure."""
 
 import sqlite3
-from contextlib import closing
+from contextlib import closing, nullcontext
 from functools import partial
 
 import httpx
 import pytest
 
 from agent.documents.storage.sqlite import FILE_NAME
-from pilotfish import Sidecar
+from pilotfish import Sidecar, Update
 from tests.harness.access import STATE
 from tests.harness.agent import AgentProcess
 from tests.harness.completions import ScriptedModel
 from tests.harness.documents.cells import Cells
 from tests.harness.documents.regions import DocumentRegions
+from tests.harness.postgres.server import PostgresServer
 from tests.harness.process.short_timers import WRAPPER, expiries
 from tests.harness.traffic import Traffic
 from tests.harness.wait import wait_until
+from tests.integration.documents.test_webhooks import receiving
 
 pytestmark = pytest.mark.slow
 LATENCY_S = 0.02
@@ -53,9 +55,15 @@ def renew_links(traffic, link):
     traffic.until(lambda: link.accepted >= target, "renewed links")
 
 
-def test_links_history_and_departed_replicas_expire(tmp_path, send):
+@pytest.mark.parametrize("engine", [nullcontext, PostgresServer], ids=["sqlite", "postgres"])
+def test_links_history_and_departed_replicas_expire(tmp_path, send, engine):
     documents = {"history": "3s", "retire_after": "15s"}
-    with ShortLivedRegions(tmp_path, "eu", "eu-client", "us", "us-2", documents=documents) as regions:
+    with (
+        engine() as server,
+        ShortLivedRegions(
+            tmp_path, "eu", "eu-client", "us", "us-2", postgres=server and {"eu": server.url()}, documents=documents
+        ) as regions,
+    ):
         eu, us = regions.agents["eu"], regions.agents["us"]
         steps = {user: partial(write_and_read, send, regions.api(name), user) for user, name in (("ann", "eu-client"), ("bob", "us"))}
 
@@ -63,6 +71,8 @@ def test_links_history_and_departed_replicas_expire(tmp_path, send):
             send(regions.api("eu-client"), "PUT", f"documents/typing/{number}", {}, ttl="1s", timeout="30s")
 
         def oldest_change():
+            if server:
+                return server.query("SELECT min(stored) FROM pilotfish_documents.partition_changes")[0]
             with closing(sqlite3.connect(tmp_path / "eu" / FILE_NAME, timeout=60)) as database:
                 return database.execute("SELECT min(stored) FROM partition_changes").fetchone()
 
@@ -76,6 +86,23 @@ def test_links_history_and_departed_replicas_expire(tmp_path, send):
         written = {f"{user}/{number}" for user, step in steps.items() for number in range(traffic.rounds[step])}
         for client in (regions.client("eu"), regions.client("us")):
             wait_until(lambda client=client: {note.id for note in client.documents.scan("notes")} == written, "every write")
+
+
+def test_a_webhooks_pause_and_an_absent_replicas_progress_expire(tmp_path, send):
+    with (
+        receiving() as receiver,
+        ShortLivedRegions(tmp_path, "eu", "eu-2", documents={"webhooks": {"app": receiver.settings}}) as regions,
+    ):
+        write = partial(write_and_read, send, regions.api("eu"), "ann")
+        with Traffic(write, pause_s=0.1) as traffic:
+            traffic.until(lambda: receiver.events, "a delivery")
+            renew_links(traffic, regions.links["eu"])  # meanwhile, the replicas exchange their progress
+            regions.agents["eu-2"].stop()
+            receiver.status_for = lambda data: 200 if receiver.refused else 410
+            traffic.until(lambda: receiver.refused, "the pause")
+            traffic.until(lambda: expiries(regions.agents["eu"], "webhook progress"), "the progress to be deleted")
+        for number in range(traffic.rounds[write]):
+            receiver.wait("document.changed", id=f"ann/{number}")
 
 
 def test_links_of_global_consensus_expire(tmp_path, send):
@@ -136,9 +163,12 @@ def test_indexes_context_limits_and_scene_pointers_expire(tmp_path, send):
         say("ann", "My sister is called Liv.")
         say("bob", "My brother is called Tor.")
         with Traffic(chat, recall, play) as traffic:
+            head = sidecar.documents.document("scene-events", min(found.id for found in sidecar.documents.scan("scene-events")))
+            head.update(Update().set("drafts.orphan", {"author": "ann", "data": "never committed"}))
             play(0, "idle")
             traffic.until(lambda: sidecar.kv.get("scenes/idle/state") is None, "the idle scene's pointer to expire")
             play(1, "idle")
+            traffic.until(lambda: "orphan" not in head.get().value.get("drafts", {}), "the orphaned draft to be deleted")
             refusals.clear()
             traffic.until(lambda: refusals, "the learned context limit to expire")
             traffic.until(lambda: expiries(agent, "search index") > 3 and expiries(agent, "garbage"), "memory to be freed")
