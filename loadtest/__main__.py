@@ -69,7 +69,6 @@ def parser() -> argparse.ArgumentParser:
     late.add_argument("--rounds", type=int, default=300, help="writes of each way (300)")
     late.add_argument("--ways", default="tracking,gossip,stream", help="which of these (all)")
     late.add_argument("--json", action="store_true", help="one JSON document")
-    late.add_argument("--modes", action="store_true", help="instead: what telling of changes costs Redis, by mode")
     late.set_defaults(run=_coherence)
     gone = commands.add_parser("failover", help="how long no replica of the coordinator leads after the one that did was killed or ended")
     gone.add_argument("--rounds", type=int, default=8, help="of each (8)")
@@ -92,10 +91,9 @@ def _stampede(options: argparse.Namespace) -> int:
 
 
 def _coherence(options: argparse.Namespace) -> int:
-    from loadtest.cache import tracking_modes
     from loadtest.objects import coherence
 
-    return tracking_modes.main() if options.modes else coherence.main(options.rounds, options.ways.split(","), options.json)
+    return coherence.main(options.rounds, options.ways.split(","), options.json)
 
 
 def _tier(options: argparse.Namespace) -> int:

@@ -5,7 +5,6 @@ from math import inf, log
 from pathlib import Path
 from statistics import fmean
 
-from loadtest.balancing import decision_time
 from loadtest.balancing.replay import replay
 from loadtest.balancing.simulation import simulate
 from loadtest.balancing.workload import FLEETS, HELD_OUT, TUNING, backends, percentile, read_trace, uniform
@@ -42,7 +41,7 @@ def compare(args: argparse.Namespace, fleet: str) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m loadtest.balancing", description=__doc__)
-    parser.add_argument("benchmark", choices=("replay", "simulate", "decision"))
+    parser.add_argument("benchmark", choices=("replay", "simulate"))
     parser.add_argument("--trace", type=Path, default=Path("../shared/data/azure-llm-conversations.csv.gz"))
     parser.add_argument("--fleets", nargs="+", choices=FLEETS, default=list(FLEETS))
     parser.add_argument(
@@ -55,9 +54,6 @@ def main() -> None:
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--tuning", action="store_true", help="use the earlier part of the trace; do so while changing the balancer")
     args = parser.parse_args()
-    if args.benchmark == "decision":
-        decision_time.main()
-        return
     try:
         for fleet in args.fleets:
             compare(args, fleet)

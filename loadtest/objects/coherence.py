@@ -1,8 +1,7 @@
 """Measures how long one agent serves a stale object after a write at another.
 
 It covers Redis tracking, gossip without Redis, and the cross-region stream. The reader polls on one connection, which keeps the value in
-its agent's memory. Lag runs from the write's acknowledgement to the last stale response. `--modes` instead compares the server cost of
-Redis's default and broadcast tracking.
+its agent's memory. Lag runs from the write's acknowledgement to the last stale response.
 """
 
 import http.client
