@@ -34,6 +34,7 @@ asyncio.run(main())
 @oldest_and_newest_release()
 def test_a_link_to_a_release_is_renewed(release, monkeypatch):
     monkeypatch.setattr(transport, "AGE_S", 0.1)
+    monkeypatch.setattr("agent.runtime.peers.link.HANDOVER_S", 0.1)
     host = loopback_address()
 
     async def work():

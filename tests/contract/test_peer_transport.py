@@ -320,7 +320,7 @@ def test_renewal_neither_loses_nor_reorders_frames(kind: str, tmp_path: Path, mo
 @pytest.mark.parametrize("recovers", [True, False])
 def test_renewal_waits_a_while_for_a_stalled_connection(recovers: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("agent.runtime.peers.transport.AGE_S", 0.05)
-    monkeypatch.setattr(links, "HANDOVER_S", 60 if recovers else 0.1)
+    monkeypatch.setattr(links, "HANDOVER_S", 60)
 
     async def work() -> None:
         a, b = await started("a", [KEY]), await started("b", [KEY])
@@ -329,18 +329,44 @@ def test_renewal_waits_a_while_for_a_stalled_connection(recovers: bool, monkeypa
         def stall_first(name: str) -> None:
             sockets.append(a.transport._outgoing[name]._transport)
             if len(sockets) == 1:
-                sockets[0].pause_reading()
-            else:
-                monkeypatch.setattr("agent.runtime.peers.transport.AGE_S", 3600)
+                a.transport._outgoing[name]._renewal_agreed.add_done_callback(stall)
 
-        payloads = [b"old", b"new"]
+        def stall(_: object) -> None:
+            monkeypatch.setattr("agent.runtime.peers.transport.AGE_S", 3600)
+            monkeypatch.setattr(links, "HANDOVER_S", 60 if recovers else 0.1)
+            sockets[0].pause_reading()
+            b.send("a", b"old")
+            b.transport.on_connected = lambda name: b.send(name, b"new")
+
         a.transport.on_connected = stall_first
-        b.transport.on_connected = lambda name: b.send(name, payloads.pop(0))
         a.want(b)
         if recovers:
             await until(lambda: len(sockets) == 2 and a.transport._outgoing["b"]._held, "a frame on the new connection")
             sockets[0].resume_reading()
         await until(lambda: b"new" in a.payloads(), "its delivery")
         assert a.payloads() == ([b"old", b"new"] if recovers else [b"new"])
+        assert a.unreachable == ([] if recovers else ["b"])
+
+    run(work)
+
+
+def test_renewal_does_not_overtake_a_delayed_connection(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("agent.runtime.peers.transport.AGE_S", 0.05)
+    monkeypatch.setattr(links, "HANDOVER_S", 60)
+
+    async def work() -> None:
+        a, b = await started("a", [KEY]), await started("b", [KEY])
+        b.transport.on_connected = lambda name: b.transport._incoming[name]._transport.pause_reading()
+        a.want(b)
+        await until(lambda: a.transport.connected("b") and a.transport._outgoing["b"]._has_announced, "the announcement")
+        a.send("b", b"old")
+        await until(lambda: a.transport.counters.frames_out and b.transport.connected("a"), "the frame to leave")
+        assert len(a.transport._links) == 1
+        b.transport.on_connected = lambda name: None
+        b.transport._incoming["a"]._transport.resume_reading()
+        await until(lambda: a.transport.counters.opened > 1, "the renewal")
+        a.send("b", b"new")
+        await until(lambda: b"new" in b.payloads(), "its delivery")
+        assert b.payloads() == [b"old", b"new"]
 
     run(work)

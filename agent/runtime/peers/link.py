@@ -2,11 +2,11 @@
 
 A renewal loses and reorders no frames. It uses markers, which are records without frames:
 
-1. The dialler sends a marker on the old connection to announce the renewal, and opens the new one.
+1. The dialler sends a marker on the old connection to announce the renewal. Once the peer has replied with one, it opens the new one.
 2. Once the new one is open, each side sends a marker as its last record on the old one.
 3. Each side holds back the new connection's records until it has read that last marker. It then closes the old connection.
 
-Versions before 0.6 ignore markers, and close the old connection at step 2.
+Versions before 0.6 ignore markers. The dialler then stops waiting for the reply, and both sides close the old connection at step 2.
 """
 
 import asyncio
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 HANDSHAKE_S: Final = 5.0
 HANDOVER_S: Final = 5.0
-"""How long a renewed connection may take to deliver its remaining frames."""
+"""How long a renewed connection may take to confirm the renewal, and then to deliver its remaining frames."""
 QUEUE_BYTES_MAX: Final = 16 * 1024 * 1024
 """Send queue limit for a peer that is not reading. On overflow the whole queue is dropped, because its frames are obsolete."""
 QUEUE_FRAMES_MAX: Final = 16_384
@@ -97,7 +97,8 @@ class Link(asyncio.Protocol):
         self.key = b""
         self._seal: Callable[[bytes], bytes] | None = None
         self._unseal: Callable[[bytes], bytes] | None = None
-        self._is_renewing = False
+        self._has_announced = False
+        self._renewal_agreed: asyncio.Future[None] = loop.create_future()
         self._has_read_all = False
         self._successor: Link | None = None
         self._held: list[bytes] | None = None
@@ -214,24 +215,33 @@ class Link(asyncio.Protocol):
 
     # -- renewal
 
-    def announce_renewal(self) -> None:
-        """Tell the peer that the next connection continues this one."""
-        if not self._is_renewing:
-            self._is_renewing = True
+    async def agree_on_renewal(self) -> None:
+        """Wait until the peer knows that the next connection continues this one. That one could otherwise overtake the news."""
+        self._announce_renewal()
+        await asyncio.wait((self._renewal_agreed, self.ended), timeout=HANDOVER_S, return_when=asyncio.FIRST_COMPLETED)
+
+    def _announce_renewal(self) -> None:
+        if not self._has_announced:
+            self._has_announced = True
             self._write_marker()
 
     def hand_over(self, successor: "Link") -> None:
-        """Give way to a newer connection. Without an announced renewal this one is probably dead, so nothing waits for it."""
-        if self._is_renewing:
+        """Give way to a newer connection. Without an agreed renewal this one is probably dead, so nothing waits for it."""
+        if self._has_announced:
             self._paused = False  # the queue must precede the last marker
             self.flush()
             self._write_marker()
-        if self._is_renewing and not self._has_read_all:
+        if self._renewal_agreed.done() and not self._has_read_all:
             self._successor = successor
             successor._held = []
-            self._timer = self._loop.call_later(HANDOVER_S, self.abort, "the renewal timed out")
+            self._timer = self._loop.call_later(HANDOVER_S, self._on_handover_timeout)
         else:
             self.close("replaced by another connection")
+
+    def _on_handover_timeout(self) -> None:
+        self.abort("the renewal timed out")
+        if not self._has_read_all:
+            self._owner.on_overflow(self)  # requests must not wait for the responses that are lost
 
     def _write_marker(self) -> None:
         if not self._transport.is_closing():
@@ -239,8 +249,9 @@ class Link(asyncio.Protocol):
             self._write(record(body if self._seal is None else self._seal(body)))
 
     def _on_marker(self) -> None:
-        if not self._is_renewing:
-            self._is_renewing = True
+        if not self._renewal_agreed.done():
+            self._renewal_agreed.set_result(None)
+            self._announce_renewal()
             return
         self._has_read_all = True
         if self._successor is not None:

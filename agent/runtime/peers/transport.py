@@ -294,7 +294,7 @@ class PeerTransport:
         if link.ended.done():
             return False
         if self.announces_renewals:
-            link.announce_renewal()
+            await link.agree_on_renewal()
         return True
 
     async def _try_dial(self, name: str, address: Place, tunnel: Place | None) -> Link | None:
