@@ -18,6 +18,7 @@ DURATIONS = {
     "agent.documents.changes.progress:FORGET_AFTER_S": 8.0,
     "agent.events.follower:LAPSED_S": 6.0,
     "agent.events.follower:RENEW_S": 2.0,
+    "agent.features.insights.advisor:EVIDENCE_TTL_S": 8.0,
     "agent.objects.purge_stamps:CLOCK_TTL_MS": 6000,
     "agent.proxy.remote_cache.hotlist:LASTS_S": 1.0,
     "agent.proxy.remote_cache.hotlist:WRITE_S": 2.0,

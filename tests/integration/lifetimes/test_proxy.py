@@ -6,6 +6,7 @@ import pytest
 from tests.harness.agent import AgentProcess
 from tests.harness.net.gateways import Gateways, echo, ping
 from tests.harness.process.short_timers import WRAPPER, expiries
+from tests.harness.proxy.client import RawClient
 from tests.harness.proxy.http2 import Peer
 from tests.harness.proxy.upstream import Upstream, response
 from tests.harness.traffic import Traffic
@@ -31,6 +32,24 @@ def test_idle_connections_and_the_sizing_window_expire():
             with Traffic(fetch) as traffic:
                 assert idle.expect(ngh2.GoAwayReceived).error_code == 0
                 traffic.until(lambda: "Lower the memory request" in str(agent.get("/insights")["advice"]), "the sizing advice")
+
+
+def test_the_evidence_for_caching_advice_expires():
+    with Upstream(response("ok")) as app:
+        config = {"services": {"app": {"hosts": ["app"], "endpoints": [app.address]}}, "insights": {"interval": "200ms"}}
+        with AgentProcess(config, wrapper=WRAPPER) as agent, RawClient(agent.egress) as client:
+            path = "/products/7"
+
+            def fetch(number):
+                assert client.get(path, "app", f"X-Shopper: {number}").body == b"ok"
+
+            def is_advised():
+                return "Cache /products" in str(agent.get("/insights")["advice"])
+
+            with Traffic(fetch) as traffic:
+                traffic.until(is_advised, "the advice")
+                path = "/stock"
+                traffic.until(lambda: not is_advised(), "the advice to lapse")
 
 
 def test_links_between_gateways_expire():
