@@ -47,11 +47,24 @@ AREAS = {
     ),
     "context": Area(
         ["chat/search/*.py"],
-        ["unit/test_relevance.py", "integration/search", "integration/documents/test_message_index.py", "integration/completions"],
+        [
+            "unit/test_relevance.py",
+            "unit/chat",
+            "integration/search",
+            "integration/documents/test_message_index.py",
+            "integration/completions",
+        ],
     ),
     "watches": Area(
         ["documents/api/watches.py", "documents/changes/streams.py", "documents/changes/subscriptions.py", "chat/watchers.py"],
-        ["unit/chat/test_watchers.py", "integration/documents/test_change_streams.py", "integration/documents/test_pushed_watches.py"],
+        [
+            "unit/chat/test_watchers.py",
+            "unit/documents/test_watches.py",
+            "unit/documents/test_change_stream.py",
+            "integration/documents/test_change_streams.py",
+            "integration/documents/test_pushed_watches.py",
+            "integration/documents/test_live.py",
+        ],
     ),
     "rooms": Area(
         ["rooms/*.py"],
@@ -59,11 +72,11 @@ AREAS = {
     ),
     "access": Area(
         ["core/access.py", "features/access/*_guard.py", "features/access/*_rules.py", "features/access/policy.py"],
-        ["integration/access"],
+        ["unit/access", "integration/access"],
     ),
     "cells": Area(
         ["cells/directory/*.py", "cells/moves/*.py", "cells/routing/*.py"],
-        ["integration/cells"],
+        ["unit/cells", "integration/cells"],
     ),
     "admission": Area(
         [f"core/routing/{name}.py" for name in ("admission", "concurrency", "gradient", "overload", "stall", "stuck")],
@@ -71,6 +84,12 @@ AREAS = {
     ),
     "planner": Area(
         [f"core/sql/{name}.py" for name in ("analysis", "gather", "planner", "scatter")],
-        ["unit/database/test_sql_routing.py", "integration/database/test_database_differential.py"],
+        [
+            "unit/database/test_sql_plans.py",
+            "unit/database/test_sql_routing.py",
+            "integration/database/test_database_differential.py",
+            "integration/database/test_database_like_postgresql.py",
+            "integration/database/test_database_router.py",
+        ],
     ),
 }

@@ -1,11 +1,13 @@
 """The evidence on which the default concurrency limit refuses calls. `tests/sim/routing` shows the effect on applications."""
 
+from itertools import product
+
 import pytest
 
-from agent.core.routing.admission import ADMITTED, APPLICATION_STALLED, QUEUE_TOO_LONG
+from agent.core.routing.admission import ADMITTED, APPLICATION_STALLED, QUEUE_TOO_LONG, VERDICTS, refusal_of
 from agent.core.routing.concurrency import ConcurrencyLimit
 from agent.core.routing.config import Concurrency
-from agent.core.routing.stall import SLOW_RESULTS_MIN, StallDetector, operation_of
+from agent.core.routing.stall import SLOW_RESULTS_MIN, Baseline, StallDetector, operation_of
 from agent.core.routing.stuck import EVIDENCE, HARMLESS_ROUNDS
 
 ORDER = b"/orders/4711?fields=b"
@@ -229,3 +231,102 @@ def test_a_disabled_limit_ignores_all_evidence():
     limit = after_healthy_traffic(config=config)
     time_out(limit)
     assert (limit.enforced, after_collapse(config=config).enforced) == (False, False)
+
+
+# -- thresholds
+
+
+@pytest.mark.parametrize(("priority", "slots"), [(0, 205), (5, 205), (6, 185), (9, 123)])
+def test_a_long_queue_sheds_low_priorities_first(priority, slots):
+    limit = ConcurrencyLimit(Concurrency())
+    for number in range(64):
+        limit.answered(number / 128, 3.0, 1000, ORDER)
+    for number in range(20):
+        limit.lost(1 + number / 8, 4.0, 1000, ORDER)
+    assert [limit.verdict(waiting, priority, ORDER) for waiting in (slots - 1, slots)] == [ADMITTED, QUEUE_TOO_LONG]
+    assert [limit.has_slot(waiting) for waiting in (204, 205)] == [True, False]
+
+
+@pytest.mark.parametrize(
+    ("settings", "is_configured", "is_enforced"),
+    [
+        ({}, False, False),
+        ({"enforce": "always"}, True, True),
+        ({"limit_max": 200}, True, True),
+        ({"enforce": "overload", "limit_max": 200}, True, False),
+        ({"tolerance": 3.0}, True, False),
+        ({"enforce": "always", "enabled": False}, False, False),
+    ],
+)
+def test_only_settings_impose_a_limit_without_evidence(settings, is_configured, is_enforced):
+    limit = ConcurrencyLimit(Concurrency(**settings))
+    assert (limit.gradient is not None, limit.enforced) == (is_configured, is_enforced)
+
+
+@pytest.mark.parametrize(("settings", "kept"), [({}, 4), ({"window": 1.0}, 4096), ({"limit_max": 300}, 300)])
+def test_a_reload_keeps_the_evidence_only_with_the_same_settings(settings, kept):
+    old = after_healthy_traffic()
+    time_out(old)
+    new = ConcurrencyLimit(Concurrency(**settings))
+    new.inherit(old)
+    assert new.limit == kept
+
+
+@pytest.mark.parametrize(
+    ("settings", "kept"), [({"limit_max": 900}, 200), ({"limit_max": 150}, 150), ({"limit_min": 300}, 300), ({}, 4096)]
+)
+def test_a_reload_keeps_a_configured_limit_within_its_new_bounds(settings, kept):
+    new = ConcurrencyLimit(Concurrency(**settings))
+    new.inherit(ConcurrencyLimit(Concurrency(limit_max=200)))
+    assert new.limit == kept
+
+
+def test_each_refusal_has_its_own_reason():
+    refusals = [refusal_of(verdict) for verdict in range(ADMITTED + 1, VERDICTS)]
+    assert [refusal.flag for refusal in refusals] == ["UO", "CB", "LS", "LS", "LS"]
+    assert len({refusal.evidence for refusal in refusals}) == len(refusals)
+
+
+@pytest.mark.parametrize(("usual", "waiting", "expected"), [(0, 2, 1), (1, 9, 4), (3, 8, 6), (4, 8, 4096), (5, 8, 4096)])
+def test_a_stuck_operation_keeps_twice_its_usual_concurrency(usual, waiting, expected):
+    limit = after_healthy_traffic(waiting=usual)
+    time_out(limit, waiting=waiting)
+    assert limit.limit == expected
+
+
+def test_a_second_operation_is_stuck_after_three_failures_and_keeps_the_limit():
+    limit = after_healthy_traffic()
+    time_out(limit)
+    time_out(limit, 2, target=b"/prices")
+    assert verdict(limit, 9, b"/prices") == ADMITTED
+    time_out(limit, 1, target=b"/prices")
+    limit.answered(1.0, 0.01, 1, ORDER)
+    assert (verdict(limit, 9, b"/prices"), verdict(limit, 9)) == (APPLICATION_STALLED, ADMITTED)
+
+
+def test_a_stall_needs_ten_slow_results_and_a_longer_queue_and_lasts_a_minute():
+    application = healthy_application()
+    for target in 5 * (b"/checkout", b"/menu"):
+        assert not application.is_stalled(1000.0, 8)
+        application.lost(1000.0, 2.0, 100, target)
+    assert [application.is_stalled(1000.0, waiting) for waiting in (79, 80, 81)] == [True, False, False]
+    assert [application.is_stalled(now, 8) for now in (1059.0, 1060.0, 1061.0)] == [True, False, False]
+
+
+def test_the_usual_latency_is_a_mean_that_later_moves_slowly():
+    baseline = Baseline(Concurrency(slack=0.25))
+    assert not baseline.is_slow(100.0)
+    for latency_s in (1.0, 5.0):
+        baseline.record_prompt(latency_s, ORDER)
+    assert [baseline.is_slow(latency_s) for latency_s in (6.0, 6.25, 6.3)] == [False, False, True]
+    for latency_s in [3.0] * 100 + [4.0]:
+        baseline.record_prompt(latency_s, ORDER)
+    assert baseline.usual_s == pytest.approx(3.02)
+
+
+def test_the_baseline_samples_a_bounded_number_of_operations():
+    baseline = Baseline(Concurrency())
+    targets = [b"/" + bytes(letters) for letters in product(b"abcd", repeat=5)]
+    for target in targets:
+        baseline.record_prompt(0.01, target)
+    assert baseline.operations == [operation_of(target) for target in targets[15::16]]

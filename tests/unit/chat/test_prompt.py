@@ -1,0 +1,113 @@
+"""What a prompt may quote, how much of it, and what makes room for it."""
+
+import json
+from unittest.mock import Mock
+
+import pytest
+
+from agent.chat.completions import context_limits, prompt
+from agent.chat.conversations.conversation_model import MESSAGES
+from agent.chat.search import later_mentions
+from agent.chat.search.context_model import Passage
+from agent.chat.search.speech import passage_of
+from agent.chat.transcripts.prompts import storable_payload
+from agent.core.crdt.entries import Entry, Kind
+from agent.core.words import plain_words
+
+ROLES = {"s": "system", "u": "user", "a": "assistant", "t": "tool"}
+
+
+def said(text):
+    return Passage("ann/inn", "1", "ann", text, 1.0, 1, "", False, False)
+
+
+def quoted(author, content, role="user"):
+    value = json.dumps({"id": "1", "author": author, "content": content, "time": 1.0, "payload": {"role": role}}).encode()
+    return passage_of("ann/inn", [Entry(("origin", 1, 0), Kind.LOG, MESSAGES, "1", value, 1, 1)])
+
+
+@pytest.mark.parametrize(
+    ("roles", "wanted_bytes", "shown"),
+    [
+        ("suauauauau", 0, "suauauauau"),
+        ("suauauauau", 1, "suauauau"),
+        ("suauauauau", 20, "suauauau"),
+        ("suauauauau", 21, "suauau"),
+        ("susauaua", 1000, "ssuaua"),
+        ("uauau", 1000, "uauau"),
+        ("uuuuuu", 1000, "uuuu"),
+        ("uatauauau", 1, "uauau"),
+        ("tatauau", 1000, "tatauau"),
+        ("uu", 1000, "uu"),
+        ("s", 1000, "s"),
+    ],
+)
+def test_making_room_keeps_instructions_the_first_role_and_the_last_four_messages(roles, wanted_bytes, shown):
+    request = Mock(messages=[{"role": ROLES[letter], "content": "ééééé"} for letter in roles])
+    places = prompt.shown_places(request, prompt.droppable(request, wanted_bytes))
+    assert "".join(roles[place] for place in places) == shown
+
+
+def test_sources_share_the_budget_and_fill_it_to_the_byte():
+    lore = [prompt.quote_lore("", letter * 100) for letter in "abcd"]
+    memories = [prompt.quote_memory("", letter * 100) for letter in "aefg"]
+    expected = [*lore[:2], *memories[1:3]]
+    size = len(prompt.render(expected).encode())
+    assert prompt.select([lore, memories], size) == expected
+    assert prompt.select([lore, memories], size - 1) == expected[:3]
+    assert prompt.select([[], lore], size) == lore
+
+
+def test_lore_comes_before_memories_and_those_before_chats():
+    quotes = [prompt.quote_passage(said("a"), "ann", "mira"), prompt.quote_memory("", "b"), prompt.quote_lore("", "c")]
+    assert prompt.select([quotes], 1000) == quotes[::-1]
+
+
+@pytest.mark.parametrize("role", ["tool", "function", "system", "developer"])
+def test_what_neither_side_has_said_is_never_quoted(role):
+    assert quoted("ann", "Hello", role) is None
+
+
+def test_only_a_models_text_loses_its_reasoning():
+    text = "<think>Hm.</think>Hello"
+    assert [quoted(author, text).content for author in ("ann", "mira")] == [text, "Hello"]
+    assert quoted("mira", "<think>Hm.") is None
+
+
+@pytest.mark.parametrize(
+    ("before", "breaks", "after", "has_document"),
+    [(100, 3, 9, True), (99, 3, 9, False), (200, 3, 198, True), (200, 3, 199, False), (4001, 2, 9, True), (4000, 2, 9, False)],
+)
+def test_a_long_start_before_a_gap_may_be_the_users_file(before, breaks, after, has_document):
+    text = "a" * before + "\n" * breaks + "b" * after
+    assert [quoted(author, text).has_document for author in ("ann", "mira")] == [has_document, False]
+
+
+def test_a_message_with_a_large_photo_keeps_only_its_role_and_name():
+    small = {"role": "user", "name": "Ann", "content": [{"type": "image_url", "image_url": "x"}]}
+    large = {**small, "content": [{"type": "image_url", "image_url": "x" * 2**20}]}
+    assert storable_payload(small, "") == small
+    assert storable_payload(large, "") == {"role": "user", "name": "Ann", "truncated": True}
+
+
+@pytest.mark.parametrize(("questions", "found"), [(0, 4), (7, 1), (8, 0)])
+def test_only_the_best_passages_are_searched_for_statements(questions, found):
+    passages = [said("Is your rabbit called Pim?")] * questions + [said("My rabbit is called Pim.")] * 9
+    assert len(later_mentions.statements(passages, plain_words("rabbit"))) == found
+
+
+@pytest.mark.parametrize(("budget", "order"), [(1, "abcdxe"), (100, "abcdxe"), (101, "abcdxye"), (1000, "abcdxyze")])
+def test_mentions_follow_the_best_passages_and_the_first_always_counts(budget, order):
+    best = [said(letter * 15) for letter in "abcde"]
+    mentions = [said(letter * 15) for letter in "xyaz"]
+    assert "".join(passage.content[0] for passage in later_mentions.merged(best, mentions, budget)) == order
+
+
+def test_a_context_limit_belongs_to_one_user_and_model_for_an_hour(monkeypatch):
+    monkeypatch.setattr(context_limits, "USERS_MAX", 2)
+    limits = context_limits.ContextLimits()
+    for size, user in enumerate(["ann", "bob", "ann", "cid"]):
+        limits.set(user, "small", size, 1000.0)
+    assert [limits.get(user, "small", 4599.0) for user in ("ann", "bob", "cid")] == [2, None, 3]
+    assert limits.get("ann", "large", 1000.0) is None
+    assert limits.get("ann", "small", 4600.0) is None

@@ -1,0 +1,168 @@
+"""An agent's end of a change stream, against a scripted owner on simulated time."""
+
+import asyncio
+from unittest.mock import Mock
+
+import pytest
+
+from agent.documents.changes.streams import ChangeStream, OwnerTooOldError
+from agent.documents.changes.subscriptions import HOLD_S, News, Notice, Topic
+from agent.runtime.api.errors import NO, ApiError
+from tests.sim.loop import SimulatedLoop
+
+ANN, BOB, CID = (Topic("notes", name, is_prefix=False) for name in ("ann", "bob", "cid"))
+
+
+def seen(number):
+    return {"notes": {"origin": number}}
+
+
+class Rig:
+    """Stands in for the forwarder."""
+
+    def __init__(self, runner):
+        self.run = runner.run
+        self.queries = []
+        self.noticed = []
+        self.forbidden = set()
+        self.error = None
+        self.delay_s = 0.01
+        self._pushes = 0
+        self.run(self._start())
+
+    async def _start(self):
+        await asyncio.sleep(1000)
+        self.stream = ChangeStream(0, self, Mock())
+
+    async def call_anew(self, partition, operation, next_query, deadline):
+        query = next_query()
+        self.queries.append(query)
+        if query.resume_at is not None:
+            self._pushes = 0
+        await asyncio.sleep(self.delay_s if query.added else HOLD_S)
+        if self.error is not None:
+            raise self.error
+        if self.forbidden.intersection(query.added):
+            raise ApiError(403, "forbidden", "", NO)
+        return News(query.subscriber, 0, self._pushes, [], seen(self._pushes))
+
+    def listener(self, partition, notice):
+        self.noticed.append(notice.topic)
+
+    def watch(self, *topics):
+        """For each topic: None, the status of its refusal, or another error."""
+
+        async def confirm():
+            for topic in topics:
+                self.stream.add(topic, self.listener)
+            return await asyncio.gather(*map(self.stream.confirm, topics), return_exceptions=True)
+
+        return [getattr(outcome, "status", outcome) for outcome in self.run(confirm())]
+
+    def push(self, topic, is_lost=False):
+        async def deliver():
+            self.stream.on_news(News(self.queries[-1].subscriber, 0, self._pushes, [Notice(topic, {})], seen(self._pushes)))
+
+        self._pushes += 1
+        if not is_lost:
+            self.run(deliver())
+
+    def wait(self, seconds):
+        self.run(asyncio.sleep(seconds))
+
+    def subscriptions(self):
+        return [(query.added, query.resume_at) for query in self.queries if query.resume_at is not None]
+
+
+@pytest.fixture
+def rig():
+    """It watches `ANN`."""
+    with asyncio.Runner(loop_factory=SimulatedLoop) as runner:
+        rig = Rig(runner)
+        assert rig.watch(ANN) == [None]
+        yield rig
+
+
+def test_one_subscription_serves_all_topics_and_idles_cheaply(rig):
+    assert rig.watch(BOB, CID) == [None, None]
+    for topic in (ANN, CID, ANN):
+        rig.push(topic)
+    rig.wait(HOLD_S + 1)
+    assert rig.noticed == [ANN, CID, ANN]
+    assert [query.added for query in rig.queries] == [[ANN], [], [BOB, CID], [], []]
+    assert len(rig.subscriptions()) == 1
+
+
+@pytest.mark.parametrize(("is_followed", "seconds"), [(True, 1), (False, HOLD_S + 1)])
+def test_after_lost_news_it_subscribes_again_from_what_it_has_seen(rig, is_followed, seconds):
+    rig.push(ANN)
+    rig.push(ANN, is_lost=True)
+    if is_followed:
+        rig.push(ANN)
+    rig.wait(seconds)
+    assert rig.noticed == [ANN]
+    assert rig.subscriptions() == [([ANN], {}), ([ANN], seen(1))]
+
+
+@pytest.mark.parametrize("offset", [-1, 1])
+def test_another_subscribers_news_is_ignored(rig, offset):
+    rig.stream.on_news(News(rig.queries[0].subscriber + offset, 0, 1, [Notice(ANN, {})], {}))
+    assert rig.noticed == []
+
+
+@pytest.mark.parametrize(("unused_s", "removed"), [(9.5, []), (10.5, [ANN])])
+def test_an_unused_topic_lingers_for_ten_seconds(rig, unused_s, removed):
+    rig.stream.remove(ANN, rig.listener)
+    rig.wait(unused_s)
+    rig.watch(BOB)
+    assert [topic for query in rig.queries for topic in query.removed] == removed
+
+
+def test_the_stream_runs_only_while_it_has_topics(rig):
+    rig.stream.remove(ANN, rig.listener)
+    rig.wait(10 * HOLD_S)
+    assert len(rig.queries) == 2
+    assert rig.watch(BOB) == [None]
+    assert rig.subscriptions() == [([ANN], {}), ([BOB], {})]
+
+
+def test_a_forbidden_topic_fails_alone_and_can_be_granted_later(rig):
+    rig.forbidden = {BOB}
+    assert rig.watch(BOB, CID) == [403, None]
+    assert list(map(rig.stream.is_confirmed, (ANN, BOB, CID))) == [True, False, True]
+    rig.forbidden = set()
+    assert rig.watch(BOB) == [None]
+    assert rig.noticed == []
+
+
+def test_a_withdrawn_grant_makes_the_watchers_read_again(rig):
+    rig.watch(BOB)
+    rig.forbidden = {ANN}
+    rig.push(ANN, is_lost=True)
+    rig.wait(HOLD_S + 1)
+    assert rig.noticed == [ANN, BOB]
+    assert rig.subscriptions()[-1] == ([BOB], {})
+
+
+@pytest.mark.parametrize(
+    ("error", "delay_s", "status"), [(ApiError(504, "timeout", "", NO), 1, 504), (ValueError(), 1, 500), (None, 1000, 503)]
+)
+def test_a_failure_reaches_only_new_watchers(rig, error, delay_s, status):
+    rig.error = error
+    rig.delay_s = delay_s
+    assert rig.watch(BOB) == [status]
+    assert rig.stream.is_confirmed(ANN) and rig.noticed == []
+    rig.error = None
+    rig.delay_s = 1
+    assert rig.watch(BOB) == [None]
+
+
+def test_an_owner_without_change_streams_wakes_every_watcher_once(rig):
+    rig.error = ApiError(501, "not_implemented", "", NO)
+    (outcome,) = rig.watch(BOB)
+    rig.wait(5)
+    assert isinstance(outcome, OwnerTooOldError)
+    assert rig.noticed == [ANN]
+    rig.error = None
+    rig.wait(5)
+    assert rig.watch(ANN, BOB) == [None, None]

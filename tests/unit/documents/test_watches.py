@@ -1,0 +1,164 @@
+"""When a watch reads from the owner, on simulated time."""
+
+import asyncio
+import json
+from typing import NamedTuple
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from agent.core.replication.partitions import PARTITIONS, partition_of
+from agent.documents.api import watches
+from agent.documents.api.requests import sender_of
+from agent.documents.api.watches import Watcher, Watches
+from agent.documents.changes.streams import OwnerTooOldError
+from agent.documents.changes.subscriptions import Notice
+from agent.documents.residency import HELD_WATCH
+from agent.runtime.api.errors import NO, ApiError
+from agent.runtime.api.plan import CallPlan, Route
+from tests.sim.loop import SimulatedLoop
+
+HANDLER = "documents.get"
+
+
+class Reply(NamedTuple):
+    body: bytes
+
+
+def request(collection=b"notes", **parameters):
+    return Mock(plan=CallPlan(sender_of(""), "GET", Route("watch", None), collection, parameters, 10.0))
+
+
+def listing(*names):
+    return [{"id": name} for name in names]
+
+
+class Owner:
+    """Each read takes a second, and returns or raises the next of the responses. Then the pages are empty."""
+
+    def __init__(self, *responses):
+        self.responses = list(responses)
+        self.reads = []
+        self.stream = Mock(confirm=AsyncMock())
+
+    async def read(self, call):
+        self.reads.append(call.plan.parameters)
+        await asyncio.sleep(1)
+        response = self.responses.pop(0) if self.responses else {}
+        if isinstance(response, Exception):
+            raise response
+        return Reply(json.dumps({"cursor": str(len(self.reads)), "documents": [], **response}).encode())
+
+    def notify(self):
+        topic, listener = self.stream.add.call_args.args
+        listener(0, Notice(topic, {}))
+
+    def watch(self, notices_at=(), prefix=b"ann/", after=b"0"):
+        """Returns the page, if any, and the seconds that it took."""
+
+        async def serve():
+            await asyncio.sleep(1000)
+            loop = asyncio.get_running_loop()
+            for seconds in notices_at:
+                loop.call_later(seconds, self.notify)
+            call = request(prefix=prefix, after=after, wait=b"30s")
+            server = Watches([self.stream] * PARTITIONS, {})
+            reply = None if server.serve_from_memory(HANDLER, call) else await server.serve(HANDLER, call, self.read)
+            return reply and json.loads(reply.body), round(loop.time() - 1000)
+
+        with asyncio.Runner(loop_factory=SimulatedLoop) as runner:
+            return runner.run(serve())
+
+
+@pytest.fixture
+def live(monkeypatch):
+    """Makes the requests those of a live connection."""
+    watch = Mock(subscription=None)
+    monkeypatch.setattr(watches, "watch_of", lambda call: watch)
+    return watch
+
+
+@pytest.mark.parametrize(
+    ("parameters", "partitions"),
+    [
+        ({"id": b"ann"}, [partition_of("ann")]),
+        ({"prefix": b"ann/"}, [partition_of("ann")]),
+        ({"prefix": b"ann"}, range(PARTITIONS)),
+        ({"prefix": b"a" * 10_000}, []),
+        ({"collection": b"notes/ann"}, []),
+    ],
+)
+def test_a_watch_follows_only_the_partitions_that_can_match(parameters, partitions):
+    assert [interest.partition for interest in Watcher.interests_of(request(**parameters))] == list(partitions)
+
+
+@pytest.mark.parametrize(("notices_at", "cursors"), [([], [b"0"]), ([0.5], [b"0", b"1"]), ([5, 9], [b"0", b"1", b"2"])])
+def test_a_long_poll_reads_again_only_after_a_notice(notices_at, cursors):
+    owner = Owner()
+    page, seconds = owner.watch(notices_at)
+    assert (page["documents"], seconds) == ([], 30)
+    assert [read["after"] for read in owner.reads] == cursors
+    assert not any("wait" in read for read in owner.reads)
+    assert owner.stream.remove.call_args == owner.stream.add.call_args
+
+
+def test_constant_notices_do_not_prolong_a_long_poll():
+    _, seconds = Owner().watch([number + 0.5 for number in range(60)])
+    assert seconds == 30
+
+
+@pytest.mark.parametrize(
+    "news",
+    [
+        {"more": True},
+        {"documents": listing("a")},
+        {"restarted": True},
+        {"reset": True},
+        {"messages": [1]},
+        {"deleted": [1]},
+        {"metadata": {}},
+    ],
+)
+def test_any_news_ends_a_long_poll(news):
+    page, seconds = Owner({}, news).watch([5])
+    assert (page["cursor"], seconds) == ("2", 6)
+
+
+@pytest.mark.parametrize(("error", "wait"), [(OwnerTooOldError(), b"30s"), (ApiError(409, HELD_WATCH, "", NO), b"29.000s")])
+def test_an_owner_without_a_change_stream_does_the_waiting(error, wait):
+    owner = Owner(error)
+    owner.watch()
+    assert owner.reads[1]["wait"] == wait
+
+
+@pytest.mark.parametrize("code", ["forbidden", "timeout"])
+def test_other_errors_reach_the_client(code):
+    with pytest.raises(ApiError):
+        Owner(ApiError(503, code, "", NO)).watch()
+
+
+def test_a_live_watch_is_parked_without_a_read_until_a_notice(live):
+    owner = Owner({"documents": listing("ann/1")})
+    page, _ = owner.watch()
+    assert owner.watch(after=page["cursor"].encode()) == (None, 0)
+    live.park.assert_called_once()
+    owner.notify()
+    live.wake.assert_called_once()
+
+
+@pytest.mark.parametrize("prefix", [b"ann/a", b"ann/z"])
+def test_a_live_watch_that_changes_its_topic_subscribes_anew(live, prefix):
+    owner = Owner()
+    owner.watch(prefix=b"ann/m")
+    assert owner.watch(prefix=prefix) == (None, 1)
+    assert owner.stream.remove.call_args_list == owner.stream.add.call_args_list[:1]
+
+
+def test_a_delivered_document_that_a_failover_lost_is_reported_as_deleted(live):
+    delivered = {"documents": listing("ann/later", "ann/listed", "ann/lost")}
+    restarted = {"documents": listing("ann/listed"), "restarted": True}
+    owner = Owner(delivered, restarted, {"documents": listing("ann/later")})
+    owner.watch()
+    owner.notify()
+    page, _ = owner.watch(after=b"1")
+    assert page["documents"] == [{"id": "ann/listed"}, {"collection": "notes", "id": "ann/lost", "value": None, "conflicts": []}]
