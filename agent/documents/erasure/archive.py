@@ -12,6 +12,7 @@ from typing import Final
 
 from msgspec import Raw, Struct
 from msgspec.msgpack import Decoder, encode
+from msgspec.structs import replace
 
 from agent.core.clocks.vector import Vector, descends
 from agent.core.stored_names import IndexName
@@ -121,5 +122,6 @@ def _current_copies(query: Query, partition: int, subjects: list[str]) -> dict[s
     for subject, group in groupby(sorted(rows), lambda row: row[0]):
         copy = _newest((data for _, data in group), partition)
         if copy is not None and (subject,) not in documents:
-            current[subject] = copy
+            own_entries = [entry.copy() for entry in copy.entries]  # a view would keep all partitions' copies in memory
+            current[subject] = replace(copy, entries=own_entries)
     return current
