@@ -105,8 +105,9 @@ class Exporter:
         self, partitions: list[int], subject: str, cursor: str = "", *, user_only: bool = False
     ) -> AsyncGenerator[Rendered, None]:
         """Those whose public keys follow the cursor, in their order."""
-        keys = iter(await self._keys(partitions, subject, cursor, user_only=user_only))
-        while queue := deque(DocumentExport(key, subject, user_only=user_only) for key in islice(keys, STEP_DOCUMENTS)):
+        keys = await self._keys(partitions, subject, cursor, user_only=user_only)
+        exports = (DocumentExport(key, subject, user_only=user_only) for key in keys)
+        while queue := deque(islice(exports, STEP_DOCUMENTS)):
             needs = [Need(export.key, Selection()) for export in queue]
             while queue:
                 for export in await self._service.worker.submit(partial(self._step, queue), need=needs):

@@ -182,7 +182,11 @@ class SubjectApi:
         self, call: Call, operation: Operation[SubjectQuery, T], subject: str, argument: str = "", *, user_only: bool = False
     ) -> list[T]:
         deadline = self._requests.loop.time() + call.plan.timeout_s
-        return await self._requests.scatter(operation, lambda share: SubjectQuery(share, subject, argument, user_only=user_only), deadline)
+
+        def query_for(share: list[int]) -> SubjectQuery:
+            return SubjectQuery(share, subject, argument, user_only=user_only)
+
+        return await self._requests.scatter(operation, query_for, deadline)
 
     async def _export_part(self, query: SubjectQuery, peer: str) -> queries.ExportPart:
         documents: list[queries.Rendered] = []

@@ -218,7 +218,11 @@ class Consistency:
 
     async def _wait_merged(self, collection: str, deadline: float) -> None:
         service = self._service
-        if not await service.wait_for(lambda: collection not in service.state.merging or service.database.is_full, deadline):
+
+        def has_stopped_merging() -> bool:
+            return collection not in service.state.merging or service.database.is_full
+
+        if not await service.wait_for(has_stopped_merging, deadline):
             raise LevelUnavailable("this replica is merging what it has missed")
 
     async def _sync(self, collection: str, since: float, required: Requirement) -> None:

@@ -535,7 +535,8 @@ class Partition(Replica):
         self.begin()
         staged = self.snapshots.pop(0)
         began_at = staged.began_at if staged.is_installing else self.revision
-        remaining = install(self, staged.end, staged.chunks, limit=rows_max, began_at=began_at if staged.is_installing else None)
+        resumed_from = began_at if staged.is_installing else None
+        remaining = install(self, staged.end, staged.chunks, limit=rows_max, began_at=resumed_from)
         if remaining:
             self.snapshots.insert(0, replace(staged, chunks=remaining, is_installing=True, began_at=began_at))
         else:
