@@ -15,6 +15,7 @@ from agent.documents import damage
 from agent.documents.erasure import archive
 from agent.documents.replica import ERASURES, Replica
 from agent.documents.storage.database import Database
+from agent.runtime.garbage_collection import trim_heap
 
 RANGE_DOCUMENTS: Final = 256
 PAGE_ENTRIES: Final = 1024
@@ -64,6 +65,7 @@ class SnapshotReader:
                     yield from map(encode, self._chunks(reader, collection, names))
                 if collection == ERASURES:
                     yield from map(encode, self._archived_erasures(reader))
+        trim_heap()  # the chunks and the connection's cache leave holes, which no request would reuse on this thread
 
     def _archived_erasures(self, reader: Database) -> Iterator[list[RawDocumentState]]:
         """Records are small, so they travel whole. The peer ignores the entries that it has seen."""
