@@ -43,12 +43,20 @@ AREAS = {
     ),
     "completions": Area(
         ["chat/completions/*.py", "chat/transcripts/*.py", "chat/turns/*.py"],
-        ["unit/chat", "property/test_model_output.py", "property/test_transcripts.py", "integration/completions"],
+        [
+            "unit/transcripts",
+            "unit/completions",
+            "unit/chat",
+            "property/test_model_output.py",
+            "property/test_transcripts.py",
+            "integration/completions",
+        ],
     ),
     "context": Area(
         ["chat/search/*.py"],
         [
             "unit/test_relevance.py",
+            "unit/search",
             "unit/chat",
             "integration/search",
             "integration/documents/test_message_index.py",
