@@ -4,8 +4,9 @@ import asyncio
 from unittest.mock import Mock
 
 import pytest
+from msgspec.structs import replace
 
-from agent.documents.changes.streams import ChangeStream, OwnerTooOldError
+from agent.documents.changes.streams import ChangeStream, ChangeStreams, OwnerTooOldError
 from agent.documents.changes.subscriptions import HOLD_S, News, Notice, Topic
 from agent.runtime.api.errors import NO, ApiError
 from tests.sim.loop import SimulatedLoop
@@ -22,11 +23,15 @@ class Rig:
 
     def __init__(self, runner):
         self.run = runner.run
+        self.call_soon = runner.get_loop().call_soon
         self.queries = []
         self.noticed = []
         self.forbidden = set()
         self.error = None
         self.delay_s = 0.01
+        self.search_s = 0
+        """The time to find the owner, after an attempt at a former one."""
+        self.response_changes = {}
         self._pushes = 0
         self.run(self._start())
 
@@ -35,6 +40,11 @@ class Rig:
         self.stream = ChangeStream(0, self, Mock())
 
     async def call_anew(self, partition, operation, next_query, deadline):
+        if self.search_s:
+            next_query()
+            await asyncio.sleep(self.search_s)
+        if asyncio.get_running_loop().time() > deadline:
+            raise ApiError(504, "timeout", "", NO)
         query = next_query()
         self.queries.append(query)
         if query.resume_at is not None:
@@ -44,7 +54,8 @@ class Rig:
             raise self.error
         if self.forbidden.intersection(query.added):
             raise ApiError(403, "forbidden", "", NO)
-        return News(query.subscriber, 0, self._pushes, [], seen(self._pushes))
+        changes, self.response_changes = self.response_changes, {}
+        return replace(News(query.subscriber, 0, self._pushes, [], seen(self._pushes)), **changes)
 
     def listener(self, partition, notice):
         self.noticed.append(notice.topic)
@@ -145,7 +156,7 @@ def test_a_withdrawn_grant_makes_the_watchers_read_again(rig):
 
 
 @pytest.mark.parametrize(
-    ("error", "delay_s", "status"), [(ApiError(504, "timeout", "", NO), 1, 504), (ValueError(), 1, 500), (None, 1000, 503)]
+    ("error", "delay_s", "status"), [(ApiError(504, "timeout", "", NO), 1, 504), (ValueError(), 1, 500), (None, 30.5, 503)]
 )
 def test_a_failure_reaches_only_new_watchers(rig, error, delay_s, status):
     rig.error = error
@@ -153,7 +164,7 @@ def test_a_failure_reaches_only_new_watchers(rig, error, delay_s, status):
     assert rig.watch(BOB) == [status]
     assert rig.stream.is_confirmed(ANN) and rig.noticed == []
     rig.error = None
-    rig.delay_s = 1
+    rig.delay_s = 29.5
     assert rig.watch(BOB) == [None]
 
 
@@ -166,3 +177,111 @@ def test_an_owner_without_change_streams_wakes_every_watcher_once(rig):
     rig.error = None
     rig.wait(5)
     assert rig.watch(ANN, BOB) == [None, None]
+
+
+@pytest.mark.parametrize(("search_s", "outcome"), [(3.5, None), (4.5, 504)])
+def test_a_new_owner_must_be_found_within_four_seconds(rig, search_s, outcome):
+    rig.search_s = search_s
+    assert rig.watch(BOB) == [outcome]
+
+
+@pytest.mark.parametrize(("forbidden", "outcome"), [(set(), None), ({CID}, 403)])
+def test_a_topic_added_during_the_search_for_an_owner_joins_the_next_attempt(rig, forbidden, outcome):
+    rig.search_s = 1
+    rig.forbidden = forbidden
+    rig.call_soon(rig.stream.add, BOB, rig.listener)
+    rig.wait(0.5)
+    assert rig.watch(CID) == [outcome]
+    assert rig.stream.is_confirmed(BOB)
+    assert [query.added for query in rig.queries[2:]] == ([[BOB, CID], [BOB], [CID]] if forbidden else [[BOB, CID]])
+
+
+@pytest.mark.parametrize("code", ["busy", "timeout"])
+def test_retries_slow_down_from_50_ms_to_one_a_second(rig, code):
+    rig.error = ApiError(503, code, "", NO)
+    rig.watch(BOB)
+    retries = []
+    for seconds in (1, 10):
+        rig.queries.clear()
+        rig.wait(seconds)
+        retries.append(len(rig.queries))
+    assert retries == [4, 10]
+
+
+def test_a_repeated_message_is_not_delivered_twice(rig):
+    rig.push(ANN)
+    rig.call_soon(rig.stream.on_news, News(rig.queries[0].subscriber, 0, 1, [Notice(ANN, {})], seen(1)))
+    rig.wait(1)
+    assert rig.noticed == [ANN]
+
+
+@pytest.mark.parametrize("offset", [-1, 1])
+def test_a_response_for_another_subscriber_confirms_nothing(rig, offset):
+    rig.response_changes = {"subscriber": rig.queries[0].subscriber + offset}
+    assert rig.watch(BOB) == [None]
+    assert rig.subscriptions()[1:] == [([BOB, ANN], seen(0))]
+
+
+@pytest.mark.parametrize(("number", "reported", "kept"), [(1, 9, 9), (0, 0, 1)], ids=["current", "overtaken"])
+def test_a_response_moves_the_clocks_forwards_only(rig, number, reported, kept):
+    quests = {"quests": {"origin": 5}}
+    rig.push(ANN)
+    rig.response_changes = {"number": number, "seen": seen(reported) | quests}
+    rig.wait(HOLD_S + 1)
+    rig.push(ANN, is_lost=True)
+    rig.wait(HOLD_S)
+    assert rig.subscriptions()[1:] == [([ANN], seen(kept) | quests)]
+
+
+def test_topics_are_added_singly_only_until_the_forbidden_one_is_found(rig):
+    dan, eve, fay = (Topic("notes", name, is_prefix=False) for name in ("dan", "eve", "fay"))
+    rig.forbidden = {dan}
+    rig.watch(BOB, dan, CID)
+    rig.watch(eve, fay)
+    assert [query.added for query in rig.queries[2:] if query.added] == [[BOB, dan, CID], [BOB], [dan], [CID], [eve, fay]]
+
+
+def test_a_refused_topic_does_not_cost_the_others_their_clocks(rig):
+    rig.push(ANN)
+    rig.forbidden = {BOB}
+    rig.watch(BOB)
+    rig.push(ANN, is_lost=True)
+    rig.wait(HOLD_S + 1)
+    assert rig.subscriptions()[1:] == [([ANN], seen(1))]
+
+
+def test_a_stream_with_only_forbidden_topics_takes_a_new_one_at_once(rig):
+    rig.forbidden = {ANN}
+    rig.push(ANN, is_lost=True)
+    rig.wait(HOLD_S + 1)
+    rig.call_soon(rig.stream.add, BOB, rig.listener)
+    rig.wait(1)
+    assert rig.stream.is_confirmed(BOB)
+
+
+def test_a_new_topic_does_not_interrupt_a_slow_catch_up(rig):
+    rig.delay_s = 5
+    rig.push(ANN, is_lost=True)
+    rig.wait(HOLD_S + 1)
+    assert rig.watch(BOB) == [None]
+    assert rig.subscriptions()[1:] == [([ANN], seen(0))]
+
+
+def test_news_reaches_its_partitions_stream_and_stopping_ends_all_calls(rig):
+    forwarder, listener = Mock(call_anew=rig.call_anew), Mock()
+
+    async def start():
+        streams = ChangeStreams(forwarder, Mock())
+        for topic in (BOB, CID):
+            streams[7].add(topic, listener)
+        await streams[7].confirm(CID)
+        return streams
+
+    rig.stream.stop()
+    streams = rig.run(start())
+    _, on_news = forwarder.listen.call_args.args
+    on_news([News(rig.queries[-1].subscriber, 7, 1, [Notice(BOB, {})], {})])
+    listener.assert_called_once_with(7, Notice(BOB, {}))
+    streams.stop()
+    rig.wait(10 * HOLD_S)
+    assert [query.added for query in rig.queries[2:]] == [[BOB, CID], []]

@@ -53,7 +53,7 @@ class Owner:
         topic, listener = self.stream.add.call_args.args
         listener(0, Notice(topic, {}))
 
-    def watch(self, notices_at=(), prefix=b"ann/", after=b"0"):
+    def watch(self, notices_at=(), prefix=b"ann/", after=b"0", wait=b"30s", **parameters):
         """Returns the page, if any, and the seconds that it took."""
 
         async def serve():
@@ -61,7 +61,7 @@ class Owner:
             loop = asyncio.get_running_loop()
             for seconds in notices_at:
                 loop.call_later(seconds, self.notify)
-            call = request(prefix=prefix, after=after, wait=b"30s")
+            call = request(prefix=prefix, after=after, wait=wait, **parameters)
             server = Watches([self.stream] * PARTITIONS, {})
             reply = None if server.serve_from_memory(HANDLER, call) else await server.serve(HANDLER, call, self.read)
             return reply and json.loads(reply.body), round(loop.time() - 1000)
@@ -84,7 +84,8 @@ def live(monkeypatch):
         ({"id": b"ann"}, [partition_of("ann")]),
         ({"prefix": b"ann/"}, [partition_of("ann")]),
         ({"prefix": b"ann"}, range(PARTITIONS)),
-        ({"prefix": b"a" * 10_000}, []),
+        ({"prefix": b"a" * 512}, range(PARTITIONS)),
+        ({"prefix": b"a" * 513}, []),
         ({"collection": b"notes/ann"}, []),
     ],
 )
@@ -162,3 +163,60 @@ def test_a_delivered_document_that_a_failover_lost_is_reported_as_deleted(live):
     owner.notify()
     page, _ = owner.watch(after=b"1")
     assert page["documents"] == [{"id": "ann/listed"}, {"collection": "notes", "id": "ann/lost", "value": None, "conflicts": []}]
+
+
+def test_only_the_last_256_documents_are_checked_after_a_failover(live):
+    names = [f"ann/{number:03}" for number in range(300)]
+    owner = Owner({"documents": listing(*names)}, {"restarted": True})
+    owner.watch()
+    page, _ = owner.watch()
+    assert [document["id"] for document in page["documents"]] == names[-256:]
+
+
+def test_a_watch_reads_only_after_its_subscription_is_confirmed():
+    owner = Owner()
+    owner.stream.confirm.side_effect = ApiError(403, "forbidden", "", NO)
+    with pytest.raises(ApiError):
+        owner.watch()
+    assert owner.reads == []
+
+
+def test_a_read_keeps_the_clients_other_parameters():
+    owner = Owner()
+    owner.watch(where=b"x")
+    assert (owner.reads[0]["prefix"], owner.reads[0]["where"]) == (b"ann/", b"x")
+
+
+def test_an_owner_is_not_asked_to_wait_after_the_time_is_up():
+    owner = Owner(ApiError(409, HELD_WATCH, "", NO))
+    owner.watch(wait=b"500ms")
+    assert owner.reads[1]["wait"] == b"0.000s"
+
+
+@pytest.mark.parametrize(
+    ("handler", "wait", "is_served"), [(HANDLER, b"30s", True), (HANDLER, b"0s", False), ("other", b"30s", False), ("feed", b"0s", True)]
+)
+def test_only_a_repeated_watch_or_a_feed_is_served_without_a_task(live, handler, wait, is_served):
+    class OtherWatcher(Watcher):
+        pass
+
+    async def serve():
+        server = Watches([], {"other": OtherWatcher})
+        server.feeds["feed"] = lambda live, call: True
+        return server.serve_from_memory(handler, request(prefix=b"ann/", after=b"0", wait=wait))
+
+    Owner().watch()
+    assert asyncio.run(serve()) == is_served
+
+
+def test_at_most_16_reads_run_for_each_partition():
+    owner = Owner()
+
+    async def serve():
+        server = Watches([owner.stream] * PARTITIONS, {})
+        calls = [request(prefix=prefix, wait=b"30s") for prefix in [b"ann/"] * 20 + [b"bob/"]]
+        await asyncio.wait([asyncio.create_task(server.serve(HANDLER, call, owner.read)) for call in calls], timeout=0.5)
+        return [read["prefix"] for read in owner.reads]
+
+    with asyncio.Runner(loop_factory=SimulatedLoop) as runner:
+        assert runner.run(serve()) == [b"ann/"] * 16 + [b"bob/"]

@@ -4,11 +4,11 @@ from itertools import product
 
 import pytest
 
-from agent.core.routing.admission import ADMITTED, APPLICATION_STALLED, QUEUE_TOO_LONG, VERDICTS, refusal_of
+from agent.core.routing.admission import ADMITTED, APPLICATION_STALLED, CONFIGURED_LIMIT, QUEUE_TOO_LONG, VERDICTS, refusal_of
 from agent.core.routing.concurrency import ConcurrencyLimit
 from agent.core.routing.config import Concurrency
 from agent.core.routing.stall import SLOW_RESULTS_MIN, Baseline, StallDetector, operation_of
-from agent.core.routing.stuck import EVIDENCE, HARMLESS_ROUNDS
+from agent.core.routing.stuck import EVIDENCE
 
 ORDER = b"/orders/4711?fields=b"
 
@@ -82,7 +82,7 @@ def test_the_limit_outlasts_the_stall_but_not_the_timeouts():
     time_out(limit)
     application.answered(2.0, 0.01, 1, b"/menu")
     time_out(limit, waiting=4, now=50.0)
-    assert (verdict(limit, 4, now=100.0), verdict(limit, 4, now=111.0)) == (APPLICATION_STALLED, ADMITTED)
+    assert (verdict(limit, 4, now=100.0), verdict(limit, 4, now=110.0)) == (APPLICATION_STALLED, ADMITTED)
 
 
 def test_one_failing_caller_does_not_limit_the_others():
@@ -140,15 +140,28 @@ def test_a_stall_ends_with_a_prompt_response_or_with_time():
     assert not application.is_stalled(2.0, 8)
 
 
-def test_long_polls_are_not_blamed_for_a_later_stall():
+@pytest.mark.parametrize(
+    ("rounds", "expected"),
+    [
+        ("prompt prompt", 30),
+        ("prompt prompt prompt", 52),
+        ("prompt prompt prompt prompt", 53),
+        ("prompt prompt queued", 30),
+        ("prompt idle prompt prompt", 30),
+        ("idle prompt prompt prompt", 53),
+    ],
+)
+def test_long_polls_that_were_harmless_for_three_rounds_are_not_blamed_for_a_later_stall(rounds, expected):
     application = healthy_application()
     limit = after_healthy_traffic(application=application)
-    for _ in range(HARMLESS_ROUNDS * EVIDENCE):
-        time_out(limit, 1, waiting=50)
-        application.answered(1.0, 0.01, 1, b"/menu")
+    for waiting, state in enumerate(rounds.split(), start=50):
+        for _ in range(EVIDENCE):
+            if state != "idle":
+                application.answered(1.0, 0.01, 100 if state == "queued" else 1, b"/menu")
+            time_out(limit, 1, waiting=waiting)
     stall(application)
-    time_out(limit, 10 * EVIDENCE, waiting=50)
-    assert not limit.enforced
+    time_out(limit, waiting=60)
+    assert limit.limit == expected
 
 
 def test_inbound_requests_are_evidence_of_a_stall_and_are_not_refused_for_it():
@@ -159,10 +172,11 @@ def test_inbound_requests_are_evidence_of_a_stall_and_are_not_refused_for_it():
     assert (application.is_stalled(1.0, 4), limit.enforced) == (True, False)
 
 
-def test_an_upstream_without_a_history_is_left_alone():
-    limit = after_healthy_traffic(count=3)
+@pytest.mark.parametrize(("responses", "is_enforced"), [(4, False), (19, False), (20, True)])
+def test_an_upstream_without_a_history_is_left_alone(responses, is_enforced):
+    limit = after_healthy_traffic(count=responses - 1)
     time_out(limit, 10 * EVIDENCE)
-    assert not limit.enforced
+    assert limit.enforced == is_enforced
 
 
 def test_ids_and_query_values_do_not_distinguish_operations():
@@ -230,6 +244,7 @@ def test_a_disabled_limit_ignores_all_evidence():
     config = Concurrency(enabled=False)
     limit = after_healthy_traffic(config=config)
     time_out(limit)
+    assert not limit.has_succeeded(operation_of(ORDER))
     assert (limit.enforced, after_collapse(config=config).enforced) == (False, False)
 
 
@@ -287,7 +302,7 @@ def test_each_refusal_has_its_own_reason():
     assert len({refusal.evidence for refusal in refusals}) == len(refusals)
 
 
-@pytest.mark.parametrize(("usual", "waiting", "expected"), [(0, 2, 1), (1, 9, 4), (3, 8, 6), (4, 8, 4096), (5, 8, 4096)])
+@pytest.mark.parametrize(("usual", "waiting", "expected"), [(0, 1, 4096), (0, 2, 1), (1, 9, 4), (3, 8, 6), (4, 8, 4096), (5, 8, 4096)])
 def test_a_stuck_operation_keeps_twice_its_usual_concurrency(usual, waiting, expected):
     limit = after_healthy_traffic(waiting=usual)
     time_out(limit, waiting=waiting)
@@ -330,3 +345,96 @@ def test_the_baseline_samples_a_bounded_number_of_operations():
     for target in targets:
         baseline.record_prompt(0.01, target)
     assert baseline.operations == [operation_of(target) for target in targets[15::16]]
+
+
+def test_the_first_response_sets_the_baseline():
+    baseline = Baseline(Concurrency())
+    baseline.record_prompt(0.01, ORDER)
+    assert baseline.is_slow(1.0)
+
+
+@pytest.mark.parametrize(("settings", "baseline_s"), [({}, 0.25), ({"enforce": "always"}, 1.0)])
+def test_the_reported_baseline_is_that_of_the_limit_in_use(settings, baseline_s):
+    limit = ConcurrencyLimit(Concurrency(**settings))
+    limit.attach(StallDetector(), inbound=False)
+    assert limit.baseline_s() == 0
+    for latency_s in (0.25, 1.75) * 5:
+        limit.answered(1000.0, latency_s, 1, ORDER)
+    limit.tick(1000.0)
+    assert limit.baseline_s() == baseline_s
+
+
+def test_only_the_first_256_bytes_distinguish_operations():
+    assert [operation_of(b"x" * length + b"a") == operation_of(b"x" * length + b"b") for length in (255, 256)] == [False, True]
+
+
+def test_an_inbound_success_ends_a_stall():
+    application = stall(healthy_application())
+    after_healthy_traffic(application=application, inbound=True)
+    assert not application.is_stalled(1.0, 4)
+
+
+@pytest.mark.parametrize(("failures", "needed"), [({ORDER: 2}, 18), ({b"/prices": 1}, 20), ({ORDER: 5, b"/prices": 1}, 20)])
+def test_only_the_success_of_a_failing_operation_starts_the_count_again(failures, needed):
+    limit = after_healthy_traffic()
+    for target, count in failures.items():
+        time_out(limit, count, target=target)
+    limit.answered(1.0, 0.01, 1, b"/prices")
+    time_out(limit, needed - 1)
+    assert not limit.enforced
+    time_out(limit, 1)
+    assert limit.enforced
+
+
+@pytest.mark.parametrize(("last", "expected"), [(8, 4096), (9, 8)])
+def test_calls_have_piled_up_only_a_whole_call_above_twice_the_usual_mean(last, expected):
+    limit = after_healthy_traffic(waiting=3, count=18)
+    limit.answered(0.0, 0.01, 23, ORDER)
+    time_out(limit, EVIDENCE - 1, waiting=9)
+    time_out(limit, 1, waiting=last)
+    assert limit.limit == expected
+
+
+def test_a_queue_limit_is_full_at_its_value_and_only_refusals_prolong_it():
+    limit = ConcurrencyLimit(Concurrency())
+    for number in range(64):
+        limit.answered(number / 8, 3.0, 1000, ORDER)
+    for number in range(20):
+        limit.lost(8 + number / 8, 4.0, 1000, ORDER)
+    assert [limit.verdict(waiting, 5, ORDER) for waiting in (99, 100)] == [ADMITTED, QUEUE_TOO_LONG]
+    assert limit.admit(15.0, 99, 5, ORDER) == ADMITTED
+    limit.tick(16.0)
+    assert not limit.enforced
+
+
+def test_a_stuck_operation_gets_no_probes_of_a_queue_limit():
+    limit = after_healthy_traffic(application=stall(healthy_application(), waiting=2000))
+    answer(limit, 1.9, start=0.0, seconds=1)
+    for now in (1.0, 2.0):
+        time_out(limit, waiting=1000, now=now)
+    assert [limit.admit(3.0, waiting, 5, ORDER) for waiting in (500, 499, 499)] == [APPLICATION_STALLED, ADMITTED, QUEUE_TOO_LONG]
+
+
+# -- configured limits
+
+
+@pytest.mark.parametrize(("priority", "slots"), [(0, 200), (5, 200), (6, 180), (9, 120)])
+def test_a_configured_limit_applies_to_all_requests_and_sheds_low_priorities_first(priority, slots):
+    limit = ConcurrencyLimit(Concurrency(limit_max=200))
+    verdicts = [limit.admit(1000.0, waiting, priority, b"/new") for waiting in (slots - 1, slots, slots + 1)]
+    assert verdicts == [ADMITTED, CONFIGURED_LIMIT, CONFIGURED_LIMIT]
+    assert [limit.has_slot(waiting) for waiting in (199, 200, 201)] == [True, False, False]
+
+
+@pytest.mark.parametrize(
+    ("waiting", "target", "expected"), [(1, b"/prices", ADMITTED), (500, b"/prices", CONFIGURED_LIMIT), (500, ORDER, APPLICATION_STALLED)]
+)
+def test_only_its_own_refusals_prolong_a_configured_overload(waiting, target, expected):
+    limit = after_healthy_traffic(application=stall(healthy_application(), waiting=2000), config=Concurrency(enforce="overload"))
+    limit.tick(0.0)
+    for now in (1.0, 2.0, 3.0, 4.0):
+        time_out(limit, waiting=500, now=now)
+        limit.tick(now)
+    assert limit.admit(8.0, waiting, 5, target) == expected
+    limit.tick(10.0)
+    assert limit.has_slot(500) == (expected != CONFIGURED_LIMIT)
