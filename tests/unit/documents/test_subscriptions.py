@@ -223,7 +223,13 @@ def test_a_former_owner_refuses_calls_and_forgets_their_subscribers(owner):
 
 @pytest.mark.parametrize(
     ("reached", "reported"),
-    [({"eu": 100}, [DIARY, LETTER]), ({"eu": 101}, [LETTER]), ({"eu": 100, "us": 1}, [DIARY]), ({"eu": 102}, [LETTER]), ({"eu": 102, "us": 1}, [])],
+    [
+        ({"eu": 100}, [DIARY, LETTER]),
+        ({"eu": 101}, [LETTER]),
+        ({"eu": 100, "us": 1}, [DIARY]),
+        ({"eu": 102}, [LETTER]),
+        ({"eu": 102, "us": 1}, []),
+    ],
 )
 def test_a_returning_agent_is_told_only_of_the_topics_that_it_missed(owner, reached, reported):
     owner.subscribe(ALL_NOTES, subscriber=2)
