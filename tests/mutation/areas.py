@@ -69,6 +69,7 @@ AREAS = {
             "unit/chat/test_watchers.py",
             "unit/documents/test_watches.py",
             "unit/documents/test_change_stream.py",
+            "unit/documents/test_subscriptions.py",
             "integration/documents/test_change_streams.py",
             "integration/documents/test_pushed_watches.py",
             "integration/documents/test_live.py",
@@ -76,7 +77,7 @@ AREAS = {
     ),
     "rooms": Area(
         ["rooms/*.py"],
-        ["integration/rooms/test_storage_faults.py", "integration/rooms"],
+        ["unit/rooms", "integration/rooms/test_storage_faults.py", "integration/rooms"],
     ),
     "access": Area(
         ["core/access.py", "features/access/*_guard.py", "features/access/*_rules.py", "features/access/policy.py"],

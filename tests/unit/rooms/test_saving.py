@@ -1,9 +1,12 @@
 """When a room's edits are saved and relayed, and what an agent does with the edits of other agents."""
 
+from unittest.mock import Mock
+
 import pytest
 
 from agent.core.yjs.messages import Kind
 from agent.core.yjs.update import EMPTY, merge, parse
+from agent.features.rooms.store import DocumentRoomStore
 from agent.rooms.interfaces import CloseCode, RoomError
 from agent.rooms.relayed import RelayedEdits
 from tests.unit.rooms.rig import THREAD_S, outage
@@ -254,3 +257,19 @@ def test_a_stored_update_confirms_only_the_edits_that_it_holds_in_full(relayed, 
     edits.confirm(merge(map(parse, stored)))
     assert edits.take(received_before=1000.0) == []
     assert bool(edits) != is_confirmed
+
+
+@pytest.mark.parametrize(("sent_in", "received_in", "delivered"), [(b"1", b"1", [A]), (b"1", b"2", []), (b"1", b"", []), (b"", b"", [])])
+def test_an_edit_is_relayed_only_within_one_lifetime_of_the_rooms_content(sent_in, received_in, delivered):
+    broadcasts, received = Mock(), []
+
+    def store_in(lifetime):
+        store = DocumentRoomStore(Mock(broadcasts=broadcasts, follow=lambda *arguments: Mock(lifetime=lifetime)))
+        store.subscribe("inn", Mock(on_relayed=received.append))
+        return store
+
+    store_in(received_in)
+    *_, on_broadcast = broadcasts.subscribe.call_args.args
+    broadcasts.send = lambda collection, name, payload: on_broadcast(payload)
+    assert store_in(sent_in).relay("inn", A) == bool(sent_in)
+    assert received == delivered
