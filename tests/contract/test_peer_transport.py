@@ -370,3 +370,41 @@ def test_renewal_does_not_overtake_a_delayed_connection(monkeypatch: pytest.Monk
         assert b.payloads() == [b"old", b"new"]
 
     run(work)
+
+
+@pytest.mark.parametrize("kind", ["keys", "tls"])
+def test_moving_into_a_tunnel_and_back_loses_no_frames(kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def open_plain_tunnel(tunnel, relays):
+        return socket.create_connection(tunnel)
+
+    redirects = {}
+    monkeypatch.setattr("agent.runtime.peers.transport.REDIRECTS", redirects)
+    monkeypatch.setattr("agent.runtime.peers.transport.REDIRECT_RETRY_S", 0.05)
+    monkeypatch.setattr("agent.runtime.peers.transport.open_tunnel", open_plain_tunnel)
+    monkeypatch.setattr(links, "HANDOVER_S", 60)
+
+    async def work() -> None:
+        ours, theirs = security(kind, tmp_path)
+        a, b = await started("a", **ours), await started("b", **theirs)
+        with SlowLink(b.transport.place, 0.04) as direct, SlowLink(b.transport.place, 0.005) as tunnel, socket.socket() as closed:
+            address = direct.host, direct.port
+            a.transport.want({"b": address})
+            await until(lambda: a.transport.connected("b") and b.transport.connected("a"), "a connection")
+            sent: list[bytes] = []
+
+            def exchange() -> bool:
+                sent.append(b"%d" % len(sent))
+                return a.send("b", sent[-1]) and b.send("a", sent[-1])
+
+            closed.bind(("127.0.0.1", 0))
+            redirects[address] = closed.getsockname()
+            await until(lambda: exchange() and a.transport.counters.dial_failures > 1, "attempts while the tunnel is down")
+            redirects[address] = tunnel.host, tunnel.port
+            await until(lambda: exchange() and not direct.open_count, "the move into the tunnel")
+            redirects.clear()
+            await until(lambda: exchange() and not tunnel.open_count, "the move back")
+            await until(lambda: sent[-1] in a.payloads() and sent[-1] in b.payloads(), "the last frames")
+            assert a.payloads() == b.payloads() == sent
+            assert a.unreachable == b.unreachable == []
+
+    run(work)

@@ -288,6 +288,8 @@ class PeerTransport:
             await asyncio.wait((link.ended,), timeout=min(REDIRECT_RETRY_S, renew_at - self._loop.time()))
             configured = REDIRECTS.get(address)
             if configured != tunnel and not link.ended.done():
+                if self.announces_renewals:
+                    await link.agree_on_renewal()
                 moved = await self._try_dial(link.name, address, configured)
                 if moved is not None:
                     link, tunnel = moved, configured
