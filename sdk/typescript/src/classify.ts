@@ -60,7 +60,9 @@ export function errorOf(status: number, body: string): SidecarError {
   } catch {
     // A proxy's error page.
   }
-  const code = typeof fields.error === "string" ? fields.error : `http_${status}`;
+  // The routes of `completions` use OpenAI's format, in which `error` is an object.
+  const reported = (fields.error as { code?: unknown } | null | undefined)?.code ?? fields.error;
+  const code = typeof reported === "string" ? reported : `http_${status}`;
   const detail = typeof fields.detail === "string" ? fields.detail : `the agent responded with ${status} ${code}`;
   if (code === "not_found" && detail.startsWith("no /v1/")) {
     return new NotConfigured(`${detail}; is the feature enabled in the agent's configuration?`, code, status, fields);

@@ -15,6 +15,7 @@ SCRIPT = """
     const headers = { Authorization: `Bearer ${key}` };
     const chat = () => fetch(`http://${process.env.BROWSER_LISTENER}/v1/chat/completions`, { method: "POST", headers, body });
     assert.equal((await chat()).status, 200);
+    await assert.rejects(sidecar.revokeApiKeys("zoë/1"), { name: "InvalidRequest", code: "bad_request", message: /without a slash/ });
     await sidecar.revokeApiKeys("zoë 1");
     assert.equal((await chat()).status, 401);
     const { passages } = await sidecar.persona("mira").context("zoë 1", "Who is my sister?");
