@@ -25,7 +25,8 @@ spec:
   isCA: true
   commonName: {{ $authority }}
   duration: 87600h
-  privateKey: { algorithm: ECDSA, size: 256 }
+  # The renewed CA must still verify the certificate in use. Since 1.18, cert-manager replaces the key by default.
+  privateKey: { algorithm: ECDSA, size: 256, rotationPolicy: Never }
   issuerRef: { kind: Issuer, name: {{ $authority }} }
 ---
 apiVersion: cert-manager.io/v1
