@@ -1,7 +1,7 @@
 """Changes a document although some of its rows cannot be decoded. All calls block.
 
 Changes apply in order, and erasures are confirmed together, so waiting for a repair would hold up other users. A damaged row stays until
-a change removes it. Until then, the requests that need it fail.
+a change removes it. Until then, the requests that need it fail, and listings leave its document out.
 """
 
 from collections.abc import Iterable, Iterator
@@ -27,7 +27,7 @@ class DamagedRow(NamedTuple):
 @contextmanager
 def left_out(replica: Replica, key: DocumentKey) -> Iterator[list[DamagedRow]]:
     """Within it, the replica has the document without its damaged rows. It loads the whole document."""
-    readable, damaged = _read(replica, key)
+    readable, damaged = read_rows(replica, key)
     replica.substitute(key, Document(readable))
     try:
         yield damaged
@@ -35,14 +35,19 @@ def left_out(replica: Replica, key: DocumentKey) -> Iterator[list[DamagedRow]]:
         replica.substitute(key, None)
 
 
-def _read(replica: Replica, key: DocumentKey) -> tuple[list[Entry], list[DamagedRow]]:
+def report(replica: Replica, key: DocumentKey, error: Exception) -> None:
+    """Name the document in the status and the log."""
+    replica.store.stats.record_failure(f"reading a row of {key.label}", error)
+
+
+def read_rows(replica: Replica, key: DocumentKey) -> tuple[list[Entry], list[DamagedRow]]:
     readable = []
     damaged = []
     for origin, sequence, item, subject, data in replica.query(f"SELECT origin, sequence, item, subject, data {_ROWS}", *key):
         try:
             readable.append(decode_entry(data))
         except DAMAGE as error:
-            replica.store.stats.record_failure(f"reading a row of {key.label}", error)
+            report(replica, key, error)
             damaged.append(DamagedRow((origin, sequence, item), subject or ""))
     return readable, damaged
 

@@ -16,7 +16,7 @@ from agent.core.crdt.partial import Selection
 from agent.core.replication.messages import Owners, PartitionMessages
 from agent.core.replication.partitions import PARTITIONS, REPLICA_ID_LENGTH, partition_of_origin, unapplied
 from agent.core.replication.roster import KnownReplica
-from agent.documents import queries
+from agent.documents import damage, queries
 from agent.documents.cache import DocumentCache
 from agent.documents.config import COLLECTION_NAME, COLLECTION_NAME_RULE, DocumentsConfig
 from agent.documents.engine.health import StorageHealth
@@ -278,13 +278,30 @@ class DocumentService:
         return await self.on_replica(key.partition, run, need=Need(key, selection))
 
     async def inspect_each(
-        self, keys: Sequence[DocumentKey], view: Callable[[Replica, DocumentKey], T], selection: Selection | None = None
+        self,
+        keys: Sequence[DocumentKey],
+        view: Callable[[Replica, DocumentKey], T],
+        selection: Selection | None = None,
+        *,
+        if_damaged: Callable[[DocumentKey], T] | None = None,
     ) -> Versioned[list[T]]:
-        """Run `view` for documents of partitions that this agent serves, loading a bounded number at a time."""
+        """Run `view` for documents of partitions that this agent serves, loading a bounded number at a time.
+
+        `if_damaged` supplies the result for a document that cannot be decoded, which otherwise fails the call.
+        """
+
+        def inspect(key: DocumentKey) -> tuple[T, dict[str, int]]:
+            replica = self.worker.engine.store.replica(key.partition)
+            try:
+                return view(replica, key), replica.version(key)
+            except damage.DAMAGE as error:
+                if if_damaged is None:
+                    raise
+                damage.report(replica, key, error)
+                return if_damaged(key), {}
 
         def run(chunk: Sequence[DocumentKey]) -> list[tuple[T, dict[str, int]]]:
-            replicas = ((self.worker.engine.store.replica(key.partition), key) for key in chunk)
-            return [(view(replica, key), replica.version(key)) for replica, key in replicas]
+            return [inspect(key) for key in chunk]
 
         found: list[tuple[T, dict[str, int]]] = []
         for start in range(0, len(keys), queries.PREFETCH_DOCUMENTS):

@@ -17,8 +17,9 @@ from agent.core.crdt.entries import Change
 from agent.core.replication.partitions import partition_of
 from agent.documents.changes import progress
 from agent.documents.changes.progress import Progress
+from agent.documents.damage import readable_version
 from agent.documents.keys import DocumentKey
-from agent.documents.replica import Replica, Write, decode_version
+from agent.documents.replica import Replica, Write
 from agent.documents.service import DocumentService
 from agent.documents.store import Need, NotOwnerError
 from agent.events.delivery import Delivery
@@ -173,7 +174,10 @@ class Follower:
                 self.pending[name].has_changed = True
                 self.pending[name].changed_at = changed_at
             elif self._events.covers(DocumentKey(self._collection, name)):
-                after = self._undelivered_after(name, decode_version(encoded_version), feed)
+                version = readable_version(encoded_version)
+                if version is None:  # assume the latest, so that only this document's delivery fails
+                    version = feed.seen
+                after = self._undelivered_after(name, version, feed)
                 may_send = (self._is_sender or name in self.sent) and self._has_room()
                 if after is not None and not may_send:
                     self._revision = revision - 1

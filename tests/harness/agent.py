@@ -35,6 +35,8 @@ class AgentProcess:
     """
 
     command = "agent"
+    expected_errors: tuple[str, ...] = ()
+    """A logged traceback fails the test unless it contains one of these."""
     ready_within_s = 60.0
     """Generous, because many agents may start at once on a busy machine."""
 
@@ -204,6 +206,7 @@ class AgentProcess:
         self._directory.cleanup()
         if kind is None:
             crashes = [line for line in self.stderr if "Traceback" in line or "Exception ignored" in line]
+            crashes = [line for line in crashes if not any(error in line for error in self.expected_errors)]
             assert not crashes, "".join(self.stderr[max(self.stderr.index(crashes[0]) - 3, 0) :][:40])
 
 

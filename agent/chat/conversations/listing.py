@@ -129,5 +129,6 @@ class ConversationListing:
             summary = summarize(replica, key)
             return ids.public(key.id), None if summary is None else summary.json
 
-        read = await service.inspect_each(keys, view, Selection().add(conversation.MESSAGES, newest=1))
+        selection = Selection().add(conversation.MESSAGES, newest=1)
+        read = await service.inspect_each(keys, view, selection, if_damaged=lambda key: (ids.public(key.id), None))
         return ConversationPart(read.value, read.version)

@@ -69,6 +69,6 @@ class Relationships:
         for partition in query.partitions:
             (stored,) = await self._scanner.run([partition], partial(_stored_keys, persona=query.persona, partition=partition))
             keys += stored
-        found = await self._service.inspect_each(keys, _read)
+        found = await self._service.inspect_each(keys, _read, if_damaged=lambda _: {})
         by_user = {user: aspects for document in found.value for user, aspects in document.items()}
         return RelationshipPart(by_user, found.version)

@@ -60,6 +60,10 @@ def _view(index: CollectionIndex[Replica], wanted: IndexRange, replica: Replica,
     return first, queries.render(replica, key, document)
 
 
+def _no_match(key: DocumentKey) -> tuple[list[bytes], Rendered]:
+    return [], Rendered(key.collection, key.id, None, b"[]")
+
+
 class QueryApi:
     """Answers a query from every owner's share of an index."""
 
@@ -131,7 +135,7 @@ class QueryApi:
         version: dict[str, int] = {}
         while examined < min(len(places), scan.limit) and size < PAGE_BYTES:
             chunk = places[examined : min(examined + PREFETCH_DOCUMENTS, scan.limit)]
-            read = await self._service.inspect_each([DocumentKey(scan.collection, name) for _, name in chunk], view)
+            read = await self._service.inspect_each([DocumentKey(scan.collection, name) for _, name in chunk], view, if_damaged=_no_match)
             for place, (keys, document) in zip(chunk, read.value, strict=True):
                 scanned_key, _ = place
                 if keys == [scanned_key]:

@@ -6,8 +6,10 @@ A page is selected in one job of the storage thread. Large documents are rendere
 from typing import Final, NamedTuple
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from agent.core.clocks.vector import merge
+from agent.documents import damage
 from agent.documents.cache import DocumentCache
 from agent.documents.keys import DocumentKey
 from agent.documents.queries import PAGE_BYTES, PREFETCH_DOCUMENTS, Rendered, render
@@ -73,6 +75,8 @@ class FeedReader:
         self._rows: list[ChangedRow] | None = None
         self._latest: dict[int, int] = {}
         self._items: list[FeedItem] = []
+        self._examined = 0
+        """Counts the rows that have become items, and the damaged ones."""
         self._size = 0
 
     def step(self, store: Store) -> FeedPart | None:
@@ -87,13 +91,19 @@ class FeedReader:
             changed = (_changed(replica, partition, query) for partition, replica in replicas.items())
             self._rows = sorted(row for rows in changed for row in rows)
         wanted = self._rows[: query.limit]
-        first = len(self._items)
+        first = self._examined
         size_before = self._size
-        while len(self._items) < len(wanted) and self._size <= PAGE_BYTES:
-            if self._size - size_before > STEP_BYTES or len(self._items) - first >= STEP_DOCUMENTS:
+        while self._examined < len(wanted) and self._size <= PAGE_BYTES:
+            if self._size - size_before > STEP_BYTES or self._examined - first >= STEP_DOCUMENTS:
                 return None
-            self._render_some(store, replicas, wanted[len(self._items) :][:PREFETCH_DOCUMENTS])
-        return self._finish(replicas, self._rows[len(self._items) :])
+            self._render_some(store, replicas, wanted[self._examined :][:PREFETCH_DOCUMENTS])
+        part = self._finish(replicas, self._rows[self._examined :])
+        if wanted and part.more and not part.items:  # all were damaged, and parts are merged up to their last items
+            self._query = replace(query, after=part.ends)
+            self._rows = None
+            self._examined = 0
+            return None
+        return part
 
     def _render_some(self, store: Store, replicas: dict[int, Replica], rows: list[ChangedRow]) -> None:
         """Render the first of the rows, and as many more as fit into a step."""
@@ -108,18 +118,28 @@ class FeedReader:
         size_before = self._size
         for key, row in zip(keys, rows, strict=False):
             rendered = self._render(replicas[row.partition], key, row.revision)
+            self._examined += 1
+            if rendered is None:
+                continue
             self._items.append(FeedItem(row.order, row.partition, row.revision, rendered))
             self._size += rendered.size()
             if self._size - size_before > STEP_BYTES:
                 return
 
-    def _render(self, replica: Replica, key: DocumentKey, revision: int) -> Rendered:
+    def _render(self, replica: Replica, key: DocumentKey, revision: int) -> Rendered | None:
+        """None for a damaged document, unless the query is for that one alone."""
         recent = self._recent.get(key)
         if recent is not None:
             replica_id, rendered_revision, rendered = recent
             if (replica_id, rendered_revision) == (replica.store.id, revision):
                 return rendered
-        rendered = render(replica, key, replica.document(key))
+        try:
+            rendered = render(replica, key, replica.document(key))
+        except damage.DAMAGE as error:
+            damage.report(replica, key, error)
+            if self._query.only:
+                raise
+            return None
         self._recent.put(key, (replica.store.id, revision, rendered), rendered.size())
         return rendered
 

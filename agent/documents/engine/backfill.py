@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from agent.core.replication.positions import IndexState
-from agent.documents import id_scans
+from agent.documents import damage, id_scans
 from agent.documents.keys import DocumentKey
 from agent.documents.queries import PREFETCH_DOCUMENTS
 from agent.documents.replica import Replica
@@ -63,10 +63,14 @@ def _index_page(replica: Replica, collection: str, after: int) -> None:
         covered = [key for key in keys if index and index.covers(key.id)]
         replica.store.prefetch(covered)
         for key in keys:
-            if index is None:
+            try:
+                if index is None:
+                    replica.set_terms(key, [])
+                elif not index.repair(replica, key):
+                    replica.set_terms(key, index.terms(key.id, replica.document(key)) if key in covered else [])
+            except damage.DAMAGE as error:  # the change that repairs the document indexes it
+                damage.report(replica, key, error)
                 replica.set_terms(key, [])
-            elif not index.repair(replica, key):
-                replica.set_terms(key, index.terms(key.id, replica.document(key)) if key in covered else [])
     revision = rows[-1][0] if len(rows) == STEP_DOCUMENTS else None
     is_removed = not index and not revision
     replica.set_index_state(collection, None if is_removed else IndexState(_signature(replica, collection), revision))

@@ -13,9 +13,10 @@ from typing import Final, NamedTuple
 from agent.core.crdt.document import Document
 from agent.core.replication.partitions import partition_of
 from agent.core.stored_names import DocumentPrefix, IndexName
+from agent.documents.damage import readable_version
 from agent.documents.interface.scans import documents_of_subject
 from agent.documents.keys import DocumentKey
-from agent.documents.replica import Replica, decode_version
+from agent.documents.replica import Replica
 from agent.documents.scanner import Reader
 from agent.documents.storage.batches import Term, name_hash, repeated_name_hash
 
@@ -46,7 +47,7 @@ def page(reader: Reader, collection: str, owner: str, after: tuple[bytes, str], 
     """The owner's documents after a rank and an ID."""
     rank, document_id = after
     rows = reader.query(_PAGE, name_hash(IndexName.RANKS, collection, owner), rank, DocumentPrefix.RANK + document_id, limit)
-    return [Ranked(bytes(rank), name, decode_version(version)) for rank, name, version in rows if version is not None]
+    return [Ranked(bytes(rank), name, readable_version(version) or {}) for rank, name, version in rows if version is not None]
 
 
 def _guest_row(key: DocumentKey, subject: str) -> tuple[int, bytes, str]:
