@@ -32,6 +32,8 @@ class DifferenceStatus(TypedDict):
     peer: str
     only_here: Count
     only_there: Count
+    unsendable: Count
+    """How many of the entries that are only here are damaged or erased. A repair does not send them."""
 
 
 class CatchUp(TypedDict):

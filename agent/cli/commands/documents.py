@@ -213,12 +213,21 @@ def _administer(documents: Documents, args: argparse.Namespace) -> int:
 
 
 def _repair(documents: Documents, args: argparse.Namespace) -> int:
-    if count := documents.repair(args.document, discard=args.discard):
+    status = documents.status()
+    unsendable = {difference["document"] for difference in status.get("differences", ()) if difference.get("unsendable")}
+    count = documents.repair(args.document, discard=args.discard)
+    if args.document:
+        unsendable = set() if count else {args.document}
+    if count:
         print(f"documents to repair: {count}; `pilotfish documents status` lists each until the replicas agree")
-    elif documents.status().get("differing"):
+    if unsendable:
+        remedy = "repair each at a replica that has it intact, and delete what remains with `repair COLLECTION/ID --discard`"
+        raise ValueError(f"cannot send the damaged or erased entries of {', '.join(sorted(unsendable))}; {remedy}")
+    if count:
+        return 0
+    if status.get("differing"):
         raise ValueError("only other replicas have the missing entries; run this command at the one that `status` names")
-    else:
-        print("no document is known to differ")
+    print("no document is known to differ")
     return 0
 
 
@@ -284,7 +293,10 @@ def _storage_lines(status: dict[str, Any]) -> list[str]:
     if differing := status.get("differing"):
         lines.append(f"DIFFERING    {differing}: see `pilotfish documents repair --help`")
     for difference in status.get("differences", ()):
-        lines.append("differs      {document}: entries only here {only_here}, only at {peer} {only_there}".format_map(difference))
+        line = "differs      {document}: entries only here {only_here}, only at {peer} {only_there}"
+        if difference.get("unsendable"):
+            line += "; damaged or erased here {unsendable}"
+        lines.append(line.format_map(difference))
     if len(status.get("servers", ())) > 1:
         lines.append(f"servers      {', '.join(map(str, status['servers']))} partitions")
     return lines

@@ -53,7 +53,7 @@ def run_until(world, *expected):
 
 
 def repair(node, how="send"):
-    return node.transact(lambda: findings.request_repair(node.store, how))
+    return findings.count_repairable(node.transact(lambda: findings.request_repair(node.store, how)))
 
 
 def put_back(node, rows):
@@ -71,7 +71,7 @@ def test_intact_replica_repairs_a_row(world, damage, only_there):
     world.expects_failures = bool(only_there)
     tamper(us, f"{damage} WHERE {ROWS} AND item = 1")
     run_until(world, [(KEY, 1, only_there)], [(KEY, only_there, 1)])
-    assert repair(us) == only_there
+    assert repair(us) == 0
     world.run(2)
     assert eu.read(KEY) == VALUE, "a repair at the wrong replica loses nothing"
     assert repair(eu) == 1
@@ -147,7 +147,7 @@ def test_removed_rows_that_return_are_not_spread(world, is_erased):
     put_back(us, rows)
     run_until(world, [(KEY, 0, 2)], [(KEY, 2, 0)])
     if is_erased:
-        repair(us)
+        assert repair(us) == 0
         world.run(3)
         assert eu.read(KEY) == {}
     repair(us, "discard")

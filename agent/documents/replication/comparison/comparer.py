@@ -22,7 +22,7 @@ from agent.documents.replica import ERASURES
 from agent.documents.replication.comparison import checksums, findings
 from agent.documents.replication.comparison.checksums import PagePair
 from agent.documents.replication.comparison.findings import Difference
-from agent.documents.replication.comparison.repair import repair
+from agent.documents.replication.comparison.repair import count_unsendable, repair
 from agent.documents.replication.streams import region_of
 from agent.documents.storage.database import StorageError
 from agent.documents.store import JOINING
@@ -150,7 +150,8 @@ class Comparer:
                 current.append(difference)
             elif difference.peer not in remembered and difference.key.partition in store.owned:
                 store.clear_flag(difference.flag)
-        store.stats.differences = [difference.status() for difference in current]
+        unsendable_first = sorted(current, key=lambda difference: not difference.unsendable)
+        store.stats.differences = [difference.status() for difference in unsendable_first]
         return current
 
     def _due_for_inspection(self, counterparts: list[Counterpart], known: list[Difference]) -> dict[Counterpart, list[DocumentKey]]:
@@ -222,6 +223,9 @@ class Comparer:
 
     def _record(self, counterpart: Counterpart, pages: PagePair, keys: list[DocumentKey]) -> list[Difference]:
         """Returns the differences to repair. A request lapses if more entries are at stake than the operator has seen."""
+        partition = self._store.owned.get(counterpart.partition)
+        if partition is None or partition.is_merging:
+            return []
         known = {difference.flag: difference for difference in findings.read(self._store)}
         repairs = []
         differing: list[tuple[str, str]] = []
@@ -229,6 +233,10 @@ class Comparer:
             only_here, only_there = pages.unshared(key)
             found = Difference(counterpart.label, key, len(only_here), len(only_there))
             earlier = known.get(found.flag)
+            if earlier is not None and replace(earlier, unsendable=0) == found:
+                found = earlier  # spares reading the document in every round
+            elif only_here and (earlier is not None or len(known) < DIFFERENCES_MAX):
+                found = replace(found, unsendable=count_unsendable(partition, key, only_here))
             if earlier is None:
                 if (only_here or only_there) and len(known) < DIFFERENCES_MAX:
                     known[found.flag] = found

@@ -24,13 +24,21 @@ class Difference(Struct, frozen=True):
     """These two count entries."""
     repair: Repair | None = None
     """What an operator has requested for the entries that are only here."""
+    unsendable: int = 0
+    """How many of those are damaged or erased."""
 
     @property
     def flag(self) -> str:
         return FlagPrefix.DIFFERENCE + encode((self.peer, *self.key)).decode()
 
     def status(self) -> DifferenceStatus:
-        return {"document": self.key.label, "peer": self.peer, "only_here": self.only_here, "only_there": self.only_there}
+        return {
+            "document": self.key.label,
+            "peer": self.peer,
+            "only_here": self.only_here,
+            "only_there": self.only_there,
+            "unsendable": self.unsendable,
+        }
 
 
 def read(store: Store) -> list[Difference]:
@@ -47,12 +55,18 @@ def save(store: Store, difference: Difference) -> None:
         store.clear_flag(difference.flag)
 
 
-def request_repair(store: Store, repair: Repair, document: str = "") -> int:
-    """Have the owners repair one document or all, where this replica has entries that a peer lacks. Returns the number of documents."""
-    chosen = [found for found in read(store) if found.only_here and document in ("", found.key.label)]
+def request_repair(store: Store, repair: Repair, document: str = "") -> list[Difference]:
+    """Have the owners repair one document or all, where this replica has entries that a peer lacks. Returns the requests."""
+    chosen = [replace(found, repair=repair) for found in read(store) if found.only_here and document in ("", found.key.label)]
     for difference in chosen:
-        save(store, replace(difference, repair=repair))
-    return len({difference.key for difference in chosen})
+        save(store, difference)
+    return chosen
+
+
+def count_repairable(requests: list[Difference]) -> int:
+    """The number of documents in which the requests leave no entry that is only here."""
+    incomplete = {request.key for request in requests if request.unsendable and request.repair == "send"}
+    return len({request.key for request in requests} - incomplete)
 
 
 def read_cursor(store: Store, partition: int, peer: str) -> DocumentKey:

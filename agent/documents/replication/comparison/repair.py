@@ -5,6 +5,7 @@ The entries of one change are copied together, since their IDs order its events 
 """
 
 from collections.abc import Iterator
+from contextlib import suppress
 from functools import cache, partial
 from typing import Final
 from urllib.parse import unquote
@@ -35,11 +36,23 @@ def repair(replica: Replica, key: DocumentKey, unshared: set[bytes], *, discards
     if not discards:
         changes = {entry.id[:2] for entry in _not_erased(replica, key, entries)}
         entries = _not_erased(replica, key, [entry for entry in stored if entry.id[:2] in changes])
-    for group in _groups(entries):
+    groups = list(_groups(entries))
+    if discards and damaged and not groups:
+        groups.append([])  # a change returns the document to its watchers and indexes
+    for group in groups:
         copies = [] if discards else group
         request = f"{RequestPrefix.REISSUE}{replica.origin}.{replica.log_end}"
         with damage.left_out(replica, key):
             replica.write(key, Write(partial(_replace, group, copies), request=request, stamp=0, unlimited=True))
+
+
+def count_unsendable(replica: Replica, key: DocumentKey, unshared: set[bytes]) -> int:
+    """How many of the entries with these checksums `repair` would not send, because they are damaged or erased."""
+    readable, _ = damage.read_rows(replica, key)
+    entries = [entry for entry in readable if checksum(encode(entry)) in unshared]
+    with suppress(*damage.DAMAGE):  # a damaged erasure record must not hide the difference
+        entries = _not_erased(replica, key, entries)
+    return len(unshared) - len(entries)
 
 
 def _groups(entries: list[Entry]) -> Iterator[list[Entry]]:
