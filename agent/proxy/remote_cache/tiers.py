@@ -25,6 +25,8 @@ from agent.proxy.remote_cache.copies import ResponseCopies
 from agent.runtime.redis.interfaces import Found, Key, Leased, Tier, TierError, Wait
 from agent.runtime.redis.layout import FORMAT, MAGIC
 
+PURGE_MARGIN_MS: Final = 60_000
+"""A purge stamp outlives the responses that it invalidates by at least this."""
 TTL_S_MAX: Final = 86_400.0
 """Maximum TTL in a tier regardless of freshness, because purges are retained only this long."""
 COMPRESSED: Final = 0x02
@@ -256,7 +258,7 @@ class ResponseTiers:
         failed = ""
         for tier in self._tiers:
             try:
-                await tier.purge_tag(namespace, tag, stamp, int(TTL_S_MAX * 1000) + 60_000)
+                await tier.purge_tag(namespace, tag, stamp, int(TTL_S_MAX * 1000) + PURGE_MARGIN_MS)
             except TierError as error:
                 failed = error.reason
         self._copies.stats.wrote("purge", failed or "done")

@@ -22,9 +22,12 @@ DURATIONS = {
     "agent.objects.purge_stamps:CLOCK_TTL_MS": 6000,
     "agent.proxy.remote_cache.hotlist:LASTS_S": 1.0,
     "agent.proxy.remote_cache.hotlist:WRITE_S": 2.0,
+    "agent.proxy.remote_cache.tiers:PURGE_MARGIN_MS": 4000,
     "agent.proxy.remote_cache.tiers:TTL_S_MAX": 2.0,
+    "agent.proxy.upstream.private_pools:IDLE_S": 6.0,
     "agent.runtime.destinations.webhook:REQUESTED_PAUSE_MAX_S": 2.0,
     "agent.runtime.garbage_collection:AGAIN_S": 3.0,
+    "agent.runtime.local_request:SILENCE_S": 6.0,
     "agent.runtime.peers.transport:AGE_S": 1.0,
     "agent.scenes.ordering:POINTER_TTL_S": 4.0,
     "agent.scenes.records:ORPHAN_S": 8.0,
@@ -43,6 +46,8 @@ def shorten():
         module, name = constant.split(":")
         assert resolve_name(constant) > duration
         setattr(resolve_name(module), name, duration)
+    gateway = resolve_name("agent.browser.gateway")
+    gateway._PREFLIGHT = gateway._PREFLIGHT.replace(b"Max-Age: 7200", b"Max-Age: 2")
     membership = resolve_name("agent.core.swim.config:LOCAL")
     force_setattr(membership, "gossip_to_the_dead_s", 4.0)
     force_setattr(membership, "reap_s", 5.0)
@@ -72,6 +77,7 @@ def main():
     log_calls("tombstone", "agent.documents.partitions.partition:Partition.forget", "_collect")
     log_calls("link", "agent.runtime.peers.link:Link.hand_over", "on_open")
     log_calls("webhook progress", "agent.core.crdt.editor:Editor.remove", "write")
+    log_calls("preflight", "agent.runtime.api.call:Call.reply", "_serve_unlisted")
     log_calls("member", "agent.core.swim.members:Members.reap", "on_reap_due")
     log_calls("replica", "agent.core.replication.roster:Roster.retire", "expire")
     return main(sys.argv[sys.argv.index("-m") + 2 :])

@@ -84,6 +84,10 @@ class Upstream:
         """The total number of accepted connections."""
         return len(self.raw)
 
+    @property
+    def open_count(self) -> int:
+        return len(self._sockets)
+
     def _accept(self) -> None:
         while True:
             try:

@@ -8,8 +8,10 @@ from tests.harness.objects.agents import ObjectAgent, settings
 from tests.harness.process.short_timers import WRAPPER, expiries
 from tests.harness.proxy.upstream import Upstream, response
 from tests.harness.redis.servers import RedisServer
-from tests.harness.shared_cache.agents import SharedCacheMesh, get, with_tiers
+from tests.harness.shared_cache.agents import HOST, SharedCacheMesh, get, with_tiers
 from tests.harness.traffic import Traffic
+from tests.harness.wait import wait_until
+from tests.integration.shared_cache.test_tiers import loaded
 
 pytestmark = pytest.mark.slow
 
@@ -75,3 +77,26 @@ def test_objects_and_purge_stamps_expire():
             agent.put("through/brief?ttl=2s", b"value")
             wait_for_expiry(traffic, redis, "*:t:{through:old}")
             traffic.until(lambda: agent.ask("GET", "/v1/objects/through/brief").status == 404, "the object to expire")
+
+
+def test_a_purged_response_stays_gone_after_its_stamp_expires():
+    body = b"old"
+    with Upstream(lambda request: response(body, headers=[("Cache-Control", "max-age=31536000")])) as upstream, RedisServer() as redis:
+        meshes = [SharedCacheMesh(upstream, name, asks=False, tiers={"l2": {"nodes": [redis.address], "timeout": "1s"}}) for name in "ab"]
+        for mesh in meshes:  # they share only Redis
+            mesh.wrappers = dict.fromkeys(mesh.hosts, WRAPPER)
+        with meshes[0] as first, meshes[1] as second:
+            writer, reader = with_tiers(first.agents["a"]), with_tiers(second.agents["b"])
+
+            def read(number):
+                for target in ("/busy", f"/new/{number}"):
+                    assert get(reader, target).body == b"new"
+
+            for target in ("/busy", "/idle"):
+                assert loaded(writer, target) == b"old"
+            body = b"new"
+            writer.post("/cache/purge", {"host": HOST})
+            stamps = wait_until(lambda: redis.cli("KEYS", "*:t:*"), "the purge stamp")
+            with Traffic(read) as traffic:
+                traffic.until(lambda: not redis.cli("EXISTS", *stamps), "the stamp to expire")
+                assert get(reader, "/idle").body == b"new"

@@ -5,11 +5,13 @@ import time
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
+import grpc
 import httpx
 import pytest
 from cryptography import x509
 from msgspec.structs import replace
 
+from agent.coordinator.scaling.keda import METRIC
 from agent.injector.certificates import issue
 from pilotfish import Sidecar
 from tests.harness import access
@@ -143,3 +145,39 @@ def test_the_certificate_for_external_metrics_expires(tmp_path):
             Path(renewed.key).replace(served.key)
             Path(renewed.certificate).replace(served.certificate)
             traffic.until(lambda: has_expired(first), "the first certificate to expire")
+
+
+def test_the_certificates_of_keda_and_its_scaler_expire(tmp_path):
+    """KEDA keeps its pooled connection, and presents a renewed certificate only on a new one."""
+    served, old_client = (host_certificate.write(tmp_path, name, lifetime_s=30) for name in ("scaler", "keda"))
+    renewed, new_client = (host_certificate.write(tmp_path, name) for name in ("scaler-2", "keda-2"))
+
+    def read(*paths):
+        return b"".join(Path(path).read_bytes() for path in paths)
+
+    roots = read(served.certificate, renewed.certificate)
+    authorities = tmp_path / "ca.crt"
+    authorities.write_bytes(read(old_client.certificate))
+    tls = {**served._asdict(), "authorities": str(authorities)}
+    with CoordinatorProcess({"scaling": {"keda": {"listen": "127.0.0.1:0", "tls": tls}}}) as coordinator:
+        address = wait_until(lambda: coordinator.event("scaling_served"), "the listener")["address"]
+
+        def dial(client):
+            credentials = grpc.ssl_channel_credentials(roots, read(client.key), read(client.certificate))
+            return grpc.secure_channel(address, credentials, [("grpc.use_local_subchannel_pool", 1), ("grpc.enable_http_proxy", 0)])
+
+        def poll(channel):
+            assert METRIC.encode() in channel.unary_unary("/externalscaler.ExternalScaler/GetMetricSpec")(b"", timeout=60)
+
+        def reconnect(client):
+            with dial(client) as channel:
+                poll(channel)
+
+        with dial(old_client) as pooled, Traffic(lambda number: poll(pooled), pause_s=0.2):
+            authorities.write_bytes(read(old_client.certificate, new_client.certificate))
+            Path(renewed.key).replace(served.key)
+            Path(renewed.certificate).replace(served.certificate)
+            with Traffic(lambda number: reconnect(new_client), pause_s=0.2) as traffic:
+                traffic.until(lambda: has_expired(read(old_client.certificate)), "the first certificates to expire")
+        with pytest.raises(grpc.RpcError):
+            reconnect(old_client)

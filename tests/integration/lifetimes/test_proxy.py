@@ -65,3 +65,31 @@ def test_links_between_gateways_expire():
         with Traffic(connect, lambda number: ping(held)) as traffic:
             target = expiries(gateways.eu, "link") + 20
             traffic.until(lambda: expiries(gateways.eu, "link") > target, "renewed links")
+
+
+def test_an_idle_ntlm_login_expires():
+    users = {}
+
+    def respond(request):
+        if credentials := request.header("Authorization"):
+            users[request.connection] = credentials.removeprefix("NTLM ")
+        user = users.get(request.connection)
+        return response(user) if user else response("", 401, [("WWW-Authenticate", "NTLM")])
+
+    with Upstream(respond) as app:
+        config = {"services": {"app": {"hosts": ["app"], "endpoints": [app.address], "protocol": "http1"}}}
+        with AgentProcess(config, wrapper=WRAPPER) as agent, RawClient(agent.egress) as busy, RawClient(agent.egress) as idle:
+
+            def log_in(client, user):
+                assert client.get("/", "app", f"Authorization: NTLM {user}").status == 200
+                assert client.get("/", "app").body == user.encode()
+
+            def fetch(number):
+                assert busy.get("/", "app").body == b"bob"
+
+            log_in(busy, "bob")
+            with Traffic(fetch) as traffic:
+                log_in(idle, "ann")
+                traffic.until(lambda: app.open_count == 1, "the idle connection to close")
+                assert idle.get("/", "app").header("WWW-Authenticate") == "NTLM"
+                log_in(idle, "ann")

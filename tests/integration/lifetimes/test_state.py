@@ -4,10 +4,13 @@ from functools import partial
 
 import pytest
 
+from tests.harness.agent import AgentProcess
 from tests.harness.consensus.group import Group
+from tests.harness.coordinator.processes import Coordinators, ask
 from tests.harness.process.short_timers import WRAPPER, expiries
 from tests.harness.state.group import state_json, state_request
 from tests.harness.traffic import Traffic
+from tests.harness.wait import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -39,3 +42,33 @@ def test_links_idempotency_keys_sessions_and_leases_expire():
             traffic.until(lambda: statuses(short) == {404}, "the session and the lease to expire")
             traffic.until(lambda: expiries(group.agents["a"], "link") > target, "renewed links")
         assert statuses(long) == {200}
+
+
+def test_links_between_coordinators_expire():
+    group = Coordinators("a", "b", "c", consensus={"timing": {"election": "4s"}})
+    group.wrappers = dict.fromkeys(group.hosts, WRAPPER)
+    with group:
+        leader = group.agents[group.leader_name()]
+        control = {"coordinators": leader.addresses["agents"], "security": {"plaintext": True}}
+
+        def write_policy(name, number):
+            policy = {"max_replicas": 1 + number % 50, "metrics": [{"metric": "in_flight", "value": 1}]}
+            status, body = ask(group.agents[name], "PUT", f"/v1/scaling/{name}", policy)
+            assert status == 200, body
+
+        def agent_state():
+            return ask(leader, "GET", "/v1/agents/web")[1].get("state")
+
+        def check_agent(number):
+            assert agent_state() == "alive"
+
+        def elections():
+            return [event for replica in group.agents.values() for event in replica.events if event.get("event") == "coordinator leader"]
+
+        with AgentProcess({"agent": {"id": "web"}, "control": control}, wrapper=WRAPPER):
+            wait_until(lambda: agent_state() == "alive", "the agent to report")
+            before = elections()
+            with Traffic(check_agent, *(partial(write_policy, name) for name in group.hosts), pause_s=0.2) as traffic:
+                target = expiries(leader, "link") + 24
+                traffic.until(lambda: expiries(leader, "link") > target, "renewed links")
+            assert elections() == before
