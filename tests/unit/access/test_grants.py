@@ -9,7 +9,7 @@ from agent.core.access import RequiredGrant
 from agent.features.access.lease_rules import require_lease
 from agent.features.access.member_rules import RULES, equivalent, on_document
 from agent.features.access.policy import Policy
-from agent.framework.access_config import AccessConfig, AccessGrant
+from agent.framework.access_config import AccessConfig, AccessGrant, AccessTls
 from agent.rooms.room import PRESENCE_QUERY
 from agent.runtime.api.errors import ApiError
 from agent.state.lease_owners import LeaseInfo
@@ -119,7 +119,12 @@ def test_any_grant_on_documents_allows_checking_one_api_key_but_neither_listing_
 
 @pytest.mark.parametrize(
     ("collection", "payload", "operation"),
-    [("rooms", PRESENCE_QUERY, "read"), ("rooms", PRESENCE_QUERY + b"edit", "write"), ("notes", PRESENCE_QUERY, "write")],
+    [
+        ("rooms", PRESENCE_QUERY, "read"),
+        ("rooms", PRESENCE_QUERY + b"edit", "write"),
+        ("notes", PRESENCE_QUERY, "write"),
+        ("zones", PRESENCE_QUERY, "write"),
+    ],
 )
 def test_a_reader_may_broadcast_only_a_question_for_a_rooms_participants(collection, payload, operation):
     needs = RULES["broadcast"](Mock(collection=collection, topic="inn", payload=payload))
@@ -137,3 +142,21 @@ def test_a_reader_may_broadcast_only_a_question_for_a_rooms_participants(collect
 )
 def test_a_refusal_names_what_is_missing(need, text):
     assert str(need) == text
+
+
+@pytest.mark.parametrize("need", [RequiredGrant("documents"), *(RequiredGrant(one, "read", b"rooms/inn") for one in ("admin", "state"))])
+def test_only_a_named_document_has_an_equivalent_grant(need):
+    assert equivalent(need) is None
+
+
+def test_a_client_certificate_names_its_caller():
+    tls = AccessTls(certificate="tls.crt", key="tls.key", trust_domain="cluster.local", roles={"/ns/games": "operator"})
+    connection = {"peercert": {"subjectAltName": [("URI", IDENTITY)]}}
+    caller = Policy(AccessConfig(tls=tls)).identify(None, Mock(get_extra_info=connection.get))
+    assert (caller.name, caller.role) == (IDENTITY, "operator")
+
+
+@pytest.mark.parametrize("kind", ["lease", "session"])
+def test_a_refusal_does_not_reveal_what_a_lease_holds(kind):
+    with pytest.raises(ApiError, match=f"^{kind} 7 belongs to another caller$"):
+        require_lease(POLICY, APP, "read", 7, LeaseInfo(1, True, session=kind == "session", names=(b"secret",)))
