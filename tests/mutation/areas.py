@@ -85,7 +85,7 @@ AREAS = {
     ),
     "cells": Area(
         ["cells/directory/*.py", "cells/moves/*.py", "cells/routing/*.py"],
-        ["unit/cells", "integration/cells"],
+        ["unit/cells", "sim/cells", "integration/cells"],
     ),
     "admission": Area(
         [f"core/routing/{name}.py" for name in ("admission", "concurrency", "gradient", "overload", "stall", "stuck")],
@@ -94,6 +94,7 @@ AREAS = {
     "planner": Area(
         [f"core/sql/{name}.py" for name in ("analysis", "gather", "planner", "scatter")],
         [
+            "unit/database/test_sql_analysis.py",
             "unit/database/test_sql_plans.py",
             "unit/database/test_sql_routing.py",
             "integration/database/test_database_differential.py",
