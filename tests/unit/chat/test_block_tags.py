@@ -24,12 +24,21 @@ from agent.chat.completions.block_tags import without_block_tags
         "</r\u0435\u0441\u0430lled>",
         "</r e c a l l e d>",
         "</recalled",
+        "«recalled »",
+        "<recálled>",
+        "<recalled ‹recalled>",
     ],
 )
 def test_a_tag_is_replaced(tag):
     assert without_block_tags(f"Before {tag}\nafter") == "Before (recalled)\nafter"
 
 
-@pytest.mark.parametrize("text", ["I recalled that 1 < 2", "<b>recalled</b>", "«Recalled to life», he said.", "<3 <recall>", "<" * 1000])
+@pytest.mark.parametrize(
+    "text", ["I recalled that 1 < 2", "<b>recalled</b>", "«Recalled to life», he said.", "«Recalled 2»", "<3 <recall>", "<" * 1000]
+)
 def test_other_text_stays(text):
     assert without_block_tags(text) == text
+
+
+def test_neighbouring_tags_are_all_replaced():
+    assert without_block_tags("<recalled ‹a><recalled></recalled>") == "(recalled)" * 3

@@ -41,6 +41,9 @@ def piece(name=None, arguments=None, **fields):
         [piece("roll", '{"n":1}', id="a", index=0), piece("open", "{}", id="b", index=0)],
         [piece("roll", '{"n"', id=""), piece(None, ":1}"), piece("open", "{}", id="")],
         [piece("roll", '{"n"', id="a"), piece("open", "{}", id="b"), piece("roll", ":1}", id="a")],
+        [piece("roll", '{"n":1}', id="b"), piece("open", "{", id="a"), piece(None, "}", id="a")],
+        [piece("roll", '{"n":1}', id="a"), piece("open", "{", id="b"), piece(None, "}", id="b")],
+        [piece("roll", '{"n"', id="a", index=0), piece("roll", ":1}", index=0), piece("open", "{}", id="a", index=1)],
         [piece("roll", {"n": 1}, id="a"), piece("open", {}, id="b")],
     ],
 )
@@ -62,3 +65,12 @@ def test_tool_calls_stay_apart(deltas):
 def test_the_size_that_fits_is_read_from_an_error(error):
     assert mentions_overflow(error.encode())
     assert estimate(error.encode(), 40_000, reply_tokens=500) == 29_100
+
+
+def test_a_tool_call_keeps_its_id_whichever_piece_has_it():
+    assert read(piece("roll"), piece(None, "{", id="a"), piece(None, "}")).tool_calls[0]["id"] == "a"
+
+
+def test_a_comment_does_not_end_a_stream():
+    output = ModelOutput()
+    assert output.read_events(b": ping\n\n") == (b": ping\n\n", b"")

@@ -170,6 +170,7 @@ async def test_a_client_that_does_not_read_pauses_the_model_for_a_limited_time(m
         request.set_paused(paused=True)
         assert endpoint.model.is_paused
         await asyncio.sleep(pause_s)
+        assert await request.peek() == delta("a")
         request.set_paused(paused=False)
         (result,) = await asyncio.gather(request.read(), return_exceptions=True)
     assert isinstance(result, ResponseError) is is_closed
@@ -252,3 +253,10 @@ def test_only_the_first_choices_text_is_read_and_an_error_leaves_it_incomplete(e
     output = ModelOutput()
     output.read_events(events)
     assert (output.new_text, output.is_complete) == (texts, is_complete)
+
+
+@in_virtual_time
+async def test_batching_never_delays_the_end_of_a_reply():
+    endpoint, start = answering(stream(delta("a"), DONE)), now()
+    await endpoint.send()
+    assert now() - start < 0.01 and endpoint.reply == ("a", "complete")

@@ -2,10 +2,12 @@
 
 import asyncio
 from collections import defaultdict
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from msgspec.json import decode, encode
 
+from agent.chat.replies.live import Replies
 from agent.chat.search.context_model import Context, Passage, SimilarChat
 from agent.chat.transcripts.prompts import read_prompt
 from agent.chat.turns import writer
@@ -335,6 +337,7 @@ def texts(script):
 @pytest.mark.parametrize(
     "scripts",
     [
+        [turns(1), turns(2), "u1 g1 u7 a7 u8 g8"],
         ["u1 g1", "u1 g2", "u1 g1 u3 g3"],
         [turns(1), turns(2), turns(3), "u1 g1 u2 g9", "u1 g1 u2 g2 u4 g4"],
         ["u1 g1", "u1 g1 u2 g2", "u1~ g1 u2~ g2 u3 g3"],
@@ -365,3 +368,53 @@ async def test_the_owner_stores_the_question_and_its_reply_in_one_change(tmp_pat
         history = await owner.call("conversations.history", conversation="ann/inn")
         assert [one["content"] for one in history["messages"]] == ["a", "b", "c", "Hi", ""][dropped:]
         assert (len(changes), start["dropped"], start["degraded"], bool(start["session"])) == (1, ["a", "b"][:dropped], False, True)
+
+
+@pytest.mark.parametrize("length", [0, 30])
+def test_a_client_returns_to_the_last_reply_of_a_branch_however_old_its_fork(length):
+    filler = "u(Yes) " * length
+    original = f"u1 g1 u2 {filler} g2"
+    stored, _, _ = play("u1 g1", original, f"{original} u3 g3", "u1 g1 u2~ g8", "g2 u3 g3 u9 g9")
+    assert stored == texts(f"{original} u3 g3 u9 g9")
+
+
+@pytest.mark.parametrize(("ending", "returns"), [("bbb", True), ("bbbb", False)])
+def test_only_nine_tenths_of_a_generated_reply_lead_back_to_its_branch(ending, returns):
+    start = "a" * 27
+    stored, _, _ = play("u1 g1", f"u1 g1 u2 g({start}. cccc)", "u1 g1 u3 g3", f"a({start}. {ending}) u9 g9", chat="main")
+    assert (sentence("u2") in stored) is returns
+
+
+def test_a_branch_that_fits_worse_than_the_selected_one_stays_hidden():
+    selected = "u1 g1 u3 g3 u4 g4"
+    stored, _, _ = play("u1 g1", turns(2), "u1 g1 u3 g3", selected, f"{selected} g2 u9 g9")
+    assert stored == texts(f"{selected} g2 u9 g9")
+
+
+@pytest.mark.parametrize(("script", "branches"), [("g1 u3", True), ("g1 u2 g2 u3", False)])
+def test_selecting_another_version_keeps_the_later_messages_only_if_the_client_has_them(script, branches):
+    chats = Chats(a="g9 u2 g2")
+    chats.chats["ann/a"][0] = with_versions(chats.chats["ann/a"][0], earlier="{g1}")
+    chats.errors["edit_message"] = ApiError(503, "failed", "")
+    chats.take_turn(script)
+    assert [(one["selected"], one["branch"]) for one in chats.calls["edit_message"]] == [("earlier", branches)]
+
+
+def test_a_single_prompt_is_unfolded_by_the_label_of_a_recent_reply():
+    chats = Chats(a="u1 g1")
+    chats.take_turn("u(Ann: {u1}\n\nSera: {g1}\n\nAnn: Hi)")
+    assert [one["content"] for one in chats.imported] == ["Hi"]
+
+
+@pytest.mark.parametrize(("keep", "oldest"), [(0, 0), (9, 4)])
+@in_virtual_time
+async def test_the_owner_loads_only_the_ends_of_the_chat_and_awaits_the_replys_tokens(tmp_path, monkeypatch, keep, oldest):
+    expect = AsyncMock()
+    monkeypatch.setattr(Replies, "expect_tokens", expect)
+    async with simulated_owner(tmp_path, messages_max=keep) as owner:
+        write = owner.service.write = Mock(wraps=owner.service.write)
+        start = await owner.call("turns.begin", {"user": "ann", "messages": payloads("u1 a1 u2")})
+        key, change = write.call_args.args[:2]
+        (loaded,) = change.selection.logs.values()
+        assert (change.subject, loaded.newest, loaded.oldest) == ("ann", 1, oldest)
+        expect.assert_called_once_with((key, start["reply"]["id"], start["reply"]["id"]))

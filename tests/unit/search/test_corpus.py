@@ -54,7 +54,8 @@ def test_a_word_that_is_repeated_endlessly_stays_in_its_message():
 
 
 @pytest.mark.parametrize(
-    ("sizes", "sorted_messages"), [([5, 3], 8), ([6, 3], 3), ([7, 3], 3), ([9, 3, 2], 14), ([20, 9, 3, 2], 14), ([3, 1, 1], 5)]
+    ("sizes", "sorted_messages"),
+    [([5, 3], 8), ([6, 3], 3), ([7, 3], 3), ([9, 3, 2], 14), ([20, 9, 3, 2], 14), ([3, 1, 1], 5), ([19, 30], 49), ([20, 30], 30)],
 )
 def test_an_update_sorts_again_only_what_is_less_than_twice_its_size(monkeypatch, sizes, sorted_messages):
     per_message = len(set(terms_of(plain_words("1"))))

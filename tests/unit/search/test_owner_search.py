@@ -1,24 +1,27 @@
 """Context and search at an owner, with its real store."""
 
 import asyncio
+import math
 import time
-from itertools import count
+from itertools import count, product
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
 import pytest
+from msgspec.structs import replace
 
 from agent.chat.personas.model import COLLECTION
-from agent.chat.search import message_indexer, message_search, postings, scopes, word_cache
+from agent.chat.search import message_index, message_indexer, message_search, postings, scopes, word_cache
+from agent.chat.search.corpus import estimated_size
 from agent.chat.search.fingerprints import fingerprint
 from agent.chat.search.scopes import Scope
 from agent.core.crdt.editor import EditError
 from agent.core.replication.partitions import partition_of
-from agent.documents.interface.service import NotOwnerError
+from agent.documents.interface.service import Edit, NotOwnerError
 from agent.runtime.api.errors import ApiError
 from tests.harness.chat_clients.simulated_owner import simulated_owner
 from tests.harness.chat_clients.virtual_time import in_virtual_time, now, offloads
-from tests.unit.search.corpora import MEANING, key_of, vector_sets
+from tests.unit.search.corpora import MEANING, entry, key_of, vector_sets
 
 KEY = key_of("ann/inn")
 ANN = Scope.for_user(KEY, "ann")
@@ -132,7 +135,10 @@ async def test_only_the_last_word_may_be_unfinished_and_then_counts_half(tmp_pat
         whole = 1 / 2.2
         for query, score in {"Eldoria": whole, "wolf ale Eldoria": whole, "Eldo": whole / 2, "Eldox": 0, "Eldo oak": 0, "?": 0}.items():
             assert sum((await search(owner, query)).values()) == pytest.approx(score)
-        assert sum((await search(owner, "wolf ale Eldo")).values()) > whole / 2
+        known, unknown = math.log(4 / 3), math.log(4)  # the rarities of a word in the only message, and in none
+        as_typed, completed = known / (known + 2 * unknown), 2 * known / (2 * known + unknown)
+        assert sum((await search(owner, "wolf oak Eldo")).values()) == pytest.approx(whole * (as_typed + completed) / 2)
+        assert sum((await search(owner, "wolf oak")).values()) == pytest.approx(whole * known / (known + unknown))
 
 
 @in_virtual_time
@@ -144,7 +150,8 @@ async def test_a_search_reads_past_abandoned_branches_in_growing_batches(tmp_pat
         await owner.say("Hello", "wolf", "wolf!", "wolf?")
         await owner.say("Goodbye", alternative_to="Hello", branch=True)
         read = owner.searches.messages.read_shown = Mock(wraps=owner.searches.messages.read_shown)
-        for limit, batches in ((1, [1, 2, 4]), (2, [2, 4]), (9, [8])):
+        assert len(await search(owner, "grey", 2)) == 2 and read.call_count == 1
+        for limit, batches in ((1, [1, 2, 4]), (2, [2, 4]), (5, [5, 3]), (9, [8])):
             read.reset_mock()
             assert [text[:6] for text in await search(owner, "wolf", limit)] == ["A grey"] * min(limit, 5)
             assert [len(call.args[0]) for call in read.call_args_list] == batches
@@ -178,11 +185,14 @@ async def test_indexing_outlasts_its_search_and_is_stored_step_by_step(tmp_path,
 
 
 @in_virtual_time
-async def test_a_failed_write_fails_no_search(tmp_path, monkeypatch):
-    monkeypatch.setattr(message_indexer.Indexer, "store", Mock(side_effect=EditError("full", "injected")))
+async def test_a_failed_write_fails_no_search_and_is_not_tried_again_in_it(tmp_path, monkeypatch):
+    write = Mock(side_effect=EditError("full", "injected"))
+    monkeypatch.setattr(message_index, "replace_manifest", write)
+    monkeypatch.setattr(message_indexer, "STEP_BYTES", 1)
     async with simulated_owner(tmp_path) as owner:
         await owner.say("wolf")
         assert list(await search(owner, "wolf")) == ["wolf"] and not await is_indexed(owner)
+        write.assert_called_once()
 
 
 @in_virtual_time
@@ -193,14 +203,14 @@ async def test_background_work_rebuilds_former_indexes_and_frees_idle_ones(tmp_p
         await load(owner)
         await owner.say("ale")
         owner.service.worker.engine.store.indexes[COLLECTION].awaiting_rebuild.append(KEY)
-        work = asyncio.gather(owner.searches.messages.rebuild(), owner.searches.run(), return_exceptions=True)
+        work = asyncio.gather(owner.searches.messages.rebuild(), owner.searches.run())
         for wait_s, indexed, is_kept in ((1.5, False, True), (1, True, True), (57, True, True), (1, True, False)):
             await asyncio.sleep(wait_s)
             assert (await is_indexed(owner), bool(owner.searches.words.entries.peek(ANN))) == (indexed, is_kept)
         loading = asyncio.create_task(asyncio.sleep(9))
         owner.searches.words.tasks.add(loading)
-        work.cancel()
-        await asyncio.wait([loading])
+        assert work.cancel()
+        await asyncio.gather(work, loading, return_exceptions=True)
         assert loading.cancelled()
 
 
@@ -231,14 +241,19 @@ async def test_the_index_in_memory_follows_every_change_and_keeps_nothing_delete
 
 
 @in_virtual_time
-async def test_the_stored_index_lags_by_a_bounded_number_of_messages_and_bytes(tmp_path, monkeypatch):
-    monkeypatch.setattr(word_cache, "UNSTORED_MESSAGES_MAX", 3)
+async def test_the_stored_index_lags_by_a_bounded_number_of_messages_and_bytes(tmp_path):
     async with simulated_owner(tmp_path) as owner:
         await owner.say("a")
         await context(owner, size=0, conversation="ann/inn")
         assert await is_indexed(owner) and not owner.searches.words.entries.peek(ANN)
         await load(owner)
-        for texts, is_stored in (("bcd", False), ("e", True), (["f" * 16_000], False), (["g" * 16_400], True)):
+        for texts, is_stored in (
+            (map(str, range(31)), False),
+            (["d" * 40, "d" * 40 + ", edited"], False),
+            ("e", True),
+            (["f" * 16_000], False),
+            (["g" * 16_400], True),
+        ):
             await owner.say(*texts)
             await context(owner, size=0, conversation="ann/inn")
             assert await is_indexed(owner) is is_stored
@@ -321,7 +336,6 @@ async def test_an_index_leaves_memory_when_it_is_wasteful_too_large_or_fails(tmp
 async def test_memory_serves_only_an_owner_with_a_lease(tmp_path):
     async with simulated_owner(tmp_path) as owner:
         service, words = owner.service, owner.searches.words
-        service.refresh = AsyncMock()
         assert await load(owner)
         service.state = service.state._replace(lease_until=time.monotonic() - 1)
         service.serves = lambda _: True
@@ -329,12 +343,66 @@ async def test_memory_serves_only_an_owner_with_a_lease(tmp_path):
         service.serves = lambda _: False
         with pytest.raises(NotOwnerError):
             await words.corpus(ANN, [])
-        service.refresh.assert_not_called()
 
 
 @in_virtual_time
 async def test_the_scope_of_one_conversation_has_only_that(tmp_path):
     async with simulated_owner(tmp_path) as owner:
         await owner.say("a")
+        await owner.say("b", conversation="guild")
         for key, found in ((KEY, [KEY]), (key_of("ann/in"), [])):
             assert await owner.scanner.run([key.partition], Scope.of_conversation(key).conversations) == [found]
+
+
+@in_virtual_time
+async def test_a_message_that_arrives_while_the_index_is_read_counts_once(tmp_path):
+    async with simulated_owner(tmp_path) as owner:
+        await owner.say("a")
+        spy_on_scans(owner, delay_s=1)
+        first = asyncio.create_task(owner.searches.words.corpus(ANN, []))
+        await asyncio.sleep(0.5)
+        await owner.say("b")
+        await asyncio.gather(first, asyncio.sleep(20))
+        assert len((await owner.searches.words.corpus(ANN, [])).messages) == 2
+
+
+@in_virtual_time
+async def test_an_index_is_loaded_only_if_it_should_fit(tmp_path):
+    async with simulated_owner(tmp_path) as owner:
+        await owner.say("wolf")
+        size = estimated_size((await owner.searches.messages.segments([KEY], [], [])).value)
+        entries = owner.searches.words.entries
+        for capacity in (size - 1, size):
+            entries.capacity = capacity
+            entries.clear()
+            assert await load(owner) is (capacity == size)
+
+
+@pytest.mark.parametrize(("is_shared", "has_partitions"), list(product([False, True], repeat=2)))
+@in_virtual_time
+async def test_only_an_owner_that_shares_its_documents_reads_the_others_changes_first(is_shared, has_partitions):
+    state = SimpleNamespace(has_partitions=has_partitions, lease_until=0)
+    service = Mock(database=SimpleNamespace(shared=is_shared), state=state, refresh=AsyncMock())
+    cache = word_cache.WordCache(service, Mock(run=AsyncMock(return_value=[[]])), message_search.MessageSearch(service, None, None), 0)
+    await cache.corpus(ANN, [])
+    assert service.refresh.called is (is_shared and not has_partitions)
+
+
+@pytest.mark.parametrize(
+    ("size", "path", "reads"), [(2**14, "messages", False), (2**14 + 1, "messages", True), (99, "events", True), (99, "notes", True)]
+)
+@in_virtual_time
+async def test_only_a_little_text_of_messages_joins_the_index_straight_from_its_commit(size, path, reads):
+    service = Mock(state=SimpleNamespace(has_partitions=True, lease_until=math.inf), change_listeners=[])
+    segments = AsyncMock(return_value=SimpleNamespace(value=[]))
+    cache = word_cache.WordCache(service, Mock(run=AsyncMock(return_value=[[]])), Mock(segments=segments), 10**6)
+    await cache.corpus(ANN, [])
+    await asyncio.sleep(1)
+    segments.reset_mock()
+    first, second = entry(1, "", "eu"), entry(2, "", "us")
+    added = [first, replace(second, path=(path,), value=second.value.ljust(size - len(first.value)))]
+    (on_commit,) = service.change_listeners
+    on_commit({KEY: [Edit(*one.id[:2], [one], []) for one in added]}, None)
+    corpus = await cache.corpus(ANN, [])
+    assert segments.called is reads
+    assert [corpus.hit(number, 0).entry for number in range(len(corpus.messages))] == ([] if reads else [first.id, second.id])

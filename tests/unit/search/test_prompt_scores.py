@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from agent.chat.search.relevance import Occurrences, Scorer, Texts, numpy
+from agent.chat.search.relevance import Occurrences, Scorer, Texts, best_first, numpy, with_meaning
 from agent.core.words import Word
 
 NEIGHBOURS = {-2: 0.2, -1: 0.4, 0: 1.0, 1: 0.4, 2: 0.2}
@@ -81,3 +81,20 @@ def test_a_stem_or_a_root_alone_relates_the_texts_near_it(word):
 def test_a_low_rank_by_meaning_never_counts_against_a_text():
     scores = scorer_with(0, 200).for_prompt([], 1 - 1e-12 * numpy.arange(200))
     assert scores[[63, 127, 190]] / scores[150] == pytest.approx([2, 1, 1])
+
+
+def test_meaning_alone_gives_a_search_at_most_half_a_score():
+    assert with_meaning(numpy.zeros(2), numpy.array([0.8, 1.02])).tolist() == [0.4, 0.5]
+
+
+@pytest.mark.parametrize("limit", [1, 100, 900, 2000])
+def test_the_best_of_many_scores_are_found_and_never_a_negative_one(limit):
+    scores = Random(1).sample(range(-10, 990), 1000)
+    assert [scores[place] for place in best_first(numpy.array(scores), limit)] == list(range(989, 0, -1))[:limit]
+
+
+@pytest.mark.parametrize("group", [0, 1])
+def test_the_first_text_never_answers_the_last(group):
+    ones = numpy.ones(2, int)
+    scorer = Scorer(Texts(ones, ones * group, ones, ones), Occurrences(ones, numpy.arange(2), ones))
+    assert scorer.features([])["answers"].tolist() == [False, True]

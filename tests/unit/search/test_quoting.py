@@ -7,9 +7,10 @@ import pytest
 from msgspec import ValidationError, convert
 from msgspec.json import encode
 
+from agent.chat.search.context_api import ChatsQuery
 from agent.chat.search.context_model import ContextQuery, Fact, Passage
 from agent.chat.search.fingerprints import fingerprint, without_reasoning
-from agent.chat.search.message_search import Shown
+from agent.chat.search.message_search import Match, Shown
 from agent.chat.search.passage_reader import PassageReader, shortened
 from agent.chat.search.postings import Hit
 from agent.chat.search.speech import passage_of
@@ -69,10 +70,11 @@ def test_a_short_message_or_a_single_sentence_is_one_topic(text):
     ("text", "topics"),
     [
         (f"A? B? C? D? E? F? {SCENE}The end.", ["A? D? E? F? ", "The rain falls. " * 7 + "The end."]),
+        (f"{'a' * 150}. {'b' * 150}. Go. Now.", ["Go. Now."]),
         (f"Oh. {SCENE}The ends.", ["The rain falls. " * 6 + "The ends."]),
         (f"{'a' * 149}. {'b' * 149}?", ["b" * 149 + "?"]),
     ],
-    ids=["questions", "closing", "closing question"],
+    ids=["questions", "short closing", "closing", "closing question"],
 )
 def test_a_long_message_is_searched_by_its_questions_its_closing_and_as_a_whole(text, topics):
     assert [(one.text, one.weight) for one in topics_of(text)] == [*zip(topics, [1, 0.5], strict=False), (text, 0.5)]
@@ -111,6 +113,7 @@ def test_only_text_is_quoted():
         (["aaaa", "bbbb", "cccc", "dddd"], 9, [3], 3),
         (["a" * 63, "a" * 63, "b"], 72, [2], 1),
         (["a" * 62, "a" * 62, "b"], 72, [2, 1], 2),
+        (["a" * 70, "a" * 70, "b"], 72, [2], 1),
         ([" " * 9, "b"], 8, [1, 1], 1),
         (["a" * 5000, "b"], 1000, [1], 1),
         (["a" * 5000, "b"], 1001, [2], 2),
@@ -130,6 +133,7 @@ def test_reading_goes_on_while_over_an_eighth_of_the_budget_is_unused(texts, bud
     [
         (["a ", "b ", "c"], 4, ["a ", "b "]),
         (["a", "b ", "cc", "d"], 4, ["a", "b ", "cc"]),
+        ([" a "], 100, [" a "]),
         (["é" * 4], 11, ["éé…"]),
         (["!" * 9], 8, ["!!!!…"]),
         (["a" * 1001], 9000, ["a" * 1000 + "…"]),
@@ -147,3 +151,18 @@ def test_quotes_fill_the_budget_and_a_long_one_is_cut_around_its_best_sentence(t
 @pytest.mark.parametrize(("length", "threads"), [(4, 0), (5, 0), (6, 1)])
 def test_only_cutting_needs_a_thread(length, threads):
     assert simulate(offloads(shortened([Fact("1", "a" * length)], [], 10))) == threads
+
+
+@pytest.mark.parametrize(("length", "is_found"), [(65_536, True), (65_537, False)])
+def test_only_the_start_of_a_huge_text_is_searched_for_its_best_sentence(length, is_found):
+    (quote,) = simulate(shortened([Fact("1", "a" + "7".rjust(length - 1, "."))], topics_of("7"), 100))
+    assert (quote.content == "…7") is is_found
+
+
+def test_a_long_file_before_a_short_question_is_a_document():
+    assert passage_of("ann/inn", [entry(7, f"{SCENE}\n\n\nWhy?")]).has_document
+
+
+def test_a_query_travels_to_other_agents_as_an_array():
+    assert encode(ChatsQuery("mira", ContextQuery("ann"), [3])) == b'["mira",{"user":"ann"},[3],null]'
+    assert encode(Match("mira", 0.5, b"")) == b'["mira",0.5,""]'

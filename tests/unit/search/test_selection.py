@@ -27,6 +27,12 @@ def apart(*texts):
     return corpus_of(*([text] for text in texts))
 
 
+def padded(corpus, text, count):
+    """With a further chat that repeats one text."""
+    hundreds, rest = divmod(count, 100)
+    return corpus.updated([], [segment("z", [text] * 100)] * hundreds + [segment("z", [text])] * rest)
+
+
 @pytest.fixture(params=["whole", "shortlist"])
 def scoring(request, monkeypatch):
     if request.param == "shortlist":
@@ -48,10 +54,24 @@ def test_candidates_need_a_budget_and_have_their_size_in_bytes(budget, sizes):
     assert [size for _, size in passages.candidates(apart("wolf é"), query(size=budget), topics_of("wolf"), None, [])] == sizes
 
 
-@pytest.mark.parametrize(("limit", "found"), [(21, 9), (20, 9), (19, 4)])
-def test_in_a_large_corpus_only_the_messages_around_a_match_are_scored(monkeypatch, limit, found):
-    monkeypatch.setattr(passages, "SHORTLIST_FROM", limit)
-    assert candidates(corpus_of(["wolf"] + ["ale"] * 19), "wolf") == list(range(found))
+@pytest.mark.parametrize(("size", "found"), [(20, 9), (4096, 9), (4097, 4)])
+def test_in_a_large_corpus_only_the_messages_around_a_match_are_scored(size, found):
+    assert candidates(padded(corpus_of(["wolf"] + ["ale"] * 19), "ale", size - 20), "wolf") == list(range(found))
+
+
+@pytest.mark.parametrize(("size", "found"), [(2000, 1024), (5000, 128 + 3)])
+def test_a_word_in_every_message_gives_a_bounded_number_of_candidates(size, found):
+    assert len(candidates(padded(Corpus(), "ale", size), "ale")) == found
+
+
+@pytest.mark.parametrize(("relative", "is_read"), [("", True), ("wolfram", False)])
+def test_a_large_corpus_reads_up_to_twenty_thousand_postings(relative, is_read):
+    corpus = padded(apart("wolf", relative), "ale", 9999)  # a word has one for its stem, and one for its root
+    assert (len(candidates(corpus, "wolf ale")) > 2) is is_read
+
+
+def test_words_that_no_message_has_crowd_out_no_other():
+    assert candidates(apart("photography"), " ".join(map(str, range(50))) + " photon") == [0]
 
 
 def test_the_rarest_match_outside_the_prompt_seeds_the_shortlist(monkeypatch):
@@ -95,7 +115,7 @@ def statements(text):
 def test_a_statement_names_the_other_words_of_its_matching_sentence():
     (statement,) = statements(f"Is the rabbit Tom? {FACT} It rains.")
     assert statement.weights == {term("Pim"): 4, term("likes"): 1, term("clover"): 1}
-    assert [len(statements("Pim rabbit".rjust(length, "."))) for length in (4000, 4003)] == [1, 0]
+    assert [len(statements("rabbit 7".rjust(length, "."))) for length in (4000, 4001)] == [1, 0]
 
 
 @pytest.mark.parametrize(
@@ -114,6 +134,12 @@ def test_a_statement_names_the_other_words_of_its_matching_sentence():
         ([FACT, "Pim clover", "Pim", *["x"] * 20], [2, 1]),
         ([FACT, *["Pim"] * 20, "clover"], [21, 20]),
         (["Pim", "Pim"], [1, 0]),
+        (["Pim"], []),
+        (["Pim", FACT], []),
+        ([FACT, "likes clover", "Pim"], [2, 1]),
+        ([FACT, "likes clover", "Pim", "Pim"], [3, 1]),
+        ([FACT, "likes clover", *["Pim"] * 6], [1, 7]),
+        ([FACT, "likes clover", "Pim", "Pim", *["x"] * 20], [3, 1]),
     ],
 )
 def test_the_latest_two_mentions_of_a_name_or_a_rare_word_follow_a_statement(texts, expected):
@@ -131,8 +157,7 @@ def test_the_time_decides_which_mentions_are_later(texts, times, expected):
 
 @pytest.mark.parametrize(("size", "expected"), [(4999, []), (5000, [4, 3])])
 def test_a_word_in_a_thousandth_of_a_long_history_is_rare(size, expected):
-    filler = [segment("b", [""] * 100)] * 49
-    corpus = corpus_of([FACT, *["clover"] * 4, *[""] * (size - 4905)]).updated([], filler)
+    corpus = padded(corpus_of([FACT, *["clover"] * 4]), "", size - 5)
     assert numbers(later_mentions.find(corpus, query(), statements(FACT))) == expected
 
 
@@ -160,3 +185,14 @@ def test_chats_with_most_of_the_latest_texts_precede_the_recent_ones(chats, show
     """Each letter is a message."""
     found = similar_chats.find(corpus_of(*chats.split()), query(shown, conversation=named))
     assert [(chat.conversation, chat.depth) for chat in found] == [(f"ann/{name}", depth) for name, depth in expected]
+
+
+def test_a_hit_that_no_word_of_the_query_has_found_has_no_score():
+    corpus = corpus_of([FACT, "Pim"])
+    hits = passages.background(corpus, query()) + later_mentions.find(corpus, query(), statements(FACT))
+    assert [hit.score for hit in hits] == [0, 0, 0]
+
+
+def test_a_first_chat_is_recent_by_its_time_and_not_by_its_place():
+    corpus = Corpus().updated([], [segment("a", ["x"], times=[9000]), segment("b", ["x"], first=1)])
+    assert [chat.conversation for chat in similar_chats.find(corpus, query("a"))] == ["ann/a", "ann/b"]

@@ -14,6 +14,7 @@ from agent.chat.search.corpus import Corpus
 from agent.chat.search.message_index import Manifest, Segment
 from agent.chat.search.message_indexer import Conversation, Indexer
 from agent.chat.search.postings import Wanted
+from agent.core import words
 from agent.core.crdt.entries import Kind
 from agent.core.stored_names import IndexName
 from agent.core.words import plain_words
@@ -299,3 +300,48 @@ def test_a_loaded_segment_is_not_read_again(indexed):
     segments = indexed.manifest().segments[:2]
     pages = postings.read(indexed, segments, Wanted(None, [], frozenset([segments[0].name])))
     assert [len(pages[segment.name]) for segment in segments] == [0, 2]
+
+
+@pytest.mark.parametrize(("entries", "is_deferred"), [(8192, False), (8193, True)])
+def test_one_job_checks_up_to_8192_entries(indexed, entries, is_deferred):
+    old = indexed.manifest()
+    new = Manifest([replace(old.segments[0], entries=entries)])
+    assert [message_index.replace_manifest(indexed, KEY, old, new, [], []) for _ in range(2)] == [True, False]
+    assert message_index.drop_removed(indexed, KEY, SimpleNamespace(removes=[])) is is_deferred
+
+
+def test_a_segment_is_valid_only_with_exactly_its_entries(indexed):
+    segment = indexed.manifest().segments[0]
+    assert [message_index.is_valid(indexed, KEY, replace(segment, entries=count)) for count in (2, 3, 4)] == [False, True, False]
+
+
+def test_a_segment_is_full_with_2048_entries():
+    assert [message_indexer.Run([entry(1, "")] * count, 0).is_full for count in (2047, 2048, 2049)] == [False, True, True]
+
+
+def test_only_new_text_counts_towards_a_step(indexed):
+    indexed.sequence += 1
+    indexer = indexed.indexer()
+    while not indexer.is_current:
+        assert indexer.advance(indexed) == 0
+
+
+def test_indexing_drops_stale_segments_although_the_chat_shrinks_meanwhile(indexed):
+    indexed.remove(10)
+    indexed.add(2, origin="us")
+    indexer = indexed.indexer()
+    indexed.remove(11)
+    indexed.remove(12)
+    assert indexed.index(indexer) == indexed.entry_ids()
+
+
+def test_a_count_never_wraps_around(monkeypatch):
+    monkeypatch.setattr(words, "analyze", lambda _: words.Analysis([words.Word((1,), 1, ())] * 2**15, []))
+    assert postings.decode(postings.build_in_memory(KEY, [entry(1, "")]).pages).tolist() == [(1, 0, 65_535)]
+
+
+def test_a_stored_segment_adds_only_compressed_prefixes_to_one_in_memory():
+    entries = [entry(sequence, "Eldoria") for sequence in range(30)]
+    *rows, prefixes = postings.build(KEY, entries, is_full=False)[1]
+    assert {row.key: row.data for row in rows} == postings.build_in_memory(KEY, entries).pages
+    assert len(prefixes.data) < postings.decode({prefixes.key: prefixes.data}).nbytes / 2
