@@ -1,5 +1,6 @@
 """Old erasure records shrink to one archive row, and still do everything that they did."""
 
+import tracemalloc
 from unittest.mock import Mock
 
 import pytest
@@ -85,6 +86,20 @@ def test_snapshot_unpacks_only_the_records_that_the_peer_lacks(world, monkeypatc
     assert [list(page) for page in archive.pages(eu.database.query, 7, seen)] == [[], ["zoe"]]
     assert archive.unpack.call_count == 1
     assert [list(page) for page in archive.pages(eu.database.query, 7)] == [["ann"], ["zoe"]]
+
+
+def test_page_keeps_only_its_own_partitions_copy_in_memory(world):
+    eu = world.nodes["eu/1"]
+    erase(eu, "zoe")
+    run(world, 2)
+    tracemalloc.start()
+    try:
+        (page,) = archive.pages(eu.database.query, 7)
+        held = tracemalloc.take_snapshot().filter_traces([tracemalloc.Filter(True, archive.__file__)])
+    finally:
+        tracemalloc.stop()
+    own_bytes = sum(map(len, page["zoe"].entries))
+    assert max(trace.size for trace in held.traces) < 2 * own_bytes
 
 
 def test_owners_wait_for_an_older_one_and_read_each_others_rows(world):

@@ -1,5 +1,7 @@
 """A snapshot holds what the peer lacks, in chunks of bounded size."""
 
+from unittest.mock import Mock
+
 import pytest
 from msgspec.msgpack import decode
 
@@ -42,6 +44,14 @@ def test_erasures_go_first(eu):
         write(eu, collection=collection)
     _, chunks = read(eu)
     assert [chunk[0].collection for chunk in chunks] == [ERASURES, "Archive", "notes"]
+
+
+def test_freed_memory_is_returned_once_for_a_whole_snapshot(eu, monkeypatch):
+    monkeypatch.setattr(snapshot_reader, "trim_heap", Mock())
+    for collection in ("notes", "saves"):
+        write(eu, collection=collection)
+    read(eu)
+    snapshot_reader.trim_heap.assert_called_once_with()
 
 
 def test_nothing_is_read_without_a_cut(eu, monkeypatch):
