@@ -21,6 +21,7 @@ from agent.chat.search.searches import Searches
 from agent.chat.spreading.mover import Mover
 from agent.chat.turns.api import TurnApi
 from agent.core.http.head import RequestHead
+from agent.documents.api.subjects import SubjectApi
 from agent.documents.config import DocumentsConfig
 from agent.documents.consistency.levels import Consistency
 from agent.documents.forwarding.forwarder import Forwarder
@@ -48,6 +49,7 @@ class Owner:
             "context": ContextApi(requests, searches, recall),
             "conversations": conversations,
             "turns": TurnApi(requests, conversations, replies, self._route),
+            "subjects": SubjectApi(requests, scanner, EXTENSIONS),
             "chats": UserChatApi(requests, scanner, searches),
         }
 

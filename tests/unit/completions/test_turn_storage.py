@@ -20,6 +20,7 @@ from tests.harness.chat_clients.memory_store import MemoryStore
 from tests.harness.chat_clients.notation import expand, kept, payloads, sentence, turns, with_versions
 from tests.harness.chat_clients.simulated_owner import simulated_owner
 from tests.harness.chat_clients.virtual_time import in_virtual_time, now, offloads, simulate
+from tests.sim.documents.services import EPOCH
 
 CONTINUE = "s([Continue your last message.])"
 
@@ -418,3 +419,15 @@ async def test_the_owner_loads_only_the_ends_of_the_chat_and_awaits_the_replys_t
         (loaded,) = change.selection.logs.values()
         assert (change.subject, loaded.newest, loaded.oldest) == ("ann", 1, oldest)
         expect.assert_called_once_with((key, start["reply"]["id"], start["reply"]["id"]))
+
+
+@in_virtual_time
+async def test_the_erasure_fence_never_refuses_a_users_own_turn(tmp_path, monkeypatch):
+    loop = asyncio.get_running_loop()
+    monkeypatch.setattr("time.time", lambda: EPOCH + loop.time())
+    async with simulated_owner(tmp_path, erasure_fence=600.0) as owner:
+        await owner.say("Goodbye")
+        await owner.call("subjects.erase", name="ann")
+        with pytest.raises(ApiError, match="eras"):
+            await owner.say("Hello", author="mira", user="ann")
+        assert (await owner.call("turns.begin", {"user": "ann", "question": "Hi", "conversation": "ann/inn"}))["reply"]
