@@ -16,6 +16,8 @@ from agent.runtime.api.user_request import UserRequest
 
 BODY_BYTES_MAX: Final = 16 * 1024 * 1024
 """A request repeats the whole chat, with its images."""
+MISTYPED_BASES: Final = ("", "/", "/v1/", "/v1/v1", "/v1/chat/completions")
+"""Clients differ in what they append to the URL that a user enters, and some show only "Not Found" of an error."""
 
 
 def openai_error(error: ApiError) -> dict[str, object]:
@@ -37,6 +39,7 @@ def _other_api(path: str, name: str) -> Endpoint[str]:
         accepts_api_keys=True,
         body_bytes_max=BODY_BYTES_MAX,
         format_error=openai_error,
+        other_bases=MISTYPED_BASES,
     )
 
 
@@ -74,6 +77,7 @@ API: Final = Api(
             accepts_api_keys=True,
             body_bytes_max=BODY_BYTES_MAX,
             format_error=openai_error,
+            other_bases=MISTYPED_BASES,
         ),
         _other_api("responses", "Responses"),
         _other_api("completions", "text completions"),
@@ -87,6 +91,7 @@ API: Final = Api(
             browser=UserRequest.pass_token,
             accepts_api_keys=True,
             format_error=openai_error,
+            other_bases=MISTYPED_BASES,
         ),
         Endpoint(
             "GET",

@@ -116,6 +116,8 @@ class Endpoint(Generic[HandlerT]):
     """Makes the body of its error responses, for a route that follows another product's API."""
 
     # -- routing
+    other_bases: tuple[str, ...] = ()
+    """Prefixes that a request may have instead of `/v1`. Only for a path without a name."""
     whole_path: bool = False
     """The name is the rest of the path, including slashes."""
     nested_name: bool = False

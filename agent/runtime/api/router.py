@@ -25,6 +25,7 @@ class Router:
         self.nested_names: set[bytes] = set()
         """The resources whose names may contain slashes. A last segment that names one of their actions is that action."""
         self._paths: set[bytes] = set()
+        self._aliases: dict[bytes, bytes] = {}
 
     def add(
         self,
@@ -69,6 +70,8 @@ class Router:
             scope=scope,
             endpoint=endpoint,
         )
+        for base in endpoint.other_bases:
+            self._aliases[f"{base}/{endpoint.resource}".encode("ascii")] = f"/v1/{endpoint.resource}".encode("ascii")
         if endpoint.nested_name:
             self.nested_names.add(endpoint.resource.encode("ascii"))
 
@@ -79,6 +82,7 @@ class Router:
 
     def find(self, method: str, path: bytes) -> tuple[Route, bytes]:
         """Return the request's route and path parameter. Raises ApiError for a malformed path."""
+        path = self._aliases.get(path, path)
         if path[:4] != b"/v1/":
             return self._none(404, "not_found", f"no {path[:60].decode('latin-1')} here; paths begin with /v1/ (GET /v1/openapi.json)"), b""
         resource, _, rest = path[4:].partition(b"/")

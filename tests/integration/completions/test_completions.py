@@ -581,6 +581,19 @@ def test_a_client_of_another_api_is_told_which_to_choose(ann):
         ann.client.post("/completions", body={"model": "mira", "prompt": "Hello"}, cast_to=object)
 
 
+@pytest.mark.parametrize("listener", ["api", "rooms"])
+@pytest.mark.parametrize("base", ["", "/", "/v1/", "/v1/v1", "/v1/chat/completions"])
+def test_a_mistyped_base_url_works_with_the_same_grants(agent, ann, listener, base):
+    url = f"http://{agent.addresses[listener][0]}{base}"
+    body = {"model": "mira", "messages": [user_says("Hello")]}
+    with httpx.Client(headers={"Authorization": f"Bearer {ann.key}"}, timeout=60) as client:
+        assert {one["id"] for one in client.get(f"{url}/models").json()["data"]} == {"mira", "finn"}
+        assert client.post(f"{url}/chat/completions", json=body).headers["Pilotfish-Chat"].startswith(f"{ann.name}/")
+        assert client.post(f"{url}/chat/completions", json=body | {"model": "oren"}).status_code == 403
+        assert client.post(f"{url}/responses", json=body).json()["error"]["code"] == "unsupported_api"
+        assert client.delete(f"{url}/api-keys/{ann.name}").status_code == {"api": 404, "rooms": 403}[listener]
+
+
 def test_a_client_can_show_why_the_model_is_unreachable(model, tmp_path):
     sections = model.sections() | {"documents": {"data": str(tmp_path)}}
     address = closed_address()
