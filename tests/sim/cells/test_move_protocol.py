@@ -51,6 +51,7 @@ def test_each_move_raises_the_epoch_and_leaves_nothing_behind(world, eu):
         assert world[former].move("ann", present)["complete"]
         assert world[former].record("ann").home == world[present].record("ann").home == eu.record("ann").home == Home(epoch, present)
         assert world.holders("secret") == {present}
+        assert (world[present].erased_at("ann"), world.take("cells.move.merge")) == (0, [])
         world.sent.clear()
         for other in world.agents.keys() - {present}:
             assert not world[former].move("ann", other)["complete"], "only the home starts a move"
@@ -140,6 +141,8 @@ def test_an_owner_copies_four_users_at_a_time_and_remembers_the_latest_moves(wor
     for name in "abc":
         us.move(name, "eu")
     assert eu.call("cells.move.recent", (0.01, 10, [])) == recent.Moved(set(), {"b", "c"})
+    world.sleep(2)
+    assert eu.call("cells.move.recent", (10, 1.5, [])).arrived == set()
 
 
 def test_a_move_with_a_backup_regions_scene_is_refused_before_it_begins(eu):
@@ -244,3 +247,12 @@ def test_a_move_continues_when_its_owner_regains_the_partition(world, eu, us):
         assert eu.move("ann", "us")["stage"] == "copying"
     world.tick(source, 0.1)
     assert world.holders("hello") == {"us"}
+
+
+def test_each_new_reason_for_a_delay_is_logged(world, eu, us):
+    eu.put("ann")
+    with us.failing("cells.move.reset"):
+        assert eu.move("ann", "us", "0.1s")["problem"] == "injected"
+    world.cut_off.add("us")
+    assert eu.move("ann", "us", "1s")["problem"] == "cell us does not respond"
+    assert eu.log == ["cell_move_delayed"] * 2

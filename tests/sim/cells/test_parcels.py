@@ -216,6 +216,8 @@ def test_a_backup_region_scrubs_its_log_once_a_name_has_left(world, eu):
     for name in records:
         eu.put(name, f"text of {name}")
         eu.request("DELETE", f"documents/notes/{name}")
+    eu.say("ann/1", "text of ann", "mira")
+    eu.request("DELETE", "personas/mira/conversations", conversation="ann/1")
     backup = world.start("eu", eu.backup(), region="eu-backup")
     for name, record in records.items():
         backup.set_record(name, record)
@@ -259,3 +261,18 @@ def test_a_long_document_travels_in_several_parcels_and_the_last_has_the_latest_
     first, last = packed(eu, NOTE)
     assert sizes([first, last]) == [128, 2]
     assert (first.requests, {int(key) for key, _ in last.requests}) == ([], set(range(98, 130)))
+
+
+def test_a_changed_conversation_with_another_log_is_sent_whole(world, eu, us):
+    for chat in ("ann/1", "ann/2"):
+        eu.say(chat, "hello")
+    keys = world.run(eu.cell.documents_of("ann"))
+    eu.request("DELETE", "personas/mira/conversations", conversation="ann/2")
+    for key in keys:
+        write(eu, key, "append", "a")
+    with us.pausing("cells.move.install"):
+        eu.move("ann", "us", "0.1s")
+        for key in keys:
+            write(eu, key, "append", "b")
+    assert eu.move("ann", "us")["complete"]
+    assert [(parcel.key, parcel.is_first) for parcel in shipped(world)[-1]] == [(key, True) for key in keys]

@@ -122,8 +122,10 @@ def test_a_restored_cell_gets_its_missing_lore_at_the_next_check(world, eu, us, 
     restored = world.start("us", backup)
     world.tick(shared, 0.5)
     assert lore(restored) == []
+    world.sent.clear()
     world.tick(shared, 0.1)
     assert lore(restored) == ["a"]
+    assert len(world.take("cells.update_shared")) == 1
 
 
 def test_lore_is_compared_again_if_a_cells_position_is_not_of_the_directorys_log(world, eu, us):
@@ -138,3 +140,8 @@ def test_lore_is_compared_again_if_a_cells_position_is_not_of_the_directorys_log
         assert [len(one.query.parcels) for one in world.take("cells.update_shared")] == [count]
     changes = us.service.state.clock(partition_of("mira"), "personas").seen
     assert sum(changes.values()) - sum(before.values()) == 3, "unchanged lore is not written again"
+
+
+def test_the_very_first_write_of_a_directory_is_copied(world):
+    world.start("eu", b"").request("PUT", "documents/persona-characters/mira", {"prompt": "You guide."})
+    assert world.holders("You guide.") == {"ap", "eu", "us"}

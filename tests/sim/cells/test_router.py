@@ -62,6 +62,7 @@ def test_only_a_write_or_a_watch_gives_a_name_a_home(world, route, ap, eu, us):
 def test_a_request_at_home_involves_no_other_cell_and_a_live_watch_never_leaves(world, route, eu):
     for cell in ("ap", "eu", "us"):
         set_home(cell, Home(1, cell), eu)
+    assert [eu.router.is_remote(Answer(Home(1, cell))) for cell in ("ap", "eu", "us")] == [True, False, True]
     assert {world.run(route(eu, "eu", use)).result for use in Use} == {b"eu"}
     assert {refusal(world.run, route(eu, name, Use.AT_HOME)).code for name in ("ap", "us", "new")} == {"held_watch"}
     assert world.sent == []
@@ -141,7 +142,9 @@ def test_a_read_that_a_move_overtakes_runs_again_but_a_write_never_does(world, r
         world.run(asyncio.wait(requests))
         return [one.exception().code if one.exception() else one.result().result for one in requests]
 
+    serve = eu.router.handlers["probe"] = AsyncMock(side_effect=eu.router.handlers["probe"])
     assert outcomes(Home(0, "eu")) == [b"eu", b"eu", b"eu", "not_found", b"eu"]
+    assert serve.call_count == 6, "without a move, only the watch starts again"
     assert outcomes(Home(1, "us")) == [b"us", b"eu", "held_watch", b"us", b"us"]
     assert [one.query.wait_s for one in world.take("cells.route")] == about([0.4, 0, 0])
 

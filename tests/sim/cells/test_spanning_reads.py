@@ -38,11 +38,12 @@ def test_the_second_copy_of_a_moving_user_is_never_shown(world, eu, target):
     assert view(eu) == expected
 
 
-def test_a_read_that_a_whole_move_overtakes_lacks_nothing(world, ap, eu):
+def test_a_read_that_a_whole_move_overtakes_lacks_nothing(world, ap, eu, us):
+    us.put("inn")
     eu.say("ann/1", "hello")
     with eu.pausing("cells.gather"):
         reads = [ap.begin("GET", path) for path in (RECENT, OF_PERSONA, "subjects/ann")]
-        reads.append(ap.begin("GET", RECENT, within='{"personas": ["mira"]}'))
+        reads.append(ap.begin("GET", RECENT, within='{"personas": ["mira"], "group_chats": ["mira/inn"]}'))
         world.sleep(0.1)
         assert eu.move("ann", "us")["complete"]
     assert [ids(world.run(read)) for read in reads] == [["ann/1"], ["ann/1"], ["mira/conversations/ann/1"], ["ann/1"]]
