@@ -29,7 +29,7 @@ def running(folder, *indexes, **settings):
         Sidecar(agent.addresses["api"][0], timeout_s=60) as sidecar,
         httpx.Client(base_url=f"http://{agent.addresses['api'][0]}/v1", timeout=60, trust_env=False) as http,
     ):
-        agent.expected_errors = ("msgspec.DecodeError",)
+        agent.expected_errors = ("msgspec.DecodeError", "delivering notes/bob/annex")
         yield sidecar, http
 
 

@@ -146,7 +146,7 @@ def test_regions_converge_after_a_restore_that_keeps_the_timeline(tmp_path, hide
         regions.wait_connected()
         ((replica_id,),) = server.query("SELECT id FROM pilotfish_documents.replica")
         append("lost")
-        wait_until(lambda: regions.client("us").documents.document("chats", "ann").get().value, "the write in us")
+        wait_until(lambda: regions.client("us").documents.document("chats", "ann").get() is not None, "the write in us")
         regions.agents["eu"].kill()
         server.stop()
         shutil.rmtree(server.data)

@@ -55,8 +55,8 @@ def member(profile, folder, addresses):
     printed = subprocess.check_output(["sh", ETC / "profiles.sh", folder, "env"], env={"PATH": os.defpath}, text=True)
     variables = dict(line.split("=", 1) for line in with_addresses(printed, addresses).splitlines() if "_URL=" in line)
     shared = yaml.safe_load((ETC / "agent.yaml").read_text())
-    documents = {name: shared["documents"][name] for name in ("personas", "webhooks")}
-    config = {"access": shared["access"], "documents": {**documents, "data": str(folder / "documents")}}
+    documents = {"webhooks": shared["documents"]["webhooks"], "data": str(folder / "documents")}
+    config = {"access": shared["access"], "chat": shared["chat"], "documents": documents}
     config["api"] = {"listen": "127.0.0.1:0"}
     with AgentProcess(config, environ=variables) as agent, Sidecar(agent.addresses["api"][0], timeout_s=BOUND_S) as sidecar:
         yield sidecar
