@@ -52,7 +52,7 @@ def _still_deleted(replica: Replica, key: DocumentKey, deleted: DeletedBranches)
     return DeletedBranches(names, deleted.start, document.stamp) if names else None
 
 
-def _scan(replica: Replica, key: DocumentKey, deleted: DeletedBranches) -> Step:
+def _scan(replica: Replica, key: DocumentKey, deleted: DeletedBranches, *, only_own: bool = False) -> Step:
     names = set(deleted.names)
     page = replica.events_after(key, history.just_before(deleted.start), STEP_MESSAGES)
     messages = []
@@ -61,7 +61,9 @@ def _scan(replica: Replica, key: DocumentKey, deleted: DeletedBranches) -> Step:
         first = min(entries, key=Entry.order)
         reached = first.stamp
         if reached <= deleted.end and branches.branch_of(first) in names:
-            messages.append(first.key)
+            origins = {entry.id[0] for entry in entries}
+            if not only_own or replica.origin in origins:
+                messages.append(first.key)
             names |= deleted_branches.names_after(first, merge_versions(entries).versions())
     has_more = len(page) == STEP_MESSAGES and deleted.start < reached <= deleted.end
     return Step(None, messages, DeletedBranches(frozenset(names), reached, deleted.end) if has_more else None)
@@ -111,11 +113,14 @@ class Pruner:
         return step is not None
 
     async def prune_concurrent(self, key: DocumentKey, deleted: DeletedBranches) -> None:
-        """Delete the messages that this replica has added to branches which another has just deleted."""
+        """Delete the messages that this replica has added to branches which another has just deleted.
+
+        A third replica's messages are left to that replica, whose edit that keeps the branch may not have arrived here.
+        """
         with suppress(ApiError, NotOwnerError):
             rest = await self._read(key, partial(_still_deleted, deleted=deleted))
             while rest is not None:
-                step = await self._read(key, partial(_scan, deleted=rest))
+                step = await self._read(key, partial(_scan, deleted=rest, only_own=True))
                 if step.messages:
                     await self._write(key, step)
                 rest = step.rest

@@ -125,6 +125,32 @@ def test_both_of_two_concurrent_branches_can_be_selected(regions):
         assert texts(here, "ida/both") == expected
 
 
+@pytest.mark.slow
+def test_third_region_spares_a_branch_whose_keeping_edit_has_not_arrived(tmp_path):
+    chat = "ida/kept"
+    with DocumentRegions(tmp_path, "eu", "us", "ap") as regions:
+
+        def lia(name):
+            return regions.client(name).persona("lia")
+
+        lia("eu").add_message(chat, "ida", "France?", id="q")
+        version = lia("eu").add_alternative(chat, "q", "ida", "Spain?", branch=True)
+        synced(regions.client("us"), "personas", "lia")
+        regions.agents["eu"].kill()
+        lia("us").add_message(chat, "lia", "Madrid")
+        wait_until(lambda: "Madrid" in texts(lia("ap"), chat), "the reply")
+        regions.cut()
+        lia("us").edit_message(chat, "q", content="And Spain?")
+        regions.agents["us"].kill()
+        regions.start("eu")
+        lia("eu").delete_alternative(chat, "q", version)
+        regions.heal()
+        wait_until(lambda: texts(lia("ap"), chat) == ["France?"], "the deletion")
+        regions.start("us")
+        wait_until(lambda: "And Spain?" in str(lia("ap").history(chat)), "the edit")
+        assert "Madrid" in texts(lia("ap"), chat, all_branches=True)
+
+
 def test_forgotten_memory_is_not_restored_by_a_concurrent_move(regions):
     eu, us = regions.client("eu"), regions.client("us")
     memories = {name: {"id": name, "content": name, "importance": 1, "time": 0, "user": None} for name in ("kept", "forgotten", "changed")}
