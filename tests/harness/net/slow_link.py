@@ -99,6 +99,9 @@ class SlowLink:
             writer.transport.abort()
             return
         pipe = _Pipe(writer, far_writer)
+        if self._server is None:  # `refuse` ran while the connection was being opened
+            pipe.reset()
+            return
         pipe.ways = [asyncio.ensure_future(self._pass_on(*way)) for way in ((reader, far_writer), (far_reader, writer))]
         self._pipes.add(pipe)
         try:
