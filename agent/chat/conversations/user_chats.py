@@ -147,7 +147,8 @@ class RecentChats:
                 known[key] = cached
         missing = [key for key in rows if key not in known]
         unlisted: Versioned[Summary | None] = Versioned(None, {})
-        read = await self._service.inspect_each(missing, _summarize, Selection().add(MESSAGES, newest=1), if_damaged=lambda _: unlisted)
+        newest_message = Selection().add(MESSAGES, newest=1)
+        read = await self._service.inspect_each(missing, _summarize, newest_message, if_damaged=lambda _: unlisted)
         deleted = {key.id for key, result in zip(missing, read.value, strict=True) if result.value is None}
         if deleted:  # since the scan; a short page would look like the last
             return await self.owned(share, user, after, count, lambda name: name not in deleted and is_wanted(name))
@@ -241,7 +242,8 @@ class UserChatApi:
             keys = self._in_scope(query, joined)
         else:
             keys = await self._keys(query)
-        read = await self._service.inspect_each(keys, summarize, Selection().add(MESSAGES, newest=1), if_damaged=lambda _: None)
+        newest_message = Selection().add(MESSAGES, newest=1)
+        read = await self._service.inspect_each(keys, summarize, newest_message, if_damaged=lambda _: None)
         wanted = [summary for summary in read.value if summary is not None]
         if query.after is not None:
             wanted = [summary for summary in wanted if _place_of(summary) > query.after]

@@ -2,12 +2,12 @@ import asyncio
 
 import pytest
 
-from tests.unit.rooms.rig import Agent, ThreadlessLoop
+from tests.unit.rooms.rig import Agent, DelayedExecutorLoop
 
 
 @pytest.fixture
 def agent(monkeypatch):
-    with asyncio.Runner(loop_factory=ThreadlessLoop) as runner:
+    with asyncio.Runner(loop_factory=DelayedExecutorLoop) as runner:
         agent = Agent(runner.get_loop())
         for module in ("api", "clock", "connection", "management", "saver"):
             monkeypatch.setattr(f"agent.rooms.{module}.time", agent)

@@ -45,7 +45,7 @@ def client_frame(payload, opcode=BINARY):
     return bytes(header) + bytes(4) + payload
 
 
-class ThreadlessLoop(SimulatedLoop):
+class DelayedExecutorLoop(SimulatedLoop):
     def run_in_executor(self, executor, function, *arguments):
         async def work():
             await asyncio.sleep(THREAD_S)
