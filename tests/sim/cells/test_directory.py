@@ -95,6 +95,22 @@ def test_only_the_directory_is_the_home_of_data_from_before_cells(eu, us):
         assert eu.call("cells.find", "bob") == Home(0, "eu")
 
 
+def test_another_cell_with_earlier_data_takes_no_users_and_keeps_it(world, eu):
+    former = world.start("us", b"", region="us-backup")  # which does not mark its store as a cell
+    former.write_unrouted("ann", "from before cells")
+    us = world.start("us", former.backup())
+    world.tick(adoption)
+    assert "give it an empty one" in dict(statuses(eu, "name", "problem"))["us"]
+    for response in (us.attempt("PUT", "documents/notes/bob", {}), us.attempt("GET", "documents/notes")):
+        assert (response.status, response["error"]) == (503, "cell_unavailable")
+
+    eu.put("ann", "of the directory")
+    assert not eu.move("ann", "us")["complete"]
+    assert eu.get("ann") == "of the directory"
+    assert world.holders("of the directory") == {"eu"}
+    assert world.holders("from before cells") == {"us"}
+
+
 def test_earlier_users_are_counted_once_a_second_cell_responds(world, eu, monkeypatch):
     monkeypatch.setattr(adoption, "STEP_DOCUMENTS", 2)
     moved, *earlier = neighbours("ann", 4)

@@ -1,5 +1,6 @@
 """A move's steps at its source and its target, with failures, restarts and repeated messages."""
 
+import asyncio
 import time
 from unittest.mock import patch
 
@@ -12,6 +13,7 @@ from agent.cells.moves.parcels import Parcel
 from agent.cells.moves.target import Attempt, Shipment
 from agent.core.clocks.hybrid import COUNTER_BITS
 from agent.core.crdt.entries import Entry, Kind
+from agent.documents.consistency.registers import LevelUnavailable
 from agent.documents.keys import DocumentKey
 from agent.documents.store import NotOwnerError
 from agent.scenes.records import COLLECTION as SCENES
@@ -128,6 +130,22 @@ def test_a_move_waits_for_the_backup_regions_of_both_cells(world, eu, us):
         eu.move("ann", "us")
     before = [("COPYING", "ARRIVING")] * 2
     assert stages == [*before, ("FROZEN", "ARRIVING"), ("FROZEN", "ARRIVED"), ("LEFT", "ARRIVED"), ("LEFT", "SETTLED")]
+
+
+@pytest.mark.parametrize("cell", ["eu", "us"])
+def test_a_backup_region_that_is_down_delays_a_move_but_never_freezes_its_user(world, eu, us, cell):
+    async def time_out(partition, deadline):
+        await asyncio.sleep(world.until(deadline))
+        raise LevelUnavailable("cut off from its backup region")
+
+    eu.put("ann")
+    with patch.object(world[cell].cell.requests.consistency, "exchange", time_out):
+        assert not eu.move("ann", "us")["complete"]
+        assert eu.record("ann").stage == Stage.COPYING
+        eu.put("ann", "meanwhile")
+    assert eu.move("ann", "us", wait="30s")["complete"]
+    assert us.get("ann") == "meanwhile"
+    assert world.holders("meanwhile") == {"us"}
 
 
 def test_an_owner_copies_four_users_at_a_time_and_remembers_the_latest_moves(world, eu, us, monkeypatch):

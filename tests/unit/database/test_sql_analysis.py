@@ -278,3 +278,9 @@ def test_a_statement_may_use_200_tables(statement, item):
     assert with_items(200).selects
     with pytest.raises(SqlError, match="more than 200 tables"):
         with_items(201)
+
+
+@pytest.mark.parametrize(("condition", "keys"), [("k = 1 OR k = 2", "1,2"), ("k = 1 OR k = 2 OR k = 3", "?")])
+def test_a_proof_that_runs_out_of_steps_allows_every_key(condition, keys, monkeypatch):
+    monkeypatch.setattr("agent.core.sql.analysis._PROOF_STEPS_MAX", 3)
+    assert keys_in(analyse(f"SELECT FROM t WHERE {condition}")) == keys
