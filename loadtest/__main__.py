@@ -28,7 +28,7 @@ def parser() -> argparse.ArgumentParser:
     side = commands.add_parser("compare", help="measure the agent beside other proxies")
     _measuring(side, seconds=5, rounds=5)
     side.add_argument("--out", type=Path, help="also write results.json, tables.md and plots into this folder")
-    side.add_argument("--docs", action="store_true", help="also write the figures and the plot into docs/ and README.md of this checkout")
+    side.add_argument("--docs", action="store_true", help="also update the published tables and the plot in this checkout")
     side.set_defaults(run=_compare)
     long = commands.add_parser("soak", help="mixed traffic, failures, purges and reloads; exit 1 where memory, sockets or tasks grow")
     long.add_argument("--seconds", type=float, default=600.0, help="how long (600)")
@@ -141,7 +141,7 @@ def _compare(options: argparse.Namespace) -> int:
             print(plot.HOW_TO_GET, file=sys.stderr)
     if options.docs:
         root = Path(__file__).resolve().parents[1]
-        for problem in page.write(results, root / "docs" / "benchmarks", root / "README.md"):
+        for problem in page.write(results, root):
             print(problem, file=sys.stderr)
     return 1 if any(sample.faults for sample in results.samples) else 0
 

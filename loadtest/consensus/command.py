@@ -10,8 +10,8 @@ from pathlib import Path
 from loadtest.consensus import groups, measure, report
 from loadtest.harness import machine, page
 
-PAGE = "consensus-performance.md"
-PICTURE = "consensus-performance.svg"
+RESULTS = Path(__file__).with_name("results.md")
+PICTURE = Path(__file__).resolve().parents[2] / "docs/benchmarks/consensus-performance.svg"
 
 
 def add(commands: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
@@ -26,7 +26,7 @@ def add(commands: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None
     parser.add_argument("--agent-python", default="", help="an interpreter with the agent installed, instead of building these sources")
     parser.add_argument("--interpreted", action="store_true", help="the sources as they are, instead of a compiled build of them")
     parser.add_argument("--out", type=Path, help="also write consensus.json and a plot into this folder")
-    parser.add_argument("--docs", action="store_true", help="also write the figures and the plot into docs/ of this checkout")
+    parser.add_argument("--docs", action="store_true", help="also update the published tables and the plot in this checkout")
     parser.set_defaults(run=run)
 
 
@@ -55,10 +55,9 @@ def run(options: argparse.Namespace) -> int:
         (options.out / "consensus.json").write_text(measure.as_json(samples, failovers), encoding="utf-8")
         report.draw(names, samples, options.out / "consensus.svg")
     if options.docs:
-        docs = Path(__file__).resolve().parents[2] / "docs" / "benchmarks"
         summary = f"{_conditions(where, made)}; {options.rounds} rounds of {options.seconds} s each.\n\n{text}"
-        (docs / PAGE).write_text(page.replaced((docs / PAGE).read_text(encoding="utf-8"), "measured", summary), encoding="utf-8")
-        report.draw(names, samples, docs / PICTURE)
+        page.update(RESULTS, summary)
+        report.draw(names, samples, PICTURE)
     return 1 if any(sample.errors for sample in samples) else 0
 
 

@@ -1,4 +1,4 @@
-"""Writes benchmark results into the documentation: tables between markers, and a chart next to the page."""
+"""Writes benchmark results into the documentation: tables between markers, and a chart."""
 
 import datetime
 from pathlib import Path
@@ -6,8 +6,8 @@ from pathlib import Path
 from loadtest.proxy import plot, tables
 from loadtest.proxy.compare import Results
 
-PAGE = "performance.md"
-PICTURE = "performance.svg"
+RESULTS = "loadtest/proxy/results.md"
+PICTURE = "docs/benchmarks/performance.svg"
 
 
 def replaced(text: str, name: str, new: str) -> str:
@@ -19,16 +19,16 @@ def replaced(text: str, name: str, new: str) -> str:
     return before + begin + "\n" + new.strip() + "\n\n" + end + rest.split(end, 1)[1]
 
 
-def write(results: Results, folder: Path, readme: Path | None) -> list[str]:
-    """Write results to the pages in `folder` and a summary to the README. Return messages about anything skipped."""
-    page = folder / PAGE
-    text = replaced(page.read_text(encoding="utf-8"), "measured", f"{conditions(results)}\n\n{tables.whole(results)}")
-    page.write_text(text, encoding="utf-8")
-    if readme is not None:
-        short = tables.short(results)
-        if short:
-            readme.write_text(replaced(readme.read_text(encoding="utf-8"), "measured", short), encoding="utf-8")
-    return [] if plot.save(results, folder / PICTURE) else [plot.HOW_TO_GET]
+def update(page: Path, tables_text: str) -> None:
+    page.write_text(replaced(page.read_text(encoding="utf-8"), "measured", tables_text), encoding="utf-8")
+
+
+def write(results: Results, checkout: Path) -> list[str]:
+    """Write the full results, the README's summary and the manual's chart. Return messages about anything skipped."""
+    update(checkout / RESULTS, f"{conditions(results)}\n\n{tables.whole(results)}")
+    if summary := tables.short(results):
+        update(checkout / "README.md", summary)
+    return [] if plot.save(results, checkout / PICTURE) else [plot.HOW_TO_GET]
 
 
 def conditions(results: Results) -> str:

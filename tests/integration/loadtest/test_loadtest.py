@@ -178,10 +178,12 @@ def test_paced_client_keeps_its_rate_and_counts_failures(tmp_path: Path) -> None
 
 def test_results_are_written_only_between_markers(tmp_path: Path) -> None:
     marked = "before\n<!-- measured: begin -->\nold\n<!-- measured: end -->\nafter\n"
-    for name in (page.PAGE, "README.md"):
+    for name in (page.RESULTS, page.PICTURE):
+        (tmp_path / name).parent.mkdir(parents=True)
+    for name in (page.RESULTS, "README.md"):
         (tmp_path / name).write_text(marked)
-    page.write(made_up(), tmp_path, tmp_path / "README.md")
-    text = (tmp_path / page.PAGE).read_text()
+    page.write(made_up(), tmp_path)
+    text = (tmp_path / page.RESULTS).read_text()
     assert text.startswith("before\n")
     assert text.endswith("after\n")
     assert "old" not in text
