@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from loadtest.harness.builds import installed_release
-from loadtest.harness.page import replaced
+from loadtest.harness.page import update
 from loadtest.users.builds import RELEASE
 from tests.harness.agent import ROOT
 from tests.harness.faults.cell import Cell, Measurement
@@ -57,8 +57,8 @@ def summary(rows: list[tuple[str, ...]]) -> str:
 
 def publish(rows: list[tuple[str, ...]]) -> None:
     """Write every row beside this module, and their summary into the manual."""
-    for page, table in ((ALL_RESULTS, markdown(rows)), (PAGE, summary(rows))):
-        page.write_text(replaced(page.read_text(encoding="utf-8"), "measured", table), encoding="utf-8")
+    update(ALL_RESULTS, markdown(rows))
+    update(PAGE, summary(rows))
 
 
 def measure(cell: Cell, folder: Path, *, verbose: bool) -> Measurement:
