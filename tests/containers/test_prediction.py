@@ -1,6 +1,7 @@
 """Memory leaks in a restricted namespace, whose pods have no annotation. The tests share a cluster, in order.
 
-Only the sampling intervals differ from the platform's defaults, so that a leak takes minutes instead of half an hour.
+The platform only warns by default, so the tests choose `drain` and then `evict`.
+They also shorten the sampling intervals, so that a leak takes minutes instead of half an hour.
 The coordinator acts only on workloads that have been OOM-killed before, so one pod of each leaking workload is killed first.
 """
 
@@ -118,7 +119,7 @@ def games():
     build("full", "slim")
     with cluster.new_cluster("prediction", FULL, SLIM):
         start_metrics_api()
-        run(f"{HELM} --values -", json.dumps(VALUES))
+        run(f"{HELM} --values - --set coordinator.config.coordinator.recovery.mode=drain", json.dumps(VALUES))
         run(f"kubectl create namespace games && kubectl label namespace games pilotfish.io/inject=enabled {RESTRICTED}")
         eventually(f"{KUBECTL} create --dry-run=server --output yaml --filename -", "pilotfish-config", json.dumps(pod("any", program())))
         apply("games", *map(deployment, MESHED), deployment("control", NO_SIDECAR))
@@ -143,7 +144,7 @@ def test_agents_know_their_containers_usage_and_limit():
     assert wait_until(lambda: insights(*data_pod)["signals"].get("memory"), "the data pod's usage", 120, interval_s=3)["limit"] == 2**30
 
 
-def test_by_default_a_leaking_pod_is_killed_without_traffic_and_returns():
+def test_a_drained_pod_is_killed_without_traffic_and_returns():
     before = pods("drained")
     leaking = min(before)
     leak(leaking)
@@ -179,7 +180,7 @@ def assert_untouched(name):
 @pytest.fixture(scope="module")
 def leaks():
     """Switch eviction on, and start leaks in one replica, in all replicas, and in the control. Returns those pods by Deployment."""
-    run(f"{HELM} --reuse-values --set coordinator.recovery.evict=true")
+    run(f"{HELM} --values - --set coordinator.recovery.evict=true", json.dumps(VALUES))
     leaking = {"replaced": [min(pods("replaced"))], "everywhere": sorted(pods("everywhere")), "control": [min(pods("control"))]}
     assert outcomes("control", "plain-client").keys() == {"200"}
     for names in leaking.values():
