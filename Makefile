@@ -62,7 +62,7 @@ test-kubernetes: $(VENV)/.dev .cache/conda.stamp .cache/kubernetes/bin .cache/re
 NODE_STATE ?= $(CURDIR)/.cache/node
 WITH_NODE = STATE="$(NODE_STATE)" COMPILE=$(COMPILE) tests/containers/node/node.sh run
 test-containers: $(VENV)/.dev $(NODE_STATE)/fetched ## build the images, and run them under Docker Compose and a real kubelet (needs root)
-	$(WITH_NODE) $(BIN)/python -m pytest tests/containers --strict-skips --timeout 1800 $(ARGS)
+	$(WITH_NODE) $(BIN)/python -m pytest $(or $(TESTS),tests/containers) --strict-skips --timeout 1800 $(ARGS)
 
 sidecar-cost: COMPILE = 1
 sidecar-cost: $(VENV)/.dev $(NODE_STATE)/fetched ## measure the slim image's size, start-up and idle cost on a real kubelet (needs root)

@@ -11,6 +11,7 @@ from tests.release.runner import REPORT, ReleaseCheck
 from tests.release.stages import STAGES
 
 UNIT, GUIDE, REUSE = "tests/unit/test_a.py", "tests/integration/test_guide.py", "tests/new/test_reuse.py"
+IMAGES = "tests/containers/test_images.py"
 MAKEFILE = f"""
 .PHONY: {" ".join(STAGES)}
 {" ".join(STAGES)}:
@@ -26,13 +27,13 @@ FILES = {
     "agent/main.py": "",
     "docs/guide.md": "",
     "docs/results.md": "",
-    "tests/containers/test_images.py": "",
+    IMAGES: "",
     "tests/kubernetes/test_pods.py": "",
     UNIT: "",
     GUIDE: "PAGE = 'docs/guide.md'",
     REUSE: "from tests.unit import test_a",
 }
-EVERYTHING = ["static", "site", "dist", UNIT, "test-released", GUIDE, REUSE, "test-kubernetes", "test-containers"]
+EVERYTHING = ["static", "site", "dist", UNIT, "test-released", GUIDE, REUSE, "test-kubernetes", IMAGES]
 
 
 @pytest.fixture
@@ -44,9 +45,9 @@ def root(tmp_path):
     return tmp_path
 
 
-def run(root, stages=STAGES):
+def run(root, stages=STAGES, paths=()):
     """Returns the result and the checks that ran."""
-    release = ReleaseCheck(root)
+    release = ReleaseCheck(root, paths)
     (root / ".cache/ran").write_text("")
     return release.run(list(stages)), (root / ".cache/ran").read_text().split()
 
@@ -69,7 +70,7 @@ def test_a_change_repeats_only_the_checks_that_it_affects(root, changed, repeate
     assert run(root) == (True, [])
 
 
-@pytest.mark.parametrize(("failing", "remaining"), [("dist", EVERYTHING[2:]), (GUIDE, [GUIDE, "test-kubernetes", "test-containers"])])
+@pytest.mark.parametrize(("failing", "remaining"), [("dist", EVERYTHING[2:]), (GUIDE, [GUIDE, "test-kubernetes", IMAGES])])
 def test_a_failed_run_resumes(root, monkeypatch, failing, remaining):
     monkeypatch.setenv("FAILING", failing)
     assert run(root)[0] is False
@@ -81,6 +82,11 @@ def test_the_wheel_is_built_before_it_is_tested(root):
     assert run(root, ["test-wheel"]) == (True, ["dist", GUIDE, REUSE])
 
 
+def test_modules_that_were_not_selected_stay_pending(root):
+    assert run(root, ["test-wheel"], ("tests/new",)) == (True, ["dist", REUSE])
+    assert run(root, ["test-wheel"]) == (True, [GUIDE])
+
+
 def test_an_edit_during_a_stage_invalidates_its_pass(root, monkeypatch):
     monkeypatch.setenv("MEANWHILE", "echo pass > agent/main.py")
     assert run(root, ["test-all"]) == (False, [UNIT])
@@ -88,11 +94,12 @@ def test_an_edit_during_a_stage_invalidates_its_pass(root, monkeypatch):
     assert ReleaseCheck(root).pending("test-all") == [UNIT]
 
 
-def test_only_modules_that_passed_whole_are_reported(tmp_path):
+@pytest.mark.parametrize("workers", ["-n0", "-n1"])
+def test_only_modules_that_passed_whole_are_reported(tmp_path, workers):
     endings = {"a_passes": "pass", "b_fails": "assert False", "c_skips": "pytest.skip('no server')", "d_stops": "pytest.exit('stop')"}
     for name, ending in endings.items():
         (tmp_path / f"test_{name}.py").write_text(f"import pytest\ndef test_first(): pass\ndef test_last(): {ending}")
     plugins = ["-p", "xdist.plugin", "-p", "tests.release.passed_modules"]
     environ = {**os.environ, "PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_ADDOPTS": ""}
-    subprocess.run([sys.executable, "-m", "pytest", *plugins, "-n1", "--passed-modules=passed"], cwd=tmp_path, env=environ, check=False)
+    subprocess.run([sys.executable, "-m", "pytest", *plugins, workers, "--passed-modules=passed"], cwd=tmp_path, env=environ, check=False)
     assert (tmp_path / "passed").read_text() == "test_a_passes.py\n"

@@ -1,4 +1,4 @@
-"""The pytest option ``--passed-modules=FILE``, which lists the modules whose tests all passed. It needs xdist's workers."""
+"""The pytest option ``--passed-modules=FILE``, which lists the modules whose tests all passed."""
 
 from collections import defaultdict
 from pathlib import Path
@@ -23,10 +23,16 @@ class Recorder:
         self._unfinished: dict[str, set[str]] = defaultdict(set)
         self._failed: set[str] = set()
 
+    def pytest_collection_finish(self, session: pytest.Session) -> None:
+        self._expect([item.nodeid for item in session.items])
+
     def pytest_xdist_node_collection_finished(self, ids: list[str]) -> None:
         if not self._unfinished:  # every worker reports the same tests
-            for test in ids:
-                self._unfinished[test.partition("::")[0]].add(test)
+            self._expect(ids)
+
+    def _expect(self, tests: list[str]) -> None:
+        for test in tests:
+            self._unfinished[test.partition("::")[0]].add(test)
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         module = report.nodeid.partition("::")[0]

@@ -17,21 +17,30 @@ OVERRIDES = ("MAKEFLAGS", "ARGS", "TESTS", "COMPILE", "PYTHONPATH", "PYTEST_ADDO
 
 
 class ReleaseCheck:
-    def __init__(self, root: Path) -> None:
+    """If `paths` are given, a stage that runs by module runs only the modules under them."""
+
+    def __init__(self, root: Path, paths: tuple[str, ...] = ()) -> None:
         self._root = root
+        self._paths = paths
         self._file = root / STATE / "passes.json"
         self._file.parent.mkdir(parents=True, exist_ok=True)
         self._passes: dict[str, str] = json.loads(self._file.read_text()) if self._file.exists() else {}
         self._checkout = Checkout(root)
 
     def pending(self, stage: str) -> list[str]:
-        return [check for check, digest in self._checks(stage).items() if self._passes.get(check) != digest]
+        checks = [check for check, digest in self._checks(stage).items() if self._passes.get(check) != digest]
+        if self._is_partial(stage):
+            return [module for module in checks if module.startswith(self._paths)]
+        return checks
 
     def run(self, stages: list[str]) -> bool:
         """Stops at the first stage that fails."""
         if "test-wheel" in stages:
             stages = [*stages, "dist"]
         return all(self._run_stage(stage) for stage in STAGES if stage in stages)
+
+    def _is_partial(self, stage: str) -> bool:
+        return bool(self._paths) and stage in BY_MODULE
 
     def _checks(self, stage: str) -> dict[str, str]:
         checks = checks_of(stage, self._checkout)
@@ -42,13 +51,14 @@ class ReleaseCheck:
 
     def _run_stage(self, stage: str) -> bool:
         pending = self.pending(stage)
+        label = f"the selected part of {stage}" if self._is_partial(stage) else stage
         if not pending:
-            print(f"release-check: {stage} has already passed", flush=True)
+            print(f"release-check: nothing is pending in {label}", flush=True)
             return True
         started = time.monotonic()
         succeeded, passed = self._make(stage, pending)
         minutes = (time.monotonic() - started) / 60
-        print(f"release-check: {stage} {'passed' if succeeded else 'failed'} in {minutes:.1f} minutes", flush=True)
+        print(f"release-check: {label} {'passed' if succeeded else 'failed'} in {minutes:.1f} minutes", flush=True)
 
         before = checks_of(stage, self._checkout)
         after = checks_of(stage, Checkout(self._root))

@@ -4,16 +4,18 @@ The checks compile once, and run each test module once. A check is repeated when
 
 - `static`, `site` and `test-released`: any file.
 - `dist`: the packaged sources, including the README, or `dist/`.
-- `test-all` (the in-process folders), `compat`, and `test-wheel` (all other folders): each module runs again by itself. Its inputs are all
-  files, except the test modules that it does not import and the pages that it does not name. A module with an unexpected skip also runs
-  again.
-- `test-kubernetes` and `test-containers`, which use interpreted agents: the inputs of any of their modules.
+- `test-all` (the in-process folders), `compat`, `test-containers` and `test-wheel` (all other folders): each module runs again by itself.
+  Its inputs are all files, except the test modules that it does not import and the pages that it does not name. A module with an unexpected
+  skip also runs again.
+- `test-kubernetes`: the inputs of any of its modules.
+
+`test-kubernetes` and `test-containers` use interpreted agents.
 """
 
 from tests.release.inputs import Checkout
 
 STAGES = ("static", "site", "dist", "test-all", "compat", "test-released", "test-wheel", "test-kubernetes", "test-containers")
-BY_MODULE = ("test-all", "test-wheel", "compat")
+BY_MODULE = ("test-all", "test-wheel", "compat", "test-containers")
 """Each test module of these stages is a check. Any other stage is a single check."""
 
 IN_PROCESS = ("architecture", "fuzz", "packaging", "property", "sim", "tla", "transcripts", "unit")
