@@ -6,6 +6,7 @@ import socket
 import subprocess
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -71,15 +72,25 @@ class Process:
         self._child.wait()
 
 
+def _read_for_each_thread(pid: int, name: str) -> list[str]:
+    """Read a file in /proc. The process or any of its threads may end meanwhile."""
+    try:
+        threads = list(Path(f"/proc/{pid}/task").iterdir())
+    except OSError:
+        return []
+    texts = []
+    for thread in threads:
+        with suppress(OSError):
+            texts.append((thread / name).read_text())
+    return texts
+
+
 def tree(pid: int) -> list[int]:
     """Return the process and its live descendants."""
     found = [pid]
     for member in found:
-        for task in Path(f"/proc/{member}/task").glob("*/children"):
-            try:
-                found.extend(int(child) for child in task.read_text().split())
-            except OSError:
-                continue
+        for children in _read_for_each_thread(member, "children"):
+            found.extend(map(int, children.split()))
     return found
 
 
@@ -101,11 +112,9 @@ def waited_s(pid: int) -> float:
     """Return the seconds that the tree's threads spent runnable but waiting for a core (schedstat)."""
     total = 0
     for member in tree(pid):
-        for task in Path(f"/proc/{member}/task").glob("*/schedstat"):
-            try:
-                total += int(task.read_text().split()[1])
-            except (OSError, IndexError):
-                continue
+        for statistics in _read_for_each_thread(member, "schedstat"):
+            with suppress(IndexError):
+                total += int(statistics.split()[1])
     return total / 1e9
 
 
