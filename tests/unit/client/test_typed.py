@@ -5,6 +5,7 @@ import sys
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[3]
+CACHE = ROOT / ".cache" / "mypy-application"
 PROGRAM = """
 from agent.client.aio import AsyncSidecar
 from agent.client import Sidecar
@@ -25,7 +26,7 @@ async def go(sidecar: AsyncSidecar) -> None:
 
 def test_application_code_type_checks(tmp_path: Path) -> None:
     (tmp_path / "program.py").write_text(PROGRAM)
-    command = [sys.executable, "-m", "mypy", "--config-file=", f"--cache-dir={tmp_path}/cache", "--strict", "program.py"]
+    command = [sys.executable, "-m", "mypy", "--config-file=", f"--cache-dir={CACHE}", "--strict", "program.py"]
     checked = subprocess.run(
         command, cwd=tmp_path, env={"PATH": "/usr/bin:/bin", "MYPYPATH": f"{ROOT}:{ROOT}/sdk"}, capture_output=True, text=True, check=False
     )

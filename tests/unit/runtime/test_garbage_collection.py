@@ -9,14 +9,19 @@ import pytest
 from agent.runtime import garbage_collection
 
 
+@pytest.fixture(scope="module", autouse=True)
+def restore_frozen_objects():
+    yield
+    gc.unfreeze()
+    gc.collect()
+    gc.freeze()  # as the suite left it
+
+
 @pytest.fixture
 def collector() -> Iterator[garbage_collection.Collector]:
     found = garbage_collection.Collector()
     yield found
     found.close()
-    gc.unfreeze()
-    gc.collect()
-    gc.freeze()  # as the suite left it
 
 
 def test_long_list_is_frozen_after_one_collection(collector: garbage_collection.Collector) -> None:

@@ -19,16 +19,20 @@ def judged(rules: Rules, trace: Trace) -> Outcome:
     return replay(trace.requests, rules, Service(), judged=range(DAY // 2, len(trace.requests)))
 
 
-def test_fivefold_spike_clears_sooner_at_no_extra_cost() -> None:
-    trace = spikes(1, 3)
-    theirs, own = judged(hpa(0.6), trace), judged(ours(0.7, 60), trace)
+@pytest.fixture(scope="module")
+def own() -> Outcome:
+    return judged(ours(0.7, 60), spikes(1, 3))
+
+
+def test_fivefold_spike_clears_sooner_at_no_extra_cost(own: Outcome) -> None:
+    theirs = judged(hpa(0.6), spikes(1, 3))
     assert theirs.requests == own.requests
     assert own.slow < 0.7 * theirs.slow
     assert own.replica_hours < theirs.replica_hours
 
 
-def test_the_same_seed_gives_the_same_run() -> None:
-    assert judged(ours(0.7, 60), spikes(1, 4)) == judged(ours(0.7, 60), spikes(1, 4))
+def test_the_same_seed_gives_the_same_run(own: Outcome) -> None:
+    assert judged(ours(0.7, 60), spikes(1, 3)) == own
 
 
 @pytest.mark.slow
