@@ -94,7 +94,7 @@ CONSENSUS = (
     *(f"agent/core/machine/{name}.py" for name in ("history", "kv", "kv_part", "machine", "idempotency", "sorted_keys", "sessions")),
     *(f"agent/core/modes/{name}.py" for name in ("epochs", "passthrough")),
     *(
-        f"agent/cluster/consensus/{name}.py"
+        f"agent/consensus/{name}.py"
         for name in ("applier", "interfaces", "stats", "forwarder", "host", "machine_time", "messaging", "read_queue", "reader")
     ),
     *(f"agent/runtime/peers/{name}.py" for name in ("handshake", "link", "transport")),

@@ -8,7 +8,7 @@ from typing import Final, TypeVar
 
 from msgspec import Struct, structs
 
-from agent.cluster.consensus.config import ConsensusConfig
+from agent.consensus.config import ConsensusConfig
 from agent.core.objects.config import ObjectsConfig
 from agent.core.units import quantity
 from agent.framework.config import DocumentsSection, Settings

@@ -7,7 +7,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from agent.backup.archive import BackupError
-from agent.cluster.consensus.bootstrap import NUMBERS_PER_S, floor_now
+from agent.consensus.bootstrap import NUMBERS_PER_S, floor_now
 from agent.coordinator.shards.part import MAPS
 from agent.core.machine.commands import Delete, Put
 from agent.core.machine.machine import Machine

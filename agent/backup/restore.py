@@ -12,9 +12,9 @@ from pathlib import Path
 from agent.backup import fencing
 from agent.backup.archive import BackupError
 from agent.backup.contents import Contents
-from agent.cluster.consensus import member_state
-from agent.cluster.consensus.recovery import sole_member, write_group
-from agent.cluster.hierarchy.bootstrap import id_of
+from agent.consensus import member_state
+from agent.consensus.hierarchy.bootstrap import id_of
+from agent.consensus.recovery import sole_member, write_group
 from agent.coordinator.config import CoordinatorStore
 from agent.coordinator.shards.part import MAPS
 from agent.coordinator.store.factory import is_external, make_store

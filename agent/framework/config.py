@@ -8,7 +8,7 @@ from agent.cells.config import CellsConfig
 from agent.chat.completions.config import CompletionsConfig
 from agent.chat.config import ChatConfig
 from agent.cluster.config import ClusterConfig
-from agent.cluster.consensus.config import ConsensusConfig
+from agent.consensus.config import ConsensusConfig
 from agent.control.config import ControlConfig
 from agent.coordinator.config import CoordinatorConfig
 from agent.core.cache.config import CacheStore

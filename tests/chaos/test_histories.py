@@ -151,7 +151,7 @@ def test_build_without_session_deduplication_is_caught() -> None:
 def test_build_with_unconfirmed_reads_is_caught() -> None:
     group = FaultableGroup("a", "b", "c")
     change = """
-from agent.cluster.consensus.reader import Reader
+from agent.consensus.reader import Reader
 def read(self, consistency, ready, timeout_s, max_staleness_s=0.0):
     host = self._host()
     self._loop.call_soon(ready, "" if host else "timeout", host.applier.index if host else 0)

@@ -18,7 +18,7 @@ import agent
 
 FORMS = Path(__file__).parents[1] / "vectors" / "forms"
 KEPT = {
-    "agent.cluster.consensus.member_state": ("MemberState",),
+    "agent.consensus.member_state": ("MemberState",),
     "agent.cluster.wan_rpc": ("FarKeys", "FarPurge", "RegionKeys", "RegionPurged"),
     "agent.coordinator.agents": ("Bucket", "StoredAgent"),
     "agent.coordinator.audit": ("Head",),
@@ -34,27 +34,27 @@ KEPT = {
 RENAMED: dict[str, str] = {
     "agent.cluster.asks.Answer": "agent.cluster.rpc.RpcResponse",
     "agent.cluster.asks.Ask": "agent.cluster.rpc.RpcRequest",
-    "agent.cluster.consensus.messages.Answers": "agent.cluster.consensus.messages.QueryResults",
-    "agent.cluster.consensus.messages.Ask": "agent.cluster.consensus.messages.ForwardedCommand",
-    "agent.cluster.consensus.messages.Carried": "agent.cluster.consensus.messages.GlobalEnvelope",
-    "agent.cluster.consensus.messages.Order": "agent.cluster.consensus.messages.AdminRequest",
-    "agent.cluster.consensus.messages.Ordered": "agent.cluster.consensus.messages.AdminResponse",
-    "agent.cluster.consensus.messages.Question": "agent.cluster.consensus.messages.Query",
-    "agent.cluster.consensus.messages.Questions": "agent.cluster.consensus.messages.Queries",
-    "agent.cluster.consensus.messages.Told": "agent.cluster.consensus.messages.CommandResult",
-    "agent.cluster.consensus.standing.Standing": "agent.cluster.consensus.member_state.MemberState",
+    "agent.cluster.consensus.messages.Answers": "agent.consensus.messages.QueryResults",
+    "agent.cluster.consensus.messages.Ask": "agent.consensus.messages.ForwardedCommand",
+    "agent.cluster.consensus.messages.Carried": "agent.consensus.messages.GlobalEnvelope",
+    "agent.cluster.consensus.messages.Order": "agent.consensus.messages.AdminRequest",
+    "agent.cluster.consensus.messages.Ordered": "agent.consensus.messages.AdminResponse",
+    "agent.cluster.consensus.messages.Question": "agent.consensus.messages.Query",
+    "agent.cluster.consensus.messages.Questions": "agent.consensus.messages.Queries",
+    "agent.cluster.consensus.messages.Told": "agent.consensus.messages.CommandResult",
+    "agent.cluster.consensus.standing.Standing": "agent.consensus.member_state.MemberState",
     "agent.core.crdt.partial.Summary": "agent.core.crdt.entries.Summary",
     "agent.cluster.far.FarKeys": "agent.cluster.wan_rpc.FarKeys",
     "agent.cluster.far.FarPurge": "agent.cluster.wan_rpc.FarPurge",
     "agent.cluster.far.RegionKeys": "agent.cluster.wan_rpc.RegionKeys",
     "agent.cluster.far.RegionPurged": "agent.cluster.wan_rpc.RegionPurged",
-    "agent.cluster.hierarchy.messages.Across": "agent.cluster.hierarchy.messages.RegionEnvelope",
-    "agent.cluster.hierarchy.messages.Answers": "agent.cluster.hierarchy.messages.QueryResults",
-    "agent.cluster.hierarchy.messages.Look": "agent.cluster.hierarchy.messages.StatusRequest",
-    "agent.cluster.hierarchy.messages.Looked": "agent.cluster.hierarchy.messages.StatusResponse",
-    "agent.cluster.hierarchy.messages.Order": "agent.cluster.hierarchy.messages.AdminRequest",
-    "agent.cluster.hierarchy.messages.Ordered": "agent.cluster.hierarchy.messages.AdminResponse",
-    "agent.cluster.hierarchy.messages.Questions": "agent.cluster.hierarchy.messages.Queries",
+    "agent.cluster.hierarchy.messages.Across": "agent.consensus.hierarchy.messages.RegionEnvelope",
+    "agent.cluster.hierarchy.messages.Answers": "agent.consensus.hierarchy.messages.QueryResults",
+    "agent.cluster.hierarchy.messages.Look": "agent.consensus.hierarchy.messages.StatusRequest",
+    "agent.cluster.hierarchy.messages.Looked": "agent.consensus.hierarchy.messages.StatusResponse",
+    "agent.cluster.hierarchy.messages.Order": "agent.consensus.hierarchy.messages.AdminRequest",
+    "agent.cluster.hierarchy.messages.Ordered": "agent.consensus.hierarchy.messages.AdminResponse",
+    "agent.cluster.hierarchy.messages.Questions": "agent.consensus.hierarchy.messages.Queries",
     "agent.coordinator.agents.Stored": "agent.coordinator.agents.StoredAgent",
     "agent.coordinator.chain.Record": "agent.coordinator.audit_chain.Record",
     "agent.coordinator.scaling.policy.Standing": "agent.coordinator.scaling.policy.ScalingStatus",
@@ -111,6 +111,8 @@ RENAMED: dict[str, str] = {
 }
 """A struct's dotted name in the old vectors -> its name today. Add an entry when a struct moves; never regenerate old vectors."""
 MOVED = {
+    "agent.cluster.consensus": "agent.consensus",
+    "agent.cluster.hierarchy": "agent.consensus.hierarchy",
     "agent.documents.external": "agent.documents.subjects.external",
     "agent.documents.feed": "agent.documents.changes.feed",
     "agent.documents.forwarding": "agent.documents.forwarding.forwarder",
@@ -192,7 +194,7 @@ def complaint(old: dict[str, Any], new: dict[str, Any]) -> str:
 PASSED = {
     "agent.core.clocks.dotted.DottedSet": "no build stored or sent it",
     "agent.core.clocks.dotted.Entry": "no build stored or sent it",
-    "agent.cluster.consensus.member_state.MemberState": "floor is written while a group is founded, and no longer",
+    "agent.consensus.member_state.MemberState": "floor is written while a group is founded, and no longer",
 }
 """Changes that are compatible after all, with the reason."""
 

@@ -80,7 +80,7 @@ AREAS = {
         ["unit/rooms", "integration/rooms/test_storage_faults.py", "integration/rooms"],
     ),
     "access": Area(
-        ["core/access.py", "features/access/*_guard.py", "features/access/*_rules.py", "features/access/policy.py"],
+        ["core/access.py", "access/*_guard.py", "access/*_rules.py", "access/policy.py"],
         ["unit/access", "integration/access"],
     ),
     "cells": Area(

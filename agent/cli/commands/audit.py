@@ -79,7 +79,7 @@ def _export(args: argparse.Namespace) -> int:
 
 
 def _user(args: argparse.Namespace) -> int:
-    from agent.features.access.journal import records_about
+    from agent.access.journal import records_about
 
     trails = [records_about(args.user, directory) for directory in args.directories]
     for record in heapq.merge(*trails, key=lambda record: record["timestamp"]):

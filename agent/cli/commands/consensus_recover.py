@@ -12,10 +12,10 @@ from typing import Final
 
 import msgspec
 
-from agent.cluster.consensus import member_state as kept
-from agent.cluster.consensus.bootstrap import floor_now
-from agent.cluster.consensus.member_state import MemberState, MemberStateError
-from agent.cluster.consensus.recovery import sole_member, write_group
+from agent.consensus import member_state as kept
+from agent.consensus.bootstrap import floor_now
+from agent.consensus.member_state import MemberState, MemberStateError
+from agent.consensus.recovery import sole_member, write_group
 from agent.core.hierarchy.part import regional_registry
 from agent.core.machine.machine import Machine
 from agent.core.machine.registry import Registry, SnapshotError, UnknownCommand

@@ -1,1 +1,1 @@
-"""Access control for the admin and application APIs."""
+"""Connects `agent.access` to the admin and application APIs."""

@@ -7,13 +7,13 @@ from datetime import date
 from functools import partial
 from typing import TYPE_CHECKING, cast
 
+from agent.access.admin_guard import AdminGuard
+from agent.access.audit import AuditLog
+from agent.access.policy import Policy
 from agent.coordinator.config import UNAUTHENTICATED_STORE_TOKEN
 from agent.coordinator.tls import ApiTls
 from agent.core.host_port import host_and_port
-from agent.features.access.admin_guard import AdminGuard
-from agent.features.access.audit import AuditLog
 from agent.features.access.metrics import AUDIT
-from agent.features.access.policy import Policy
 from agent.features.access.spec import MEMBER_GUARD, SYSTEM_TOKEN, USER_AUDIT
 from agent.features.api.spec import API
 from agent.framework.access_config import AccessTls
@@ -27,8 +27,8 @@ from agent.runtime.api.live import LiveConnection
 from agent.state import system_keys
 
 if TYPE_CHECKING:
-    from agent.features.access.member_guard import GrantGuard
-    from agent.features.access.trail import AuditTrail
+    from agent.access.member_guard import GrantGuard
+    from agent.access.trail import AuditTrail
 
 
 def _extra_system_prefixes(settings: Settings) -> list[str]:
@@ -63,12 +63,12 @@ class AccessFeature(Feature):
     def _make_trail(self, settings: Settings) -> "AuditTrail | None":
         if settings.access is None or settings.access.audit is None:
             return None
-        from agent.features.access.trail import AuditTrail
+        from agent.access.trail import AuditTrail
 
         return AuditTrail(settings.access.audit, self.agent.agent_id, self.agent.log)
 
     def _guard_members(self, settings: Settings) -> None:
-        from agent.features.access.member_guard import GrantGuard
+        from agent.access.member_guard import GrantGuard
 
         agent = self.agent
         self._members = GrantGuard(
@@ -114,10 +114,10 @@ class AccessFeature(Feature):
     def _guard(self, settings: Settings) -> Guard:
         """Imports late, because the rules load the services' request parsers."""
         if settings.access is not None:
-            from agent.features.access.api_guard import ApiGuard
+            from agent.access.api_guard import ApiGuard
 
             return ApiGuard(self._audit, self._token, lambda: self._policy)
-        from agent.features.access.system_guard import SystemGuard
+        from agent.access.system_guard import SystemGuard
 
         own = settings.coordinator
         if own is not None and own.store.kind == "group" and not own.store.endpoints and own.anonymous != "admin":

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Final
 from agent.framework.metrics import MetricDefinitions, MetricSource
 
 if TYPE_CHECKING:
-    from agent.features.access.audit import AuditLog
+    from agent.access.audit import AuditLog
 
 
 METRICS: Final[MetricDefinitions] = {}

@@ -6,15 +6,15 @@ import msgspec
 from aiohttp import web
 
 from agent.admin.api import AdminApi, RequestError, json_response
-from agent.cluster.consensus.status import MODE_SETTINGS
+from agent.consensus.status import MODE_SETTINGS
 from agent.features.consensus import bodies
 from agent.features.consensus.spec import CONSENSUS, GLOBAL_STATE, HIERARCHY
 from agent.runtime.api.errors import ApiError
 from agent.runtime.bodies import read_json
 
 if TYPE_CHECKING:
-    from agent.cluster.consensus.service import Consensus
-    from agent.cluster.hierarchy.service import Hierarchy
+    from agent.consensus.hierarchy.service import Hierarchy
+    from agent.consensus.service import Consensus
 
 NO_CONSENSUS: Final = "no consensus is configured: set consensus (docs/operations/consensus.md) and start the agent again"
 NO_HIERARCHY: Final = "no global group is configured: set consensus.hierarchy (docs/concepts/hierarchy.md) and start the agent again"

@@ -2,8 +2,8 @@
 
 from typing import Literal, NotRequired, TypedDict
 
-from agent.cluster.consensus.status import GroupStatus, ModeApprovals, ModeSetting
-from agent.cluster.hierarchy.status import GlobalStatus
+from agent.consensus.hierarchy.status import GlobalStatus
+from agent.consensus.status import GroupStatus, ModeApprovals, ModeSetting
 from agent.core.units import Count
 
 _Global = TypedDict("_Global", {"global": GlobalStatus | None})

@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
-from agent.cluster.consensus import member_state
-from agent.cluster.consensus.service import Consensus
-from agent.cluster.directory import GossipDirectory
 from agent.cluster.identity import WILDCARDS, advertised
+from agent.consensus import member_state
+from agent.consensus.gossip_directory import GossipDirectory
+from agent.consensus.service import Consensus
 from agent.core.control.components import ConsensusReport
 from agent.core.host_port import host_and_port
 from agent.core.machine.registry import Registry
@@ -32,8 +32,8 @@ from agent.runtime.transport.tls import MutualTls, TlsFiles
 from agent.state.api import StateApi
 
 if TYPE_CHECKING:
-    from agent.cluster.consensus.config import ConsensusConfig
     from agent.cluster.node import ClusterNode
+    from agent.consensus.config import ConsensusConfig
     from agent.runtime.api.server import ApiServer
 
 SWITCH_S: Final = 0.0005
@@ -155,7 +155,7 @@ async def start_consensus(
         raise OSError(f"consensus.bind: {error}") from None
     state_api = StateApi(consensus, server, agent.agent_id)
     if hierarchy_config is not None:
-        from agent.cluster.hierarchy.service import Hierarchy
+        from agent.consensus.hierarchy.service import Hierarchy
 
         place, own_place = places(node, hierarchy_config.bind, hierarchy_config.advertise)
         hierarchy = Hierarchy(consensus, hierarchy_config, config.group, cluster.name, node.region, directory, own_place, keys, tls)

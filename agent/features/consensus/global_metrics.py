@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 from agent.framework.metrics import Families, MetricDefinitions, MetricSource
 
 if TYPE_CHECKING:
-    from agent.cluster.hierarchy.service import Hierarchy
+    from agent.consensus.hierarchy.service import Hierarchy
 
 
 def _members(status: Mapping[str, Any]) -> list[Any]:

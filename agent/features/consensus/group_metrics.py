@@ -7,8 +7,8 @@ from agent.framework.metrics import Buckets, Families, MetricDefinitions, Metric
 from agent.runtime.wal.interfaces import SYNC_BUCKETS_S
 
 if TYPE_CHECKING:
-    from agent.cluster.consensus.lifecycle import Membership
-    from agent.cluster.consensus.service import Consensus
+    from agent.consensus.lifecycle import Membership
+    from agent.consensus.service import Consensus
     from agent.runtime.peers.transport import PeerTransport
 
 MODES: Final = ("ordered", "fast", "byzantine")

@@ -10,7 +10,7 @@ from agent.core.machine.config import Limits
 from agent.core.machine.envelope import encode_command
 
 if TYPE_CHECKING:
-    from agent.cluster.consensus.service import Consensus
+    from agent.consensus.service import Consensus
 
 _DECODER: Final = msgspec.json.Decoder(dict[str, Count])
 

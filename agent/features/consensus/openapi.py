@@ -2,8 +2,8 @@
 
 from typing import Any, Final
 
-from agent.cluster.consensus.status import MemberStatus, ModeStatus
-from agent.cluster.hierarchy.status import GlobalStatus
+from agent.consensus.hierarchy.status import GlobalStatus
+from agent.consensus.status import MemberStatus, ModeStatus
 from agent.core.schema import array, operation, ref, request_schema, response_schemas
 from agent.core.units import Count
 from agent.features.consensus import bodies

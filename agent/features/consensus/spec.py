@@ -5,8 +5,8 @@ from typing import TYPE_CHECKING
 from agent.framework.spec import FeatureSpec, PeerPort, ServiceKey
 
 if TYPE_CHECKING:
-    from agent.cluster.consensus.service import Consensus
-    from agent.cluster.hierarchy.service import Hierarchy
+    from agent.consensus.hierarchy.service import Hierarchy
+    from agent.consensus.service import Consensus
     from agent.framework.config import Settings
     from agent.state.api import StateApi
 
@@ -58,7 +58,7 @@ SPEC = FeatureSpec(
 def validate(settings: "Settings") -> list[tuple[str, str]]:
     from pathlib import Path
 
-    from agent.cluster.consensus.validate import problems as consensus_problems
+    from agent.consensus.validate import problems as consensus_problems
     from agent.core.modes.adviser import parse as parse_adviser
     from agent.core.modes.forest import ModelError
     from agent.framework.addresses import parse_address

@@ -7,7 +7,7 @@ from time import monotonic
 from typing import TYPE_CHECKING
 
 from agent import __version__
-from agent.cluster.directory import GossipDirectory
+from agent.consensus.gossip_directory import GossipDirectory
 from agent.control.client import ControlClient, Identity
 from agent.control.document_cache import DocumentCache
 from agent.core.control.sections import ApplicationMetrics, ReplicaReport

@@ -4,8 +4,8 @@ from collections.abc import Callable, Iterable
 from time import monotonic, time
 from typing import TYPE_CHECKING, Any
 
-from agent.cluster.directory import GossipDirectory
 from agent.cluster.identity import advertised
+from agent.consensus.gossip_directory import GossipDirectory
 from agent.coordinator.agents import AgentsPart
 from agent.coordinator.audit import Audit
 from agent.coordinator.config import CoordinatorConfig

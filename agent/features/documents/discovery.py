@@ -5,9 +5,9 @@ from collections.abc import Callable
 from typing import Final
 
 from agent.cluster.config import ClusterDiscovery
-from agent.cluster.directory import GossipDirectory
 from agent.cluster.identity import WILDCARDS, advertised
 from agent.cluster.node import ClusterNode
+from agent.consensus.gossip_directory import GossipDirectory
 from agent.core.gossip.facts import RegionEndpoint
 from agent.core.security import StreamSecurity
 from agent.core.swim.members import place_of

@@ -4,7 +4,7 @@ A service lists its routes as `Endpoint`s in an `Api`, and mounts that on the se
 
 - `router.py` dispatches requests to the handler.
 - `openapi.py` describes the parameters and derives the schemas from the types.
-- The guards in `features/access` enforce `access`. A route without it needs the admin role.
+- The guards in `agent.access` enforce `access`. A route without it needs the admin role.
 - The gateway in `browser` enforces `browser`. A route without it is closed to user tokens, and so is each query parameter without
   `for_browsers` and each body field without `ForBrowsers`.
 """

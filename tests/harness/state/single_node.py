@@ -10,7 +10,7 @@ from collections.abc import Callable
 from math import inf
 from typing import Any
 
-from agent.cluster.consensus.remote_reads import ANSWER_BYTES_MAX
+from agent.consensus.remote_reads import ANSWER_BYTES_MAX
 from agent.core.machine.config import Limits
 from agent.core.machine.envelope import TICK, seal
 from agent.core.machine.machine import Machine

@@ -11,8 +11,8 @@ import uvloop
 from standardwebhooks import Webhook
 from websockets.sync.client import connect
 
+from agent.access import journal, trail
 from agent.cli.main import main
-from agent.features.access import journal, trail
 from agent.framework.access_config import AccessAudit
 from agent.runtime.log import Logger
 from tests.harness.access import sdk, send, token

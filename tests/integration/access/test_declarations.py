@@ -7,12 +7,12 @@ import httpx
 import pytest
 from msgspec import Meta, convert, field
 
+from agent.access.api_guard import ApiGuard
+from agent.access.audit import AuditLog
+from agent.access.policy import Policy
 from agent.browser.routes import open_routes
 from agent.core.access import RequiredGrant
 from agent.core.schema import ForBrowsers
-from agent.features.access.api_guard import ApiGuard
-from agent.features.access.audit import AuditLog
-from agent.features.access.policy import Policy
 from agent.framework.access_config import AccessConfig
 from agent.runtime.api.bodies import Body
 from agent.runtime.api.config import ApiConfig

@@ -16,6 +16,9 @@ import uvloop
 from msgspec import inspect
 from msgspec.msgpack import decode, encode
 
+from agent.access.audit import DENIALS_PER_S_MAX
+from agent.access.journal import records_about
+from agent.access.member_rules import RULES
 from agent.cli.main import main
 from agent.core.security import key_bytes
 from agent.documents.api.routes import ForwardedRequest
@@ -24,9 +27,6 @@ from agent.documents.forwarding import relay
 from agent.documents.forwarding.forwarder import Notification, Operation, Outcome
 from agent.documents.replication.network import Broadcast
 from agent.documents.storage.database import PARTITIONED
-from agent.features.access.audit import DENIALS_PER_S_MAX
-from agent.features.access.journal import records_about
-from agent.features.access.member_rules import RULES
 from agent.runtime.api.declaration import Api
 from agent.runtime.peers.transport import PeerTransport
 from pilotfish import AccessDenied

@@ -8,7 +8,7 @@ import pytest
 
 from agent.backup import fencing
 from agent.backup.archive import BackupError, Encoder, Kind, read_frames
-from agent.cluster.consensus.bootstrap import floor_now
+from agent.consensus.bootstrap import floor_now
 from agent.core.machine.commands import Put
 from agent.core.machine.machine import Machine
 from agent.core.placement.document import SLOTS, MemberAddress, Row, ShardMap, decode, encode

@@ -328,13 +328,13 @@ def test_lone_agent_serves_and_disabled_cluster_is_not_imported() -> None:
     with AgentProcess({"cluster": section}) as agent:
         assert agent.get("/readyz") == {"ready": True, "reason": "ready"}
         assert [row["name"] for row in agent.get("/cluster/members")] == ["test-1"]
-    code = "import sys, agent.app.agent, agent.app.settings; print([m for m in sys.modules if m.startswith('agent.cluster')])"
+    code = "import sys, agent.app.agent, agent.app.settings; print([m for m in sys.modules if m.startswith(('agent.cluster', 'agent.consensus'))])"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     assert set(json.loads(done.stdout.replace("'", '"'))) == {
         "agent.cluster",
         "agent.cluster.config",
-        "agent.cluster.consensus",
-        "agent.cluster.hierarchy",
-        "agent.cluster.hierarchy.config",
-        "agent.cluster.consensus.config",
+        "agent.consensus",
+        "agent.consensus.hierarchy",
+        "agent.consensus.hierarchy.config",
+        "agent.consensus.config",
     }

@@ -4,7 +4,7 @@ import asyncio
 import threading
 from unittest.mock import Mock
 
-from agent.cluster.consensus.snapshots import BACKLOG_BYTES_MAX, Snapshots
+from agent.consensus.snapshots import BACKLOG_BYTES_MAX, Snapshots
 from agent.core.modes.epoch import ORDERED
 from agent.core.replica.log import Members
 from agent.core.wal.log import WalConfig

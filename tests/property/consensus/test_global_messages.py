@@ -5,9 +5,17 @@ from contextlib import suppress
 from hypothesis import given
 from hypothesis import strategies as st
 
-from agent.cluster.consensus.messages import CommandResult, ForwardedCommand
-from agent.cluster.hierarchy import messages
-from agent.cluster.hierarchy.messages import AdminRequest, AdminResponse, Commands, Outcomes, RegionEnvelope, StatusRequest, StatusResponse
+from agent.consensus.hierarchy import messages
+from agent.consensus.hierarchy.messages import (
+    AdminRequest,
+    AdminResponse,
+    Commands,
+    Outcomes,
+    RegionEnvelope,
+    StatusRequest,
+    StatusResponse,
+)
+from agent.consensus.messages import CommandResult, ForwardedCommand
 
 numbers = st.integers(0, 2**63 - 1)
 hops = st.integers(1, messages.HOPS_MAX)

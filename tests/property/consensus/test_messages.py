@@ -5,8 +5,8 @@ from contextlib import suppress
 from hypothesis import given
 from hypothesis import strategies as st
 
-from agent.cluster.consensus import messages
-from agent.cluster.consensus.messages import AdminResponse, CommandResult, Commands, ForwardedCommand, Outcomes, Queries, Query
+from agent.consensus import messages
+from agent.consensus.messages import AdminResponse, CommandResult, Commands, ForwardedCommand, Outcomes, Queries, Query
 
 numbers = st.integers(0, 2**63 - 1)
 asks = st.builds(ForwardedCommand, numbers, numbers, numbers, numbers, st.binary(max_size=50))

@@ -4,11 +4,11 @@ from unittest.mock import Mock
 
 import pytest
 
+from agent.access.lease_rules import require_lease
+from agent.access.member_rules import RULES, equivalent, on_document
+from agent.access.policy import Policy
 from agent.coordinator.access_control import ANONYMOUS, Caller
 from agent.core.access import RequiredGrant
-from agent.features.access.lease_rules import require_lease
-from agent.features.access.member_rules import RULES, equivalent, on_document
-from agent.features.access.policy import Policy
 from agent.framework.access_config import AccessConfig, AccessGrant, AccessTls
 from agent.rooms.room import PRESENCE_QUERY
 from agent.runtime.api.errors import ApiError

@@ -9,6 +9,14 @@ from aiohttp import web
 from aiohttp.test_utils import make_mocked_request
 from msgspec import json
 
+from agent.access.admin_guard import AdminGuard
+from agent.access.api_guard import ApiGuard
+from agent.access.audit import AuditLog
+from agent.access.lease_rules import leases_in, look_up
+from agent.access.member_guard import GrantGuard
+from agent.access.member_rules import on_document
+from agent.access.policy import Policy
+from agent.access.system_guard import SystemGuard
 from agent.coordinator.config import CoordinatorToken
 from agent.core.http.head import parse_request_head
 from agent.core.machine.machine import Machine
@@ -16,14 +24,6 @@ from agent.documents.api import endpoints as documents
 from agent.documents.api.routes import ForwardedRequest
 from agent.documents.changes.subscriptions import Topic
 from agent.documents.keys import DocumentKey
-from agent.features.access.admin_guard import AdminGuard
-from agent.features.access.api_guard import ApiGuard
-from agent.features.access.audit import AuditLog
-from agent.features.access.lease_rules import leases_in, look_up
-from agent.features.access.member_guard import GrantGuard
-from agent.features.access.member_rules import on_document
-from agent.features.access.policy import Policy
-from agent.features.access.system_guard import SystemGuard
 from agent.framework.access_config import AccessConfig, AccessGrant, AccessMembers
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError
@@ -106,7 +106,7 @@ def serve_admin(agent, line, token, error=None):
 
 @pytest.fixture
 def is_local(monkeypatch):
-    monkeypatch.setattr("agent.features.access.admin_guard.is_local_caller", check := AsyncMock(return_value=False))
+    monkeypatch.setattr("agent.access.admin_guard.is_local_caller", check := AsyncMock(return_value=False))
     return check
 
 
@@ -369,6 +369,6 @@ def test_a_store_must_be_listed_as_a_data_agent(role, identity, is_unlisted):
 
 def test_a_members_request_needs_every_grant_that_its_route_declares(monkeypatch):
     needs = [on_document("read", "notes", "a"), on_document("read", "rooms", "inn"), on_document("read", "other", "a")]
-    monkeypatch.setattr("agent.features.access.member_guard.needs_of", lambda call: needs)
+    monkeypatch.setattr("agent.access.member_guard.needs_of", lambda call: needs)
     with pytest.raises(ApiError, match="other/a"):
         Guarded().members().check(MEMBER, "request", forwarded("documents.get", b"notes/a"))

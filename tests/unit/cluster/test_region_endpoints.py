@@ -3,9 +3,9 @@
 from types import SimpleNamespace
 from typing import Any
 
-from agent.cluster.directory import known
 from agent.cluster.identity import Profile
 from agent.cluster.region_endpoints import REGION_ENDPOINTS_MAX, EndpointRelay, chosen, place_in
+from agent.consensus.gossip_directory import known
 from agent.core.gossip.facts import RegionEndpoint, RegionEndpoints, decode, encode
 
 

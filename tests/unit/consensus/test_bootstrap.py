@@ -5,7 +5,7 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from agent.cluster.consensus.bootstrap import PROMISE_S, Bootstrap
+from agent.consensus.bootstrap import PROMISE_S, Bootstrap
 from agent.core.gossip.facts import VOTER, MemberInfo
 from tests.harness.budget import sampled
 

@@ -7,10 +7,10 @@ from typing import Any
 import pytest
 import uvloop
 
-from agent.cluster.consensus import forwarder as module
-from agent.cluster.consensus.forwarder import Forwarder
-from agent.cluster.consensus.interfaces import Job
-from agent.cluster.consensus.messages import CommandResult, Commands, ForwardedCommand, Outcomes
+from agent.consensus import forwarder as module
+from agent.consensus.forwarder import Forwarder
+from agent.consensus.interfaces import Job
+from agent.consensus.messages import CommandResult, Commands, ForwardedCommand, Outcomes
 from agent.core.machine.outcome import Outcome, encode_outcome
 
 DONE = Outcome("", 7, 1)

@@ -10,12 +10,12 @@ import msgspec
 import pytest
 import uvloop
 
-from agent.cluster.consensus import applier as applier_module
-from agent.cluster.consensus import host as host_module
-from agent.cluster.consensus.host import Host
-from agent.cluster.consensus.interfaces import Job
-from agent.cluster.consensus.machine_time import MachineTime
-from agent.cluster.consensus.reader import Reader
+from agent.consensus import applier as applier_module
+from agent.consensus import host as host_module
+from agent.consensus.host import Host
+from agent.consensus.interfaces import Job
+from agent.consensus.machine_time import MachineTime
+from agent.consensus.reader import Reader
 from agent.core.machine.commands import Put, SessionOpen
 from agent.core.machine.envelope import encode_command, seal, unseal
 from agent.core.machine.machine import Machine

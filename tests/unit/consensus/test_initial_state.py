@@ -5,8 +5,8 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from agent.cluster.consensus.lifecycle import beginning_of
-from agent.cluster.consensus.member_state import FILE, MemberState, read, write
+from agent.consensus.lifecycle import beginning_of
+from agent.consensus.member_state import FILE, MemberState, read, write
 from agent.core.machine.commands import LockAcquire, SessionOpen
 from agent.core.machine.history import Compacted
 from agent.core.machine.machine import Machine

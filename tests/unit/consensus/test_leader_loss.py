@@ -2,7 +2,7 @@
 
 import pytest
 
-from agent.cluster.consensus.leader_loss import LeaderLoss
+from agent.consensus.leader_loss import LeaderLoss
 
 
 def poll_without_leader(loss: LeaderLoss, count: int) -> None:

@@ -9,16 +9,16 @@ from typing import Any
 import pytest
 
 from agent.cli.commands.consensus_recover import recover
-from agent.cluster.consensus.directory import ObservedMember
-from agent.cluster.consensus.keys import FILE, kept_key, keys_of, public_of
-from agent.cluster.consensus.lifecycle import beginning_of
-from agent.cluster.consensus.machine_time import DRIFT, SETTLE_S, SLACK_MS, MachineTime
-from agent.cluster.consensus.member_state import MemberState, MemberStateError
-from agent.cluster.consensus.member_state import read as read_standing
-from agent.cluster.consensus.member_state import write as write_standing
-from agent.cluster.consensus.modes.conflicts import Conflicts
-from agent.cluster.consensus.modes.consents import LASTS_S, Consents, EpochProposal, ProposalValidator
-from agent.cluster.consensus.placement import peer_of
+from agent.consensus.directory import ObservedMember
+from agent.consensus.keys import FILE, kept_key, keys_of, public_of
+from agent.consensus.lifecycle import beginning_of
+from agent.consensus.machine_time import DRIFT, SETTLE_S, SLACK_MS, MachineTime
+from agent.consensus.member_state import MemberState, MemberStateError
+from agent.consensus.member_state import read as read_standing
+from agent.consensus.member_state import write as write_standing
+from agent.consensus.modes.conflicts import Conflicts
+from agent.consensus.modes.consents import LASTS_S, Consents, EpochProposal, ProposalValidator
+from agent.consensus.placement import peer_of
 from agent.core.gossip.facts import MemberInfo
 from agent.core.machine.commands import CounterAdd, Put
 from agent.core.machine.envelope import TICK, encode_command, seal

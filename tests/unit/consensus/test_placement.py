@@ -5,8 +5,8 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from agent.cluster.consensus.directory import ObservedMember
-from agent.cluster.consensus.placement import View, VoterPlan, VoterPolicy, plan
+from agent.consensus.directory import ObservedMember
+from agent.consensus.placement import View, VoterPlan, VoterPolicy, plan
 from agent.core.gossip.facts import CLIENT, LEARNER, VOTER, MemberInfo
 from agent.core.replica.log import Members, Peer
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from agent.cluster.consensus.report import pending_role
+from agent.consensus.report import pending_role
 from agent.core.replica.log import Members
 
 ALONE = Members(voters=(1,))

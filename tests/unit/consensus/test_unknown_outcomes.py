@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from agent.cluster.consensus.forwarder import Forwarder
-from agent.cluster.consensus.messages import CommandResult, Commands
+from agent.consensus.forwarder import Forwarder
+from agent.consensus.messages import CommandResult, Commands
 from agent.core.machine.outcome import Outcome, encode_outcome
 from tests.harness.wait import BOUND_S
 
@@ -52,7 +52,7 @@ def nobody(forwarder: Forwarder, peers: Peers, ticket: int) -> None:
 @pytest.fixture
 def clock(monkeypatch):
     clock = SimpleNamespace(now=0.0)
-    monkeypatch.setattr("agent.cluster.consensus.forwarder.time", SimpleNamespace(monotonic=lambda: clock.now))
+    monkeypatch.setattr("agent.consensus.forwarder.time", SimpleNamespace(monotonic=lambda: clock.now))
     return clock
 
 

@@ -4,11 +4,11 @@ import asyncio
 from collections.abc import Callable
 from typing import Any
 
-from agent.cluster.consensus.interfaces import Job
-from agent.cluster.consensus.messages import CommandResult, ForwardedCommand
-from agent.cluster.hierarchy import messages
-from agent.cluster.hierarchy.forwarding import GlobalForwarder
-from agent.cluster.hierarchy.stats import GlobalStats
+from agent.consensus.hierarchy import messages
+from agent.consensus.hierarchy.forwarding import GlobalForwarder
+from agent.consensus.hierarchy.stats import GlobalStats
+from agent.consensus.interfaces import Job
+from agent.consensus.messages import CommandResult, ForwardedCommand
 from agent.core.machine.outcome import Outcome, encode_outcome
 
 

@@ -1,6 +1,6 @@
 """Global group bootstrap, and which regions may not act in it."""
 
-from agent.cluster.hierarchy.bootstrap import GlobalBootstrap, id_of, member_of
+from agent.consensus.hierarchy.bootstrap import GlobalBootstrap, id_of, member_of
 from agent.core.gossip.facts import RegionEndpoint
 from agent.core.hierarchy.commands import BootstrapGlobal
 from agent.core.hierarchy.part import GlobalPart

@@ -5,9 +5,9 @@ from typing import Any
 import pytest
 
 from agent.cluster.config import ClusterConfig, ClusterPeers, ClusterWan
-from agent.cluster.consensus.config import ConsensusConfig
-from agent.cluster.consensus.validate import problems
-from agent.cluster.hierarchy.config import HierarchyConfig, HierarchyTiming
+from agent.consensus.config import ConsensusConfig
+from agent.consensus.hierarchy.config import HierarchyConfig, HierarchyTiming
+from agent.consensus.validate import problems
 
 CLUSTER = ClusterConfig(plaintext=True, wan=ClusterWan())
 

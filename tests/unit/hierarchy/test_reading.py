@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from agent.cluster.hierarchy.reader import MARKS_MAX, GlobalReader
+from agent.consensus.hierarchy.reader import MARKS_MAX, GlobalReader
 from agent.core.machine.outcome import Outcome
 
 Done = Callable[[str, Outcome | None], None]
@@ -40,7 +40,7 @@ class RecordingCallback(list[tuple[str, int]]):
 def clock(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
     """The reader's clock, which moves only when the test sets `now`."""
     clock = SimpleNamespace(now=1000.0)
-    monkeypatch.setattr("agent.cluster.hierarchy.reader.time", SimpleNamespace(monotonic=lambda: clock.now))
+    monkeypatch.setattr("agent.consensus.hierarchy.reader.time", SimpleNamespace(monotonic=lambda: clock.now))
     return clock
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from agent.cluster.hierarchy.admin_commands import RegionCommandError, added, removed
+from agent.consensus.hierarchy.admin_commands import RegionCommandError, added, removed
 from agent.core.replica.log import Members, Peer
 
 

@@ -5,10 +5,10 @@ from collections.abc import Awaitable, Callable
 from types import SimpleNamespace
 from typing import Any
 
-from agent.cluster.consensus.interfaces import Job
-from agent.cluster.hierarchy.config import HierarchyTiming
-from agent.cluster.hierarchy.region_replica import BATCH_BYTES_MAX, RegionReplica, batches
-from agent.cluster.hierarchy.stats import GlobalStats
+from agent.consensus.hierarchy.config import HierarchyTiming
+from agent.consensus.hierarchy.region_replica import BATCH_BYTES_MAX, RegionReplica, batches
+from agent.consensus.hierarchy.stats import GlobalStats
+from agent.consensus.interfaces import Job
 from agent.core.hierarchy.commands import BootstrapGlobal
 from agent.core.hierarchy.part import GlobalPart, global_part
 from agent.core.machine.commands import Put

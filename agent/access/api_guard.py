@@ -1,0 +1,110 @@
+"""Authorizes application API requests against the `access` section, by the rules that their routes declare."""
+
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from typing import Any, Final, cast
+
+from agent.access.audit import AuditLog
+from agent.access.lease_rules import leases_in, look_up, require_lease
+from agent.access.policy import Policy
+from agent.access.system_guard import SystemGuard
+from agent.access.targets import target_of
+from agent.coordinator.access_control import ANONYMOUS, Caller
+from agent.core.access import RequiredGrant
+from agent.core.machine.outcome import Outcome
+from agent.runtime.api.call import Call
+from agent.runtime.api.connection import ApiConnection
+from agent.runtime.api.declaration import Endpoint, operation_of
+from agent.runtime.api.errors import NO, ApiError
+from agent.runtime.api.guard import peer_of
+from agent.state.context import StateContext
+from agent.state.errors import of_outcome, of_reason
+from agent.state.lease_owners import LeaseInfo
+
+COORDINATOR: Final = "\0coordinator"
+"""Owns the local coordinator's leases. The NUL keeps it apart from token names."""
+_ADMIN_ROLE: Final = RequiredGrant(None)
+
+
+def needs_of(call: Call) -> Iterator[RequiredGrant]:
+    """A generator, so that credentials are checked before the request is parsed."""
+    endpoint: Endpoint[Any] | None = call.plan.route.endpoint
+    if endpoint is None or endpoint.access is None:
+        yield _ADMIN_ROLE
+    else:
+        yield from endpoint.access(call)
+
+
+class ApiGuard(SystemGuard):
+    def __init__(self, audit: AuditLog, system_token: str, policy: Callable[[], Policy]) -> None:
+        super().__init__(audit, [system_token])
+        self._policy = policy
+
+    def admit(self, call: Call) -> bool:
+        if self._is_coordinator(call):
+            return True
+        caller, state = self._check(call, needs_of(call)), call.plan.route.owner
+        if isinstance(state, StateContext) and (unknown := {lease for lease in leases_in(call) if state.owners.get(lease) != caller.name}):
+            look_up(state, unknown, call.plan.timeout_s, partial(self._resume, state, call, caller))
+            return False
+        self._audit_allowed(call, caller)
+        return True
+
+    def check_again(self, call: Call) -> None:
+        if not self._is_coordinator(call):
+            self._check(call, needs_of(call))
+
+    def owner(self, call: Call) -> str:
+        return COORDINATOR if self._is_coordinator(call) else self._identify(call).name
+
+    def _identify(self, call: Call) -> Caller:
+        header = call.plan.sender.head.get(b"authorization")
+        authorization = None if header is None else header.decode(errors="surrogateescape")
+        return self._policy().identify(authorization, cast(ApiConnection, call.connection).transport)
+
+    def _check(self, call: Call, needs: Iterable[RequiredGrant]) -> Caller:
+        caller = ANONYMOUS
+        try:
+            caller = self._identify(call)
+            for need in needs:
+                self._policy().require(caller, need)
+        except ApiError as error:
+            if error.status in (401, 403):
+                self._audit.denied(caller, peer_of(call), call.plan.route.label, error, target_of(call))
+            raise
+        return caller
+
+    def _resume(self, state: StateContext, call: Call, caller: Caller, failure: str, leases: dict[int, LeaseInfo]) -> None:
+        if call.answered:
+            return
+        try:
+            if failure:
+                cause = of_reason(failure, command=False)
+                raise ApiError(cause.status, cause.code, cause.detail, NO)
+            for lease, info in leases.items():
+                if info.owner:
+                    state.owners.remember(lease, info.owner)
+                self._check_lease(call, caller, lease, info)
+            self._check(call, needs_of(call))  # the policy may have changed meanwhile
+            self._audit_allowed(call, caller)
+            assert call.plan.route.handler is not None
+            call.plan.route.handler(state, call)
+        except ApiError as error:
+            call.fail(error)
+
+    def _check_lease(self, call: Call, caller: Caller, lease: int, info: LeaseInfo) -> None:
+        """Another caller's session is reported as missing, so that a client whose identity changed opens a new one."""
+        label = call.plan.route.label
+        as_session = lease == call.plan.sender.session or "/sessions/" in label
+        missing = of_outcome(Outcome("session_not_found" if as_session else "lease_not_found", info.revision))
+        if not info.issued:  # another caller could get this ID before the command is applied
+            raise missing
+        try:
+            require_lease(self._policy(), caller, operation_of(call), lease, info)
+        except ApiError as error:
+            self._audit.denied(caller, peer_of(call), label, error, target_of(call))
+            raise (missing if as_session else error) from None
+
+    def _audit_allowed(self, call: Call, caller: Caller) -> None:
+        if self._audit.covers(call):
+            self._audit.follow(caller, peer_of(call), call)

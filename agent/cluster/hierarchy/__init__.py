@@ -1,4 +1,0 @@
-"""Runs the global, multi-region consensus group: the region's replica, cross-region transport, commands and reads.
-
-It builds on `agent.core.hierarchy` and on the regional group in `agent.cluster.consensus`.
-"""
