@@ -5,7 +5,7 @@ from typing import Final
 
 from agent.chat import responses, rules
 from agent.chat.personas import model, routing
-from agent.chat.search.context_model import Context, ContextQuery
+from agent.chat.personas.context_model import Context, ContextQuery
 from agent.chat.turns.model import TurnRequest, TurnStart
 from agent.core.access import RequiredGrant
 from agent.documents.interface.routes import AFTER, CONSISTENCY, ID, LIMIT, PREFIX, WAIT, DocumentEndpoint, DocumentWritten

@@ -10,12 +10,11 @@ from msgspec.json import Decoder, encode
 from agent.chat.conversations import branches
 from agent.chat.conversations.conversation_model import MESSAGES
 from agent.chat.conversations.stored_message import merge_versions
-from agent.chat.embeddings import vector_rows
-from agent.chat.index import PersonaIndex
-from agent.chat.memories.memory_model import is_memory, shared_key
+from agent.chat.indexes import message_index, vector_rows
+from agent.chat.indexes.memory_model import is_memory, shared_key
+from agent.chat.indexes.persona_index import PersonaIndex
 from agent.chat.personas import ids, ownership, routing
 from agent.chat.personas.model import COLLECTION
-from agent.chat.search import message_index
 from agent.chat.watchers import ConversationWatcher, PersonaWatcher
 from agent.core.crdt.document import Document
 from agent.core.crdt.entries import Entry

@@ -3,16 +3,16 @@
 import asyncio
 from typing import TYPE_CHECKING
 
-from agent.chat.api import PersonaApi
 from agent.chat.config import ChatConfig
-from agent.chat.conversations.api import ConversationApi
-from agent.chat.conversations.user_chats import UserChatApi
+from agent.chat.handlers.conversations import ConversationApi
+from agent.chat.handlers.personas import PersonaApi
+from agent.chat.handlers.replies import ReplyApi
+from agent.chat.handlers.user_chats import UserChatApi
 from agent.chat.memories.recall import Recall
 from agent.chat.memories.writes import Memories
 from agent.chat.personas.layout import ChatRequests
 from agent.chat.personas.relationships import Relationships
 from agent.chat.replies import token_batches
-from agent.chat.replies.api import ReplyApi
 from agent.chat.replies.live import Replies
 from agent.chat.replies.token_source import TokenSource
 from agent.chat.search.context_api import ContextApi

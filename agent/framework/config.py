@@ -5,7 +5,7 @@ from typing import Literal
 from msgspec import Struct
 
 from agent.cells.config import CellsConfig
-from agent.chat.completions.config import CompletionsConfig
+from agent.chat.completions_config import CompletionsConfig
 from agent.chat.config import ChatConfig
 from agent.cluster.config import ClusterConfig
 from agent.consensus.config import ConsensusConfig

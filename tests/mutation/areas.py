@@ -53,7 +53,7 @@ AREAS = {
         ],
     ),
     "context": Area(
-        ["chat/search/*.py"],
+        ["chat/search/*.py", "chat/scoring/*.py", "chat/indexes/*.py"],
         [
             "unit/test_relevance.py",
             "unit/search",

@@ -4,10 +4,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from agent.chat.embeddings import vectors
-from agent.chat.embeddings.meaning import Model
 from agent.chat.embeddings.pieces import PIECES_MAX, pieces_of
-from agent.chat.search.relevance import numpy
+from agent.chat.scoring import vectors
+from agent.chat.scoring.meaning import Model
+from agent.chat.scoring.relevance import numpy
 
 
 @pytest.mark.parametrize("shared", [0.0, 2.0])

@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple
 from msgspec import MsgspecError, Raw, Struct
 
 from agent.chat.characters.model import PRIVATE, SHARED, StoredCard, check_character_name, persona_of, read_character
-from agent.chat.completions.config import CompletionsConfig
+from agent.chat.completions_config import CompletionsConfig
 from agent.chat.personas.stories import Reach
 from agent.chat.turns.begin import PATIENCE_SHARE
 from agent.chat.turns.calls import PersonaCalls, RouteCaller

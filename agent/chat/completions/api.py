@@ -10,11 +10,11 @@ from typing import Any, Final
 from agent.chat.characters.catalog import Catalog
 from agent.chat.completions import prompt
 from agent.chat.completions.caller import Verifier, identify, may_chat, named_user, token_of
-from agent.chat.completions.config import CompletionsConfig
 from agent.chat.completions.endpoints import API, openai_error
 from agent.chat.completions.model_call import ModelCaller, ModelProxy
 from agent.chat.completions.request import parse_request
 from agent.chat.completions.turn import Turn
+from agent.chat.completions_config import CompletionsConfig
 from agent.chat.turns import api_keys
 from agent.chat.turns.begin import PATIENCE_SHARE
 from agent.chat.turns.calls import PersonaCalls, RouteCaller

@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 
 from agent.chat.completions.block_tags import without_block_tags
 from agent.chat.completions.request import CompletionRequest
-from agent.chat.search.context_model import Passage
+from agent.chat.personas.context_model import Passage
 from agent.chat.transcripts.messages import ASSISTANT, USER
 from agent.chat.transcripts.roles import INSTRUCTION_ROLES, may_hold_question
 

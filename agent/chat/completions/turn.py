@@ -8,7 +8,7 @@ from agent.chat.completions import prompt
 from agent.chat.completions.caller import Caller
 from agent.chat.completions.recorder import Recorder
 from agent.chat.completions.request import CompletionRequest
-from agent.chat.search.context_model import Context
+from agent.chat.personas.context_model import Context
 from agent.chat.transcripts.messages import GENERATED_BY
 from agent.chat.turns.begin import PATIENCE_SHARE, begin
 from agent.chat.turns.calls import PersonaCalls

@@ -11,11 +11,11 @@ from functools import partial
 from itertools import islice
 from typing import Final, NamedTuple
 
-from agent.chat.embeddings.meaning import Model
-from agent.chat.index import PersonaIndex
-from agent.chat.memories import memory_model
+from agent.chat.indexes import memory_model
+from agent.chat.indexes.persona_index import PersonaIndex
 from agent.chat.personas import ids
 from agent.chat.personas.model import COLLECTION
+from agent.chat.scoring.meaning import Model
 from agent.core.stored_names import FlagPrefix
 from agent.documents.interface.jobs import Phase, Replica
 from agent.documents.interface.scans import id_scans

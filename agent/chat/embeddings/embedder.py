@@ -11,9 +11,9 @@ from aiohttp import ClientError, ClientTimeout
 from msgspec import Struct
 
 from agent.chat.config import EmbeddingsConfig
-from agent.chat.embeddings.meaning import Meaning, Model
 from agent.chat.embeddings.pieces import PIECE_BYTES, pieces_of
-from agent.chat.search.relevance import Array, numpy
+from agent.chat.scoring.meaning import Meaning, Model
+from agent.chat.scoring.relevance import Array, numpy
 from agent.runtime.http_client import through_own_proxy
 
 BATCH_TIMEOUT_S: Final = 60.0

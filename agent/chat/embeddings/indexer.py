@@ -7,14 +7,15 @@ from functools import partial
 from itertools import islice
 from typing import Final
 
-from agent.chat.embeddings import pending, vectors
+from agent.chat.embeddings import pending
 from agent.chat.embeddings.backlog import Backlog
 from agent.chat.embeddings.embedder import Embedder, EmbeddingError
-from agent.chat.embeddings.meaning import Model
 from agent.chat.embeddings.pending import Pending, Text
 from agent.chat.embeddings.vector_cache import VectorCache
-from agent.chat.memories import memory_model
-from agent.chat.search.relevance import Array, numpy
+from agent.chat.indexes import memory_model
+from agent.chat.scoring import vectors
+from agent.chat.scoring.meaning import Model
+from agent.chat.scoring.relevance import Array, numpy
 from agent.core.backoff import Backoff
 from agent.core.crdt.partial import Selection
 from agent.documents.interface.jobs import Need, Phase, Replica

@@ -5,15 +5,14 @@ from typing import Final, NamedTuple, Protocol
 
 from agent.chat.conversations.conversation_model import MESSAGES
 from agent.chat.conversations.stored_message import merge_versions
-from agent.chat.embeddings import vector_rows
-from agent.chat.embeddings.meaning import Model
 from agent.chat.embeddings.pieces import pieces_of
-from agent.chat.embeddings.vector_rows import Progress
-from agent.chat.memories import memory_model
-from agent.chat.memories.memory_model import Memory
+from agent.chat.indexes import memory_model, vector_rows
+from agent.chat.indexes.memory_model import Memory
+from agent.chat.indexes.speech import passage_of
+from agent.chat.indexes.vector_rows import Progress
 from agent.chat.personas import ids
-from agent.chat.search.fingerprints import fingerprint
-from agent.chat.search.speech import passage_of
+from agent.chat.scoring.fingerprints import fingerprint
+from agent.chat.scoring.meaning import Model
 from agent.core.crdt.entries import Entry, EntryId, Kind
 from agent.documents.interface import terms
 from agent.documents.interface.jobs import Replica, decode_entry

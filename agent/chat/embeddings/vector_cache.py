@@ -7,17 +7,17 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from agent.chat.embeddings import vector_rows
-from agent.chat.embeddings.meaning import Model
+from agent.chat.indexes import vector_rows
+from agent.chat.indexes.scopes import Scope, ScopeCache
 from agent.chat.memories.recall import import_scoring
 from agent.chat.personas import ids
-from agent.chat.search.scopes import Scope, ScopeCache
+from agent.chat.scoring.meaning import Model
 from agent.documents.interface.service import NotOwnerError
 from agent.documents.keys import DocumentKey
 from agent.runtime.api.errors import ApiError
 
 if TYPE_CHECKING:
-    from agent.chat.embeddings.vectors import VectorSet
+    from agent.chat.scoring.vectors import VectorSet
 
 STEP_BYTES: Final = 4 * 1024 * 1024
 FOREIGN_LIFETIME_S: Final = 10.0
@@ -44,7 +44,7 @@ class VectorCache(ScopeCache[_Entry]):
         return [entry.vectors for entry in entries]
 
     def _entry(self, scope: Scope, model: Model) -> _Entry:
-        from agent.chat.embeddings.vectors import VectorSet
+        from agent.chat.scoring.vectors import VectorSet
 
         state = self._service.state
         is_foreign = not state.has_partitions and self._service.database.shared and not state.leads

@@ -5,9 +5,9 @@ import time
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Final
 
-from agent.chat.index import PersonaIndex
-from agent.chat.memories import memory_cache, memory_model
-from agent.chat.memories.memory_cache import CachedRows, MemoryCache, Scope
+from agent.chat.indexes import memory_cache, memory_model
+from agent.chat.indexes.memory_cache import CachedRows, MemoryCache, Scope
+from agent.chat.indexes.persona_index import PersonaIndex
 from agent.chat.personas import ids
 from agent.chat.personas.layout import ChatRequests
 from agent.chat.personas.model import COLLECTION
@@ -17,7 +17,7 @@ from agent.documents.interface.scans import Reader, Row, Scanner
 from agent.documents.interface.service import Changed, DocumentService, State
 
 if TYPE_CHECKING:
-    from agent.chat.memories.text_search import MemoryScan
+    from agent.chat.indexes.text_search import MemoryScan
 
 PAGE_ROWS: Final = 2000
 EMPTY_USES_MAX: Final = 50_000
@@ -89,7 +89,7 @@ class IndexScans:
         return scans
 
     async def _scan_cached(self, partition: int, scope: Scope, scan: "MemoryScan") -> "MemoryScan":
-        from agent.chat.memories.text_search import PackedRows
+        from agent.chat.indexes.text_search import PackedRows
 
         def look_up(replica: Replica) -> tuple[CachedRows, PackedRows | None, dict[str, Row | None]]:
             cached = self._cache.track(replica, scope)

@@ -27,8 +27,8 @@ from uuid import NAMESPACE_OID, uuid5
 from qdrant_client import QdrantClient, models
 
 from agent.chat.config import ChatConfig
-from agent.chat.memories import memory_model
-from agent.chat.memories.memory_model import StoredMemory
+from agent.chat.indexes import memory_model
+from agent.chat.indexes.memory_model import StoredMemory
 from agent.chat.personas import ids
 from agent.chat.personas.model import COLLECTION
 from agent.core.replication.partitions import partition_of

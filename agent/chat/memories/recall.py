@@ -13,16 +13,16 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from msgspec import Struct
 from msgspec.structs import replace
 
-from agent.chat.embeddings.meaning import Meaning, MeaningOf
-from agent.chat.memories import memory_model
-from agent.chat.memories.memory_model import Memory, StoredMemory, shared_key
+from agent.chat.indexes import memory_model
+from agent.chat.indexes.memory_model import Memory, StoredMemory, shared_key
+from agent.chat.indexes.ranking import Ranking
 from agent.chat.memories.memory_scans import EmptyScopes, IndexScans
-from agent.chat.memories.ranking import Ranking
 from agent.chat.memories.writes import read_stored
 from agent.chat.personas import ids
 from agent.chat.personas.layout import ChatRequests
 from agent.chat.personas.model import COLLECTION, Filter, RecallQuery
-from agent.chat.search.topics import topics_of
+from agent.chat.scoring.meaning import Meaning, MeaningOf
+from agent.chat.scoring.topics import topics_of
 from agent.core.clocks.vector import merge
 from agent.core.words import query_words
 from agent.documents.interface.jobs import Phase, Replica
@@ -84,8 +84,8 @@ _RECALL: Final = Operation("memories.recall", PartQuery, RecallPart)
 
 async def import_scoring() -> None:
     """NumPy must not load on the event loop."""
-    if not hasattr(sys.modules.get("agent.chat.search.relevance"), "Scorer"):
-        await asyncio.to_thread(import_module, "agent.chat.search.relevance")
+    if not hasattr(sys.modules.get("agent.chat.scoring.relevance"), "Scorer"):
+        await asyncio.to_thread(import_module, "agent.chat.scoring.relevance")
 
 
 def _scan_name(stored: StoredMemory) -> str:
@@ -206,8 +206,8 @@ class Recall:
 
     async def _scan_candidates(self, ranking: Ranking, query: PartQuery, shared: list[StoredMemory], *, is_indexed: bool) -> Candidates:
         await import_scoring()
-        from agent.chat.memories.text_search import MemoryScan
-        from agent.chat.search.relevance import best_first
+        from agent.chat.indexes.text_search import MemoryScan
+        from agent.chat.scoring.relevance import best_first
 
         topics = await asyncio.to_thread(topics_of, query.text or "") if query.is_for_prompt else []
         words = [word for topic in topics for word in topic.words] or query_words(query.text or "")

@@ -6,10 +6,11 @@ from itertools import islice
 from operator import itemgetter
 from typing import Any, Final
 
-from agent.chat.embeddings import vector_rows, vectors
-from agent.chat.embeddings.meaning import Meaning
-from agent.chat.memories.memory_model import user_key, vectors_name
-from agent.chat.search.relevance import numpy
+from agent.chat.indexes import vector_rows
+from agent.chat.indexes.memory_model import user_key, vectors_name
+from agent.chat.scoring import vectors
+from agent.chat.scoring.meaning import Meaning
+from agent.chat.scoring.relevance import numpy
 from agent.documents.interface import terms
 from agent.documents.interface.scans import Reader
 

@@ -19,9 +19,9 @@ from weakref import WeakValueDictionary
 from msgspec import Struct
 from msgspec.structs import replace
 
-from agent.chat.memories import memory_model
-from agent.chat.memories.memory_model import Memory, StoredMemory, own_key, shared_key
-from agent.chat.memories.ranking import Rank, Ranking
+from agent.chat.indexes import memory_model
+from agent.chat.indexes.memory_model import Memory, StoredMemory, own_key, shared_key
+from agent.chat.indexes.ranking import Rank, Ranking
 from agent.chat.personas import ids
 from agent.chat.personas.layout import ChatRequests
 from agent.chat.personas.model import COLLECTION

@@ -13,9 +13,9 @@ from agent.chat.conversations.payloads import text_of
 from agent.chat.conversations.stored_message import StoredMessage
 from agent.chat.memory_page import model
 from agent.chat.personas import stories
+from agent.chat.personas.context_model import Context, ContextQuery
 from agent.chat.personas.model import ConversationEdit, MemorySelection, MessageEdit, NewMemory, RecallQuery
 from agent.chat.personas.request_names import persona_name
-from agent.chat.search.context_model import Context, ContextQuery
 from agent.chat.transcripts.messages import KeptMessage
 from agent.chat.turns import api_keys
 from agent.chat.turns.calls import PersonaCalls, RouteCaller

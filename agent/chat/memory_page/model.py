@@ -4,9 +4,9 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
+from agent.chat.personas.context_model import Fact, Passage
 from agent.chat.personas.model import Name
 from agent.chat.personas.stories import StoryName
-from agent.chat.search.context_model import Fact, Passage
 from agent.core.schema import ForBrowsers
 
 

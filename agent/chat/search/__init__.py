@@ -1,1 +1,1 @@
-"""Keeps an index of each conversation's words (`message_index`), searches it, and gathers the context for a prompt (`context_api`)."""
+"""Indexes and searches the words of conversations, and gathers the context for a prompt (`context_api`)."""

@@ -9,17 +9,17 @@ from msgspec import Struct
 from msgspec.json import Decoder
 from msgspec.structs import asdict
 
-from agent.chat.embeddings.meaning import Meaning
+from agent.chat.indexes.scopes import Scope
 from agent.chat.memories.recall import Recall
 from agent.chat.personas import ids
+from agent.chat.personas.context_model import Context, ContextQuery, Fact, Passage, SimilarChat
 from agent.chat.personas.layout import ChatRequests
 from agent.chat.personas.model import COLLECTION
 from agent.chat.personas.request_names import persona_name
-from agent.chat.search.context_model import Context, ContextQuery, Fact, Passage, SimilarChat
+from agent.chat.scoring.meaning import Meaning
+from agent.chat.scoring.topics import Topic, topics_of
 from agent.chat.search.passage_reader import PassageReader, shortened
-from agent.chat.search.scopes import Scope
 from agent.chat.search.searches import Searches
-from agent.chat.search.topics import Topic, topics_of
 from agent.chat.search.word_cache import LOADING_WAIT_S
 from agent.core.replication.partitions import partition_of
 from agent.core.words import terms_of
@@ -32,7 +32,7 @@ from agent.runtime.api.call import Call
 from agent.runtime.api.errors import bad
 
 if TYPE_CHECKING:
-    from agent.chat.embeddings.vectors import VectorSet
+    from agent.chat.scoring.vectors import VectorSet
     from agent.chat.search.corpus import Corpus
     from agent.chat.search.later_mentions import Statement
     from agent.chat.search.postings import Hit

@@ -10,10 +10,11 @@ from functools import cached_property
 from itertools import chain
 from typing import Final, NamedTuple
 
-from agent.chat.embeddings.vectors import Nearest
-from agent.chat.search import postings, relevance
+from agent.chat.scoring import relevance
+from agent.chat.scoring.relevance import Array, Occurrences, Population, Scorer, Texts, numpy
+from agent.chat.scoring.vectors import Nearest
+from agent.chat.search import postings
 from agent.chat.search.postings import Hit, Searched
-from agent.chat.search.relevance import Array, Occurrences, Population, Scorer, Texts, numpy
 from agent.documents.keys import DocumentKey
 
 PAUSE_S: Final = 6 * 3600

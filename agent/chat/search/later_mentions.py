@@ -8,12 +8,12 @@ from collections import Counter
 from itertools import compress, islice
 from typing import Final, NamedTuple
 
-from agent.chat.search import relevance
-from agent.chat.search.context_model import ContextQuery, Passage
+from agent.chat.personas.context_model import ContextQuery, Passage
+from agent.chat.scoring import relevance
+from agent.chat.scoring.fingerprints import fingerprint
+from agent.chat.scoring.relevance import Array, Occurrences, numpy
 from agent.chat.search.corpus import Corpus
-from agent.chat.search.fingerprints import fingerprint
 from agent.chat.search.postings import Hit
-from agent.chat.search.relevance import Array, Occurrences, numpy
 from agent.core.words import Word, asks, names_in, plain_words, sentences_of
 
 STATEMENTS_MAX: Final = 4

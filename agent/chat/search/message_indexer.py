@@ -2,8 +2,9 @@
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from agent.chat.search import message_index, postings
-from agent.chat.search.message_index import Manifest, Segment
+from agent.chat.indexes import message_index
+from agent.chat.indexes.message_index import Manifest, Segment
+from agent.chat.search import postings
 from agent.chat.search.postings import Pages, Searched, Wanted
 from agent.core.clocks.vector import merge
 from agent.core.crdt.entries import Entry, EntryId

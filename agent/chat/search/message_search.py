@@ -16,13 +16,13 @@ from msgspec import Raw, Struct
 from agent.chat.conversations import branches, recalled_branches
 from agent.chat.conversations import conversation_model as conversation
 from agent.chat.conversations.conversation_model import MESSAGES
-from agent.chat.embeddings.meaning import Meaning
 from agent.chat.embeddings.vector_cache import VectorCache
-from agent.chat.index import PersonaIndex
+from agent.chat.indexes.persona_index import PersonaIndex
+from agent.chat.indexes.scopes import Scope
 from agent.chat.memories.recall import import_scoring
 from agent.chat.personas import ids
 from agent.chat.personas.model import COLLECTION
-from agent.chat.search.scopes import Scope
+from agent.chat.scoring.meaning import Meaning
 from agent.core.clocks.vector import merge
 from agent.core.crdt.document import Document
 from agent.core.crdt.entries import Entry, EntryId
@@ -106,8 +106,7 @@ class MessageSearch:
             return Versioned([], version)
         scopes = {Scope.for_user(key, user) for key in keys}
         vector_sets = await self._vectors.sets(scopes, meaning.model, VECTORS_WAIT_S) if meaning is not None else []
-        from agent.chat.embeddings import vectors
-        from agent.chat.search import relevance
+        from agent.chat.scoring import relevance, vectors
         from agent.chat.search.corpus import Corpus
 
         def rank() -> "Iterator[Hit]":

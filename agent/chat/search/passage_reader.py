@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from msgspec.structs import replace
 
+from agent.chat.indexes.speech import passage_of
 from agent.chat.personas import ids
-from agent.chat.search.context_model import Fact, Passage
+from agent.chat.personas.context_model import Fact, Passage
+from agent.chat.scoring.topics import Topic
 from agent.chat.search.message_search import MessageSearch
-from agent.chat.search.speech import passage_of
-from agent.chat.search.topics import Topic
 from agent.core.crdt.entries import EntryId
 from agent.core.words import plain_words
 from agent.documents.keys import DocumentKey

@@ -4,15 +4,14 @@ from collections.abc import Iterator
 from itertools import zip_longest
 from typing import Final
 
-from agent.chat.embeddings import vectors
-from agent.chat.embeddings.meaning import Meaning
-from agent.chat.embeddings.vectors import VectorSet
-from agent.chat.search import relevance
-from agent.chat.search.context_model import ContextQuery
+from agent.chat.personas.context_model import ContextQuery
+from agent.chat.scoring import relevance, vectors
+from agent.chat.scoring.meaning import Meaning
+from agent.chat.scoring.relevance import CLOSE_TEXTS_MAX, PROMPT_WORDS_MAX, Array, Occurrences, numpy
+from agent.chat.scoring.topics import Topic
+from agent.chat.scoring.vectors import VectorSet
 from agent.chat.search.corpus import Corpus
 from agent.chat.search.postings import Hit
-from agent.chat.search.relevance import CLOSE_TEXTS_MAX, PROMPT_WORDS_MAX, Array, Occurrences, numpy
-from agent.chat.search.topics import Topic
 from agent.core.words import ABOUT_SPEAKER, ASKS, Word, terms_of
 
 CANDIDATES_MAX: Final = 1024

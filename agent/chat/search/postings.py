@@ -12,10 +12,10 @@ from typing import Final, NamedTuple
 
 from agent.chat.conversations.conversation_model import MESSAGES
 from agent.chat.conversations.stored_message import merge_versions
-from agent.chat.search import relevance
-from agent.chat.search.fingerprints import fingerprint
-from agent.chat.search.message_index import Segment
-from agent.chat.search.relevance import Array, numpy
+from agent.chat.indexes.message_index import Segment
+from agent.chat.scoring import relevance
+from agent.chat.scoring.fingerprints import fingerprint
+from agent.chat.scoring.relevance import Array, numpy
 from agent.core import words
 from agent.core.crdt.entries import Entry, EntryId, Kind
 from agent.core.stored_names import IndexName

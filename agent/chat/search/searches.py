@@ -3,11 +3,11 @@
 import asyncio
 from typing import TYPE_CHECKING, Final
 
-from agent.chat.embeddings.meaning import Meaning
 from agent.chat.embeddings.vector_cache import VectorCache
-from agent.chat.index import PersonaIndex
+from agent.chat.indexes.persona_index import PersonaIndex
 from agent.chat.personas.layout import ChatRequests
 from agent.chat.personas.model import COLLECTION
+from agent.chat.scoring.meaning import Meaning
 from agent.chat.search.message_search import MessageSearch
 from agent.chat.search.word_cache import WordCache
 from agent.documents.interface.scans import Scanner

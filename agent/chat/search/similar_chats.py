@@ -3,10 +3,10 @@
 from typing import Final
 
 from agent.chat.personas import ids
-from agent.chat.search import relevance
-from agent.chat.search.context_model import ALIGNED_MESSAGES, ContextQuery, SimilarChat
+from agent.chat.personas.context_model import ALIGNED_MESSAGES, ContextQuery, SimilarChat
+from agent.chat.scoring import relevance
+from agent.chat.scoring.relevance import numpy
 from agent.chat.search.corpus import Corpus
-from agent.chat.search.relevance import numpy
 
 SIMILAR_CHATS_MAX: Final = 3
 RECENT_CHATS_MAX: Final = 3

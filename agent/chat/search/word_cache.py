@@ -15,10 +15,10 @@ from itertools import groupby
 from typing import TYPE_CHECKING, Final
 
 from agent.chat.conversations.conversation_model import LEASE_FIELD, MESSAGES
+from agent.chat.indexes.scopes import Scope, ScopeCache
 from agent.chat.memories.recall import import_scoring
 from agent.chat.personas import ids
 from agent.chat.search.message_search import MessageSearch
-from agent.chat.search.scopes import Scope, ScopeCache
 from agent.core.crdt.entries import Entry
 from agent.documents.interface.scans import Scanner
 from agent.documents.interface.service import Changed, DocumentService, Edit, NotOwnerError, State

@@ -12,7 +12,7 @@ from msgspec import Struct
 from msgspec.json import encode
 from msgspec.structs import replace
 
-from agent.chat.memories import memory_model
+from agent.chat.indexes import memory_model
 from agent.chat.memories.writes import move_shared
 from agent.chat.personas import ids
 from agent.chat.personas.layout import MOVE, ChatRequests, MoveRequest

@@ -13,7 +13,7 @@ from msgspec.json import Decoder, encode
 from msgspec.structs import replace
 
 from agent.chat.conversations.conversation_model import as_announced
-from agent.chat.memories import memory_model
+from agent.chat.indexes import memory_model
 from agent.chat.personas import ids
 from agent.chat.personas.layout import record_spreading
 from agent.chat.personas.model import COLLECTION

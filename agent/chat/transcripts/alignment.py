@@ -19,7 +19,7 @@ from functools import partial
 from itertools import takewhile
 from typing import Final, NamedTuple
 
-from agent.chat.search.context_model import ALIGNED_MESSAGES
+from agent.chat.personas.context_model import ALIGNED_MESSAGES
 from agent.chat.transcripts import closings, older_part, scaffolding
 from agent.chat.transcripts.closings import Purpose
 from agent.chat.transcripts.continuation import Continuation

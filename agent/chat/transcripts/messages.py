@@ -8,7 +8,7 @@ from msgspec import UNSET, Struct, ValidationError, convert
 from agent.chat.conversations.payloads import text_of
 from agent.chat.conversations.stored_message import Alternative, StoredMessage
 from agent.chat.personas.model import MessageEdit
-from agent.chat.search.fingerprints import without_reasoning
+from agent.chat.scoring.fingerprints import without_reasoning
 from agent.chat.transcripts.wording import Wording, letters_of, lines_of
 
 USER: Final = "user"

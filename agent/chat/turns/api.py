@@ -8,8 +8,8 @@ from msgspec.structs import asdict
 
 from agent.chat.conversations import conversation_model as conversation
 from agent.chat.conversations import importing
-from agent.chat.conversations.api import ConversationApi, conversation_key
-from agent.chat.conversations.writes import ConversationWrite
+from agent.chat.handlers.conversations import ConversationApi, conversation_key
+from agent.chat.handlers.writes import ConversationWrite
 from agent.chat.personas.layout import ChatRequests
 from agent.chat.personas.model import MessageImport, NewMessage
 from agent.chat.personas.request_names import persona_name

@@ -12,9 +12,9 @@ from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
 
+from agent.chat.personas.context_model import TRANSCRIPT_MESSAGES_MAX, Context, ContextQuery, Passage
 from agent.chat.personas.model import CONTENT_LENGTH_MAX, ImportedMessage, MessageImport
-from agent.chat.search.context_model import TRANSCRIPT_MESSAGES_MAX, Context, ContextQuery, Passage
-from agent.chat.search.fingerprints import fingerprint
+from agent.chat.scoring.fingerprints import fingerprint
 from agent.chat.transcripts import side_calls
 from agent.chat.transcripts.closings import Purpose
 from agent.chat.transcripts.messages import ASSISTANT

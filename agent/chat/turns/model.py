@@ -4,9 +4,9 @@ from typing import Annotated, Any, Final, Literal
 
 from msgspec import Meta, Struct
 
+from agent.chat.personas.context_model import TRANSCRIPT_MESSAGES_MAX, Context, ContextQuery
 from agent.chat.personas.model import MessageText, Metadata, Name
 from agent.chat.personas.stories import Reach, StoryName, story_of
-from agent.chat.search.context_model import TRANSCRIPT_MESSAGES_MAX, Context, ContextQuery
 
 BACKGROUND: Final = "background"
 """The reason for not storing a side call."""

@@ -7,8 +7,8 @@ from typing import Final, NamedTuple, TypeVar
 
 from agent.chat.conversations.recalled_branches import Transcripts
 from agent.chat.conversations.stored_message import StoredMessage
+from agent.chat.personas.context_model import ALIGNED_MESSAGES, Passage, SimilarChat
 from agent.chat.personas.stories import story_of
-from agent.chat.search.context_model import ALIGNED_MESSAGES, Passage, SimilarChat
 from agent.chat.transcripts import hidden_branches, matching, scaffolding, side_calls
 from agent.chat.transcripts.alignment import Alignment, Transcript
 from agent.chat.transcripts.continuation import STRONG_SHARE

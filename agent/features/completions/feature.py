@@ -8,10 +8,10 @@ from urllib.parse import quote, urlsplit
 from agent.browser.tokens import verify
 from agent.chat.characters.catalog import Catalog, Character, load_character
 from agent.chat.completions.api import CompletionsApi
-from agent.chat.completions.config import CompletionsConfig
 from agent.chat.completions.model_call import ModelProxy
 from agent.chat.completions.prompt import BYTES_PER_TOKEN
 from agent.chat.completions.turn import Turn
+from agent.chat.completions_config import CompletionsConfig
 from agent.chat.memory_page import endpoints as memory_endpoints
 from agent.chat.memory_page.api import MemoryApi
 from agent.features.api.spec import API

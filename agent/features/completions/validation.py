@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import Final
 
-from agent.chat.completions.config import CompletionsConfig
+from agent.chat.completions_config import CompletionsConfig
 from agent.framework.config import Settings
 from agent.framework.upstream_url import is_routed
 

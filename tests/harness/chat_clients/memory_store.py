@@ -12,10 +12,10 @@ from agent.chat.conversations import branches, importing, recalled_branches
 from agent.chat.conversations import conversation_model as conversation
 from agent.chat.conversations.conversation_model import MESSAGES
 from agent.chat.conversations.stored_message import merge_versions
+from agent.chat.indexes.speech import passage_of
+from agent.chat.personas.context_model import Context, ContextQuery, SimilarChat
 from agent.chat.personas.model import ConversationEdit, MessageEdit, MessageImport, NewMessage
-from agent.chat.search.context_model import Context, ContextQuery, SimilarChat
-from agent.chat.search.fingerprints import fingerprint
-from agent.chat.search.speech import passage_of
+from agent.chat.scoring.fingerprints import fingerprint
 from agent.chat.transcripts.messages import KeptMessage
 from agent.chat.turns.begin import begin
 from agent.chat.turns.calls import PersonaCalls

@@ -8,10 +8,10 @@ from unittest.mock import Mock, patch
 
 from msgspec.json import decode, encode
 
-from agent.chat.api import PersonaApi
 from agent.chat.config import ChatConfig
-from agent.chat.conversations.api import ConversationApi
-from agent.chat.conversations.user_chats import UserChatApi
+from agent.chat.handlers.conversations import ConversationApi
+from agent.chat.handlers.personas import PersonaApi
+from agent.chat.handlers.user_chats import UserChatApi
 from agent.chat.memories.recall import Recall
 from agent.chat.memories.writes import Memories
 from agent.chat.personas.layout import ChatRequests

@@ -12,7 +12,7 @@ from pkgutil import resolve_name
 WRAPPER = (sys.executable, "-P", __file__)
 DURATIONS = {
     "agent.chat.completions.context_limits:LIFETIME_S": 1.0,
-    "agent.chat.search.scopes:IDLE_S": 0.01,
+    "agent.chat.indexes.scopes:IDLE_S": 0.01,
     "agent.chat.search.searches:SWEEP_INTERVAL_S": 0.5,
     "agent.core.cache.freshness:HEURISTIC_MAX_S": 3.0,
     "agent.documents.changes.progress:FORGET_AFTER_S": 8.0,
@@ -72,7 +72,7 @@ def main():
     from agent.cli.main import main
 
     shorten()
-    log_calls("search index", "agent.chat.search.scopes:ActiveScopes.drop", "drop_idle")
+    log_calls("search index", "agent.chat.indexes.scopes:ActiveScopes.drop", "drop_idle")
     log_calls("garbage", "agent.runtime.garbage_collection:Collector.settle", "poll")
     log_calls("tombstone", "agent.documents.partitions.partition:Partition.forget", "_collect")
     log_calls("link", "agent.runtime.peers.link:Link.hand_over", "on_open")

@@ -15,7 +15,7 @@ import pytest
 
 from agent.browser.limits import IN_FLIGHT_MAX
 from agent.browser.routes import open_routes
-from agent.chat.api import FORGET_BATCH
+from agent.chat.handlers.personas import FORGET_BATCH
 from pilotfish import AccessDenied, Credentials, InvalidRequest, Sidecar, TooLarge
 from tests.harness.access import STATE, token
 from tests.harness.agent import AgentProcess

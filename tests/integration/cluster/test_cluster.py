@@ -328,7 +328,8 @@ def test_lone_agent_serves_and_disabled_cluster_is_not_imported() -> None:
     with AgentProcess({"cluster": section}) as agent:
         assert agent.get("/readyz") == {"ready": True, "reason": "ready"}
         assert [row["name"] for row in agent.get("/cluster/members")] == ["test-1"]
-    code = "import sys, agent.app.agent, agent.app.settings; print([m for m in sys.modules if m.startswith(('agent.cluster', 'agent.consensus'))])"
+    packages = ("agent.cluster", "agent.consensus")
+    code = f"import sys, agent.app.agent, agent.app.settings; print([m for m in sys.modules if m.startswith({packages})])"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     assert set(json.loads(done.stdout.replace("'", '"'))) == {
         "agent.cluster",

@@ -9,8 +9,8 @@ from unittest.mock import Mock
 from msgspec.json import decode, encode
 
 from agent.chat.conversations import branch_gaps, history
-from agent.chat.conversations.api import ConversationApi
-from agent.chat.conversations.user_chats import UserChatApi
+from agent.chat.handlers.conversations import ConversationApi
+from agent.chat.handlers.user_chats import UserChatApi
 from agent.chat.personas.layout import ChatRequests
 from agent.chat.replies.live import Replies
 from agent.chat.search.searches import Searches

@@ -9,18 +9,19 @@ from unittest.mock import Mock
 import pytest
 from msgspec.json import decode
 
-from agent.chat.api import PersonaApi
 from agent.chat.config import ChatConfig
 from agent.chat.conversations import conversation_model
-from agent.chat.conversations.api import ConversationApi
-from agent.chat.conversations.user_chats import UserChatApi
-from agent.chat.index import PersonaIndex
-from agent.chat.memories import memory_cache, memory_model, memory_scans
+from agent.chat.handlers.conversations import ConversationApi
+from agent.chat.handlers.personas import PersonaApi
+from agent.chat.handlers.user_chats import UserChatApi
+from agent.chat.indexes import memory_cache, memory_model, message_index
+from agent.chat.indexes.persona_index import PersonaIndex
+from agent.chat.memories import memory_scans
 from agent.chat.memories.recall import Recall
 from agent.chat.memories.writes import Memories
 from agent.chat.personas.layout import ChatRequests
 from agent.chat.replies.live import Replies
-from agent.chat.search import message_index, message_indexer, message_search, postings
+from agent.chat.search import message_indexer, message_search, postings
 from agent.chat.search.searches import Searches
 from agent.chat.spreading.mover import Mover
 from agent.core import words

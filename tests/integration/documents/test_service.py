@@ -9,7 +9,7 @@ import pytest
 from pycrdt import Doc, Text
 
 from agent.chat.config import ChatConfig
-from agent.chat.memories import memory_model
+from agent.chat.indexes import memory_model
 from agent.core.crdt.editor import Editor
 from agent.core.replication.partitions import partition_of
 from agent.documents.changes.broadcasts import Broadcasts

@@ -7,8 +7,8 @@ from random import Random
 import pytest
 from msgspec.json import decode, encode
 
-from agent.chat.memories import memory_model
-from agent.chat.memories.ranking import Ranking
+from agent.chat.indexes import memory_model
+from agent.chat.indexes.ranking import Ranking
 from agent.core.crdt import plain
 from agent.core.crdt.document import Document
 from agent.core.crdt.editor import Editor

@@ -2,7 +2,7 @@
 
 import pytest
 
-from agent.chat.search.fingerprints import without_reasoning
+from agent.chat.scoring.fingerprints import without_reasoning
 from agent.chat.transcripts.scaffolding import without_documents
 from tests.harness.chat_clients.client import Client, model_says, system_says, user_says
 

@@ -10,9 +10,9 @@ from msgspec.json import encode
 
 from agent.chat.characters.catalog import Catalog, load_character
 from agent.chat.completions.api import CompletionsApi
-from agent.chat.completions.config import CompletionsConfig, CompletionsPersona
 from agent.chat.completions.model_call import ModelProxy
-from agent.chat.search.context_model import Context, Fact
+from agent.chat.completions_config import CompletionsConfig, CompletionsPersona
+from agent.chat.personas.context_model import Context, Fact
 from agent.chat.turns.model import OpenReply, TurnStart
 from agent.core.http.body import LAST_CHUNK, encode_chunk
 from agent.runtime.api.config import ApiConfig

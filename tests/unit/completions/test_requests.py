@@ -8,8 +8,8 @@ import pytest
 from msgspec import ValidationError, convert
 
 from agent.chat.completions import api, endpoints
-from agent.chat.completions.config import CompletionsConfig
 from agent.chat.completions.request import parse_request
+from agent.chat.completions_config import CompletionsConfig
 from agent.chat.turns.model import TurnRequest, TurnStart
 from agent.core.access import RequiredGrant
 from agent.runtime.api.call import BufferedCall

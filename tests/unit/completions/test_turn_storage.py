@@ -7,8 +7,8 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 from msgspec.json import decode, encode
 
+from agent.chat.personas.context_model import Context, Passage, SimilarChat
 from agent.chat.replies.live import Replies
-from agent.chat.search.context_model import Context, Passage, SimilarChat
 from agent.chat.transcripts.prompts import read_prompt
 from agent.chat.turns import writer
 from agent.chat.turns.begin import begin

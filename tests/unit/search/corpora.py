@@ -3,13 +3,13 @@
 from msgspec.json import encode
 
 from agent.chat.conversations.conversation_model import MESSAGES
-from agent.chat.embeddings import vectors
-from agent.chat.embeddings.meaning import Meaning, Model
 from agent.chat.personas import ids
+from agent.chat.scoring import vectors
+from agent.chat.scoring.fingerprints import fingerprint
+from agent.chat.scoring.meaning import Meaning, Model
+from agent.chat.scoring.relevance import numpy
 from agent.chat.search import postings
 from agent.chat.search.corpus import Corpus
-from agent.chat.search.fingerprints import fingerprint
-from agent.chat.search.relevance import numpy
 from agent.core.crdt.entries import Entry, Kind
 from agent.core.words import plain_words
 

@@ -5,10 +5,10 @@ from unittest.mock import Mock
 
 import pytest
 
+from agent.chat.scoring import relevance
+from agent.chat.scoring.relevance import numpy
 from agent.chat.search import corpus as corpus_module
-from agent.chat.search import relevance
 from agent.chat.search.corpus import Corpus, Run, estimated_size
-from agent.chat.search.relevance import numpy
 from agent.core.words import plain_words, terms_of
 from tests.unit.search.corpora import corpus_of, key_of, segment, term
 

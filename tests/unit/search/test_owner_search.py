@@ -10,11 +10,12 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 from msgspec.structs import replace
 
+from agent.chat.indexes import message_index, scopes
+from agent.chat.indexes.scopes import Scope
 from agent.chat.personas.model import COLLECTION
-from agent.chat.search import message_index, message_indexer, message_search, postings, scopes, word_cache
+from agent.chat.scoring.fingerprints import fingerprint
+from agent.chat.search import message_indexer, message_search, postings, word_cache
 from agent.chat.search.corpus import estimated_size
-from agent.chat.search.fingerprints import fingerprint
-from agent.chat.search.scopes import Scope
 from agent.core.crdt.editor import EditError
 from agent.core.replication.partitions import partition_of
 from agent.documents.interface.service import Edit, NotOwnerError

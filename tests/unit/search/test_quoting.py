@@ -7,14 +7,14 @@ import pytest
 from msgspec import ValidationError, convert
 from msgspec.json import encode
 
+from agent.chat.indexes.speech import passage_of
+from agent.chat.personas.context_model import ContextQuery, Fact, Passage
+from agent.chat.scoring.fingerprints import fingerprint, without_reasoning
+from agent.chat.scoring.topics import topics_of
 from agent.chat.search.context_api import ChatsQuery
-from agent.chat.search.context_model import ContextQuery, Fact, Passage
-from agent.chat.search.fingerprints import fingerprint, without_reasoning
 from agent.chat.search.message_search import Match, Shown
 from agent.chat.search.passage_reader import PassageReader, shortened
 from agent.chat.search.postings import Hit
-from agent.chat.search.speech import passage_of
-from agent.chat.search.topics import topics_of
 from agent.core.words import query_words
 from tests.harness.chat_clients.virtual_time import offloads, simulate
 from tests.unit.search.corpora import entry, key_of

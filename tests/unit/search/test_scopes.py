@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from agent.chat.search import scopes
-from agent.chat.search.scopes import ActiveScopes, Scope
+from agent.chat.indexes import scopes
+from agent.chat.indexes.scopes import ActiveScopes, Scope
 from tests.unit.search.corpora import key_of
 
 

@@ -2,11 +2,11 @@
 
 import pytest
 
+from agent.chat.personas.context_model import ContextQuery, Passage
+from agent.chat.scoring.fingerprints import fingerprint
+from agent.chat.scoring.topics import Topic, topics_of
 from agent.chat.search import later_mentions, passages, similar_chats
-from agent.chat.search.context_model import ContextQuery, Passage
 from agent.chat.search.corpus import Corpus
-from agent.chat.search.fingerprints import fingerprint
-from agent.chat.search.topics import Topic, topics_of
 from agent.core.words import plain_words
 from tests.unit.search.corpora import MEANING, corpus_of, numbers, segment, term, vector_sets
 

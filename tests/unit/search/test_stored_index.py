@@ -9,9 +9,10 @@ import pytest
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from agent.chat.search import message_index, message_indexer, postings
+from agent.chat.indexes import message_index
+from agent.chat.indexes.message_index import Manifest, Segment
+from agent.chat.search import message_indexer, postings
 from agent.chat.search.corpus import Corpus
-from agent.chat.search.message_index import Manifest, Segment
 from agent.chat.search.message_indexer import Conversation, Indexer
 from agent.chat.search.postings import Wanted
 from agent.core import words

@@ -8,8 +8,8 @@ from msgspec import UNSET
 from msgspec.json import Decoder
 from msgspec.structs import replace
 
-from agent.chat.conversations.api import conversation_key
 from agent.chat.conversations.stored_message import INTERRUPTED, STOPPED, STREAMING, Alternative
+from agent.chat.handlers.conversations import conversation_key
 from agent.chat.personas import model
 from agent.chat.personas.layout import ChatRequests
 from agent.chat.personas.request_names import persona_name, required_id

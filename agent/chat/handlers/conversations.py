@@ -14,10 +14,10 @@ from agent.chat.conversations import conversation_model as conversation
 from agent.chat.conversations import history, importing
 from agent.chat.conversations.changes import ConversationChanges, Delta, parse_cursor
 from agent.chat.conversations.conversation_model import MESSAGES
-from agent.chat.conversations.follow_ups import FollowUps
 from agent.chat.conversations.listing import PAGE_MAX, ConversationListing, ConversationQuery
 from agent.chat.conversations.pruning import Pruner
-from agent.chat.conversations.writes import ConversationWrite, MessageAddition, MessageWrite
+from agent.chat.handlers.follow_ups import FollowUps
+from agent.chat.handlers.writes import ConversationWrite, MessageAddition, MessageWrite
 from agent.chat.personas import ids, model
 from agent.chat.personas.erasure_fence import ErasureFence
 from agent.chat.personas.layout import ChatRequests

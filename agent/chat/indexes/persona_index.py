@@ -6,11 +6,9 @@ from typing import NamedTuple
 
 from agent.chat.conversations import branch_gaps, deleted_branches, recency
 from agent.chat.conversations.deleted_branches import DeletedBranches
-from agent.chat.embeddings import vector_rows
-from agent.chat.memories import memory_model
-from agent.chat.memories.memory_cache import MemoryCache
+from agent.chat.indexes import memory_model, message_index, vector_rows
+from agent.chat.indexes.memory_cache import MemoryCache
 from agent.chat.personas import ids, ownership
-from agent.chat.search import message_index
 from agent.core import words
 from agent.core.crdt.document import Document
 from agent.core.crdt.entries import Change, Entry, EntryId, Kind

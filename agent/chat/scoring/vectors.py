@@ -3,8 +3,8 @@
 from functools import cached_property
 from typing import Final, NamedTuple
 
-from agent.chat.embeddings.meaning import Meaning, Model
-from agent.chat.search.relevance import Array, find, numpy
+from agent.chat.scoring.meaning import Meaning, Model
+from agent.chat.scoring.relevance import Array, find, numpy
 
 BLOCK_RECORDS_MAX: Final = 40_000
 SKETCHED_RECORDS_MIN: Final = 2048

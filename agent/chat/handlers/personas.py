@@ -7,7 +7,7 @@ from typing import Final
 
 from msgspec.json import Decoder, encode
 
-from agent.chat.memories import memory_model
+from agent.chat.indexes import memory_model
 from agent.chat.memories.recall import Recall
 from agent.chat.memories.writes import Memories
 from agent.chat.personas import ids, model

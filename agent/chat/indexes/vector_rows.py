@@ -11,8 +11,8 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
-from agent.chat.embeddings.meaning import Model
-from agent.chat.memories.memory_model import user_key
+from agent.chat.indexes.memory_model import user_key
+from agent.chat.scoring.meaning import Model
 from agent.core.crdt.entries import EntryId
 from agent.core.stored_names import IndexName
 from agent.documents.interface import terms

@@ -8,9 +8,9 @@ from typing import Any
 
 from agent.chat.conversations import recency
 from agent.chat.conversations.pruning import Pruner
-from agent.chat.index import PersonaIndex
+from agent.chat.indexes import message_index
+from agent.chat.indexes.persona_index import PersonaIndex
 from agent.chat.personas.model import COLLECTION
-from agent.chat.search import message_index
 from agent.core.crdt.entries import EntryId
 from agent.core.crdt.partial import Selection
 from agent.documents.interface.jobs import Need, Phase

@@ -11,12 +11,12 @@ from msgspec.structs import replace
 from agent.chat.conversations import recency
 from agent.chat.conversations.conversation_model import LEASE_FIELD, MESSAGES
 from agent.chat.conversations.listing import PAGE_MAX, Summary, summarize
-from agent.chat.embeddings.meaning import Meaning
 from agent.chat.personas import ids
 from agent.chat.personas.layout import ChatRequests, describe_layout
 from agent.chat.personas.model import COLLECTION, CONTENT_LENGTH_MAX, ChatScope
 from agent.chat.personas.ownership import index_subject
 from agent.chat.personas.routing import user_in
+from agent.chat.scoring.meaning import Meaning
 from agent.chat.search.message_search import Match
 from agent.chat.search.searches import Searches
 from agent.core.clocks.vector import merge

@@ -3,8 +3,8 @@
 from typing import Final
 
 from agent.chat.conversations.stored_message import merge_versions
-from agent.chat.search.context_model import Passage
-from agent.chat.search.fingerprints import without_reasoning
+from agent.chat.personas.context_model import Passage
+from agent.chat.scoring.fingerprints import without_reasoning
 from agent.core.crdt.entries import Entry
 
 FILE_LENGTH_MIN: Final = 100

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from math import inf
 from typing import NamedTuple
 
-from agent.chat.memories.memory_model import PAIR, Memory, ranking_name, score
+from agent.chat.indexes.memory_model import PAIR, Memory, ranking_name, score
 from agent.documents.interface import terms
 from agent.documents.interface.scans import Reader
 

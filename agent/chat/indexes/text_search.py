@@ -8,11 +8,11 @@ from collections.abc import Iterable, Mapping
 from itertools import compress, zip_longest
 from typing import Final
 
-from agent.chat.memories.memory_model import score
-from agent.chat.memories.ranking import Ranking
-from agent.chat.search import relevance
-from agent.chat.search.relevance import Array, Occurrences, Scorer, Texts, numpy
-from agent.chat.search.topics import Topic
+from agent.chat.indexes.memory_model import score
+from agent.chat.indexes.ranking import Ranking
+from agent.chat.scoring import relevance
+from agent.chat.scoring.relevance import Array, Occurrences, Scorer, Texts, numpy
+from agent.chat.scoring.topics import Topic
 from agent.core import words
 from agent.core.words import Word
 from agent.documents.interface.scans import Row

@@ -6,7 +6,7 @@ Use it on the storage thread. An entry belongs to one `Replica` object, which a 
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from agent.chat.memories import memory_model
+from agent.chat.indexes import memory_model
 from agent.chat.personas import ids
 from agent.core.crdt.document import Document
 from agent.documents.interface.jobs import Replica
@@ -14,7 +14,7 @@ from agent.documents.interface.scans import Row
 from agent.documents.keys import DocumentKey
 
 if TYPE_CHECKING:
-    from agent.chat.memories.text_search import PackedRows
+    from agent.chat.indexes.text_search import PackedRows
 
 ROWS_MIN: Final = 2000
 CHANGES_MAX: Final = 500
