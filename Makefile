@@ -76,16 +76,18 @@ $(NODE_STATE)/fetched: tests/containers/node/fetch.sh constraints.txt | $(VENV)/
 	micromamba create --yes --quiet --prefix "$(CURDIR)/$(@D)" --override-channels --channel conda-forge \
 	  kubernetes-server=1.34 kubernetes-client=1.34 kubernetes-helm=4 etcd
 
-# The supported releases: 0.1.0 to 0.5.0. tests/compat/interfaces records their public interfaces.
-RELEASES := f26d23a 8a582d2c 48ef6099 f5518d06 6312b054
+# The supported releases: 0.1.0 to 0.6.0. tests/compat/interfaces records their public interfaces.
+RELEASES := f26d23a 8a582d2c 48ef6099 f5518d06 6312b054 35b31fd9
 RELEASE_DIRS := $(RELEASES:%=.cache/release-%)
 # These tests share no servers, so any idle worker may take the next one.
 compat: $(VENV)/.dev .cache/conda.stamp $(TYPESCRIPT)/node_modules/.package-lock.json releases ## check public names, stored data, rolling upgrades and the SDK against each release
 	COMPAT_RELEASES="$(RELEASE_DIRS)" $(PYTEST) --dist worksteal $(ARGS) $(or $(TESTS),tests/compat)
 
-RELEASE ?= $(lastword $(RELEASES))
-test-released: test-tools .cache/release-$(RELEASE)/.installed ## run the previous release's own API and SDK tests against this agent; RELEASE=f5518d06
-	$(BIN)/python -m tests.compat.released_suite .cache/release-$(RELEASE) -n $(WORKERS) --dist loadgroup $(ARGS)
+RELEASE ?= 6312b054 35b31fd9
+test-released: test-tools $(RELEASE:%=.cache/release-%/.installed) ## run the API and SDK tests of 0.5.0 and 0.6.0 against this agent; RELEASE=f5518d06
+	status=0; for release in $(RELEASE); do \
+	  $(BIN)/python -m tests.compat.released_suite .cache/release-$$release -n $(WORKERS) --dist loadgroup $(ARGS) || status=1; \
+	done; exit $$status
 
 # One at a time, even under --jobs, because the first may have to fetch the history.
 releases: ## install the supported releases into .cache

@@ -16,7 +16,12 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 COPIED = ("agent", "plugins", "sdk/pilotfish", "setup.py", "pyproject.toml")
 SOURCE_SUFFIXES = (".py", ".c", ".h")
-RELEASES = {"0.2.0": ".cache/release-8a582d2c", "0.4.0": ".cache/release-f5518d06", "0.5.0": ".cache/release-6312b054"}
+RELEASES = {
+    "0.2.0": ".cache/release-8a582d2c",
+    "0.4.0": ".cache/release-f5518d06",
+    "0.5.0": ".cache/release-6312b054",
+    "0.6.0": ".cache/release-35b31fd9",
+}
 
 
 def installed_release(version: str) -> Path:
