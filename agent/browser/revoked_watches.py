@@ -18,6 +18,7 @@ from agent.runtime.api.call import Call, RelayWriter
 from agent.runtime.api.errors import NO, ApiError
 from agent.runtime.api.plan import CallPlan
 from agent.runtime.api.user_grant import VerifiedToken
+from agent.runtime.task_set import TaskSet
 
 LOAD_S: Final = 2.0
 """How long a watch waits for an agent that has just started to learn the recent erasures."""
@@ -55,7 +56,7 @@ def _run_handler(call: Call) -> None:
 class RevokedWatches:
     def __init__(self, erased: ErasedUsers) -> None:
         self._erased = erased
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = TaskSet()
 
     def may_concern(self, token: VerifiedToken) -> bool:
         return not self._erased.loaded.is_set() or self.is_revoked(token)
@@ -67,9 +68,7 @@ class RevokedWatches:
         """Respond to a watch's request, in place of any handler that is waiting. It goes to its handler if the token proves valid."""
         if call.on_gone is not None:
             call.on_gone()
-        task = asyncio.create_task(self._respond(call, token))
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        task = self._tasks.start(self._respond(call, token))
 
         def cancel() -> None:
             task.cancel()

@@ -15,6 +15,7 @@ from msgspec import Meta, Struct
 from agent.core.backoff import Backoff
 from agent.core.clocks.hybrid import physical_ms
 from agent.core.gossip.messages import UNREADABLE
+from agent.runtime.task_set import TaskSet
 
 WAITING_MAX: Final = 256
 AGE_MAX_MS: Final = 30_000
@@ -83,7 +84,7 @@ class MemberRpc:
         self._waiting: dict[int, PendingRequest] = {}
         self._responses: dict[tuple[str, int, int], bytes] = {}
         """(caller, number, timestamp) -> encoded response, which is empty while in progress."""
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = TaskSet()
         self.refused = 0
         """Requests and responses that were malformed, too old or unexpected."""
 
@@ -139,9 +140,7 @@ class MemberRpc:
         if isinstance(values, tuple):
             self._answer(request, values)
         elif len(self._tasks) < ACTING_MAX:
-            task = asyncio.ensure_future(self._run_handler(request, values))
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
+            self._tasks.start(self._run_handler(request, values))
         else:
             values.close()
             self._answer(request, (), f"{ACTING_MAX} requests are already being processed")
@@ -161,8 +160,7 @@ class MemberRpc:
 
     def stop(self) -> None:
         """Cancel the requests being handled."""
-        for task in self._tasks:
-            task.cancel()
+        self._tasks.cancel()
 
     def on_answer(self, data: bytes) -> None:
         try:

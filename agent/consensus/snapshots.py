@@ -14,6 +14,7 @@ from agent.core.modes.epoch import BYZANTINE
 from agent.core.replica.io import Chunk, ReadChunk, SnapshotStored, SnapshotTaken, StoreChunk
 from agent.core.replica.log import SnapshotMeta
 from agent.runtime.log import Logger
+from agent.runtime.task_set import TaskSet
 from agent.runtime.wal.interfaces import LogStore, SnapshotSink
 
 SLICE_S: Final = 0.0005
@@ -40,7 +41,7 @@ class Snapshots:
         self._sink: SnapshotSink | None = None
         self._timer: asyncio.Handle | None = None
         self._incoming: tuple[SnapshotMeta, SnapshotSink] | None = None
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = TaskSet()
         self.newest = SnapshotMeta()
         self.taken_at = 0.0
         self.waiters: list[Callable[[str, int], None]] = []
@@ -181,9 +182,7 @@ class Snapshots:
             self._host.applier.halted = False
             self._host.feed(SnapshotStored(meta, ok=False))
             return
-        task = self._loop.create_task(self._install(meta))
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        self._tasks.start(self._install(meta))
 
     async def _install(self, meta: SnapshotMeta) -> None:
         host = self._host
@@ -212,5 +211,4 @@ class Snapshots:
         if self._sink is not None:
             self._sink.abandon()
         self.forget_incoming()
-        for task in self._tasks:
-            task.cancel()
+        self._tasks.cancel()

@@ -19,6 +19,7 @@ from agent.database.session import Session
 from agent.database.session_settings import SessionSettings
 from agent.runtime.log import Logger
 from agent.runtime.postgres import wire
+from agent.runtime.task_set import TaskSet
 from agent.runtime.trust import server_context
 
 _LOGIN_TIMEOUT_S: Final = 60.0
@@ -39,7 +40,7 @@ class Listener:
         """By cancel key."""
         self._backends = backends
         self._log = log
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = TaskSet()
         self._notifications: WeakValueDictionary[Account, Notifications] = WeakValueDictionary()
         self._authenticator = Authenticator(backends)
         self._server: asyncio.Server | None = None
@@ -65,15 +66,10 @@ class Listener:
 
     async def stop(self) -> None:
         await self.drain(0)
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self._tasks.stop()
 
     def _accept(self, client: ClientConnection) -> asyncio.Task[None]:
-        task = asyncio.create_task(self._serve(client))
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-        return task
+        return self._tasks.start(self._serve(client))
 
     async def _serve(self, client: ClientConnection) -> None:
         try:

@@ -23,6 +23,7 @@ from agent.events.events import Events, collections_of
 from agent.events.follower import Follower
 from agent.runtime.api.errors import ApiError
 from agent.runtime.destinations.receiver import Receiver
+from agent.runtime.task_set import TaskSet
 
 RESTART_S: Final = 1.0
 HAND_OVER_S: Final = 60.0
@@ -62,7 +63,7 @@ class Webhooks:
         self._events = {name: Events(config, service, conversations) for name, config in webhooks.items()}
         self._collections = {name: collections_of(config, service) for name, config in webhooks.items()}
         self._followers: dict[FeedId, tuple[Follower, asyncio.Task[None]]] = {}
-        self._hand_overs: set[asyncio.Task[None]] = set()
+        self._hand_overs = TaskSet()
         self._forwarder = forwarder
         forwarder.handle(_REPEAT, self._repeat)
 
@@ -141,9 +142,7 @@ class Webhooks:
         for feed in ended:
             former, task = self._followers.pop(feed)
             task.cancel()
-            hand_over = asyncio.create_task(self._hand_over(feed, former))
-            self._hand_overs.add(hand_over)
-            hand_over.add_done_callback(self._hand_overs.discard)
+            self._hand_overs.start(self._hand_over(feed, former))
         for feed in wanted - self._followers.keys():
             baseline = self._baseline.clock(feed.partitions[0], feed.collection).seen
             receiver = self.receivers[feed.webhook]

@@ -13,6 +13,7 @@ from agent.network.stream import OPEN_TIMEOUT_S, RedirectedStream, Stream
 from agent.runtime import outbound
 from agent.runtime.discovery import parse_place
 from agent.runtime.log import Logger
+from agent.runtime.task_set import TaskSet
 
 PROBE_INTERVAL_S: Final = 0.25
 STREAMS_MAX: Final = 4096
@@ -32,7 +33,7 @@ class Gateway:
         self._accepted: dict[tuple[str, int], Stream] = {}
         self._replica_streams: set[int] = set()
         self._servers: dict[tuple[str, str], asyncio.Server] = {}
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = TaskSet()
         self._draining = False
         router.on_packet = self._receive
 
@@ -71,9 +72,7 @@ class Gateway:
             server.close()
         for stream in list(self.streams.values()):
             stream.abort("")
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self._tasks.stop()
         await asyncio.sleep(0.02)  # lets the sockets reset; process exit would close them as if their data were complete
         await self.router.transport.stop()
         for link in self.router.links.values():
@@ -95,9 +94,7 @@ class Gateway:
         return export is not None and {route.region, *route.via} <= {*(export.regions or config.gateways)}
 
     def _spawn(self, work: Coroutine[object, object, None]) -> None:
-        task = asyncio.create_task(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        self._tasks.start(work)
 
     def _forget(self, stream: Stream, reason: str) -> None:
         del self.streams[stream.id]

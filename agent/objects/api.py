@@ -21,6 +21,7 @@ from agent.runtime.api import wire
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import NO, UNKNOWN, ApiError, bad
 from agent.runtime.api.server import ApiServer
+from agent.runtime.task_set import TaskSet
 
 WORKS_MAX: Final = 4_096
 """Maximum requests waiting for a tier or for another caller's load."""
@@ -49,7 +50,7 @@ class ObjectsApi:
         self.loop = asyncio.get_running_loop()
         self.hits = 0
         """Reads served synchronously from L1."""
-        self.works: set[asyncio.Task[None]] = set()
+        self.works = TaskSet()
         """Tasks of requests that could not complete synchronously."""
         self.repeats = IdempotencyCache()
         server.on_stop.append(self._stop)
@@ -65,9 +66,7 @@ class ObjectsApi:
         if len(self.works) >= WORKS_MAX:
             work.close()
             raise ApiError(429, "busy", f"{WORKS_MAX} requests are already waiting for tiers or loads: try again later", NO)
-        task = self.loop.create_task(self._run(call, work))
-        self.works.add(task)
-        task.add_done_callback(self.works.discard)
+        task = self.works.start(self._run(call, work))
         if repeat is not None:
             repeat.work = task
         if waits:
@@ -86,8 +85,7 @@ class ObjectsApi:
             call.fail(ApiError(500, "fault", f"internal error, see the agent's log: {type(error).__name__}", UNKNOWN))
 
     def _stop(self) -> None:
-        for task in list(self.works):
-            task.cancel()
+        self.works.cancel()
 
     # -- responses
 

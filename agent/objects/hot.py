@@ -19,6 +19,7 @@ from agent.objects.interfaces import L1, L2, L3, MISS
 from agent.objects.responses import HotListing, HotObject
 from agent.objects.service import ObjectService
 from agent.runtime.redis.interfaces import Key, Tier, TierError
+from agent.runtime.task_set import TaskSet
 from agent.runtime.ticks import until_tick
 
 SAMPLE: Final = 8
@@ -64,7 +65,7 @@ class HotObjects:
         """Returns an object's key name in that tier, if it is Redis."""
         self._gap = 1
         self._due: dict[bytes, float] = {}
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = TaskSet()
         self._timer: asyncio.TimerHandle | None = None
         self._others: list[Mapping[bytes, float]] = []
         self.stopped = False
@@ -76,9 +77,7 @@ class HotObjects:
         self.stopped = True
         if self._timer is not None:
             self._timer.cancel()
-        for task in list(self._tasks):
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self._tasks.stop()
 
     # -- counting
 
@@ -140,9 +139,7 @@ class HotObjects:
             return  # client tracking keeps it current
         if item is not None and now - item.request_started_at < self.config.renew / 2:
             return
-        task = self._loop.create_task(self._renew(namespace, key, item is None))
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        self._tasks.start(self._renew(namespace, key, item is None))
 
     async def _renew(self, namespace: Namespace, key: bytes, missing: bool) -> None:
         copy = spread(key, self.config.copies, self._copy_selector) if namespace.policy.coherence == "ttl" else key

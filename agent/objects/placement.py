@@ -4,7 +4,6 @@ The region's demand for a key is a small value in its L2, so all its agents lear
 which only delays a copy. All of it runs behind the requests, and a failure costs only a later read from L3.
 """
 
-import asyncio
 from collections.abc import Coroutine, Sequence
 from contextlib import suppress
 from hashlib import blake2b
@@ -19,6 +18,7 @@ from agent.objects.interfaces import Refused
 from agent.objects.region_stream import Redis
 from agent.objects.service import ObjectService
 from agent.runtime.redis.interfaces import Key, TierError
+from agent.runtime.task_set import TaskSet
 
 TASKS_MAX: Final = 1024
 
@@ -31,7 +31,7 @@ class Placement:
         self._region = region
         self._l2 = l2
         self._prefix = prefix + b":read:"
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = TaskSet()
 
     def on_l3_read(self, namespace: Namespace, name: Key, record: Record, is_copied: bool) -> None:
         self._spawn(self._note_miss(namespace, name, record, is_copied))
@@ -43,16 +43,13 @@ class Placement:
                 self._spawn(self._fetch_if_wanted(message))
 
     def close(self) -> None:
-        for task in self._tasks:
-            task.cancel()
+        self._tasks.cancel()
 
     def _spawn(self, work: Coroutine[None, None, None]) -> None:
         if len(self._tasks) >= TASKS_MAX:
             work.close()
             return
-        task = asyncio.create_task(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        self._tasks.start(work)
 
     def _key_of(self, name: Key) -> bytes:
         return self._prefix + blake2b(name.namespace.encode() + b"\0" + name.key, digest_size=12).hexdigest().encode()

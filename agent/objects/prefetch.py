@@ -3,7 +3,6 @@
 It never calls the application's loader. To keep L1 hits cheap, it learns from them for only one subject in `SAMPLE`.
 """
 
-import asyncio
 from collections.abc import Callable
 from time import perf_counter
 from typing import Final
@@ -17,6 +16,7 @@ from agent.core.prefetch.planner import Planner
 from agent.core.prefetch.status import PrefetchStatus
 from agent.objects.interfaces import L1, MISS, STALE, Refused
 from agent.objects.service import ObjectService
+from agent.runtime.task_set import TaskSet
 
 SAMPLE: Final = 16
 NOT_FOUND_COST_MS: Final = 0.001
@@ -40,7 +40,7 @@ class ObjectPrefetcher:
             likely_least=config.likely,
         )
         self._subjects = Subjects(config.subject) if config.subject else Subjects()
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = TaskSet()
 
     def observe(self, namespace: str, key: bytes, layer: str, size: int) -> None:
         """Record a read and the layer that served it."""
@@ -58,9 +58,7 @@ class ObjectPrefetcher:
         elif not held and layer != STALE:
             cost_ms = self.service.stats.latest_s.get(layer, 0.0) * 1000.0
         for each in self.planner.visit(subject, name, perf_counter(), held=held, size=size, cost_ms=cost_ms, learn=learn):
-            task = self.service.loop.create_task(self._fetch(each))
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
+            self._tasks.start(self._fetch(each))
 
     async def _fetch(self, name: bytes) -> None:
         space, _, key = name.partition(b"\0")
@@ -82,9 +80,7 @@ class ObjectPrefetcher:
         return item is not None and self.service.store.state(item, self.service.wall_s()) == FRESH
 
     async def stop(self) -> None:
-        for task in list(self._tasks):
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self._tasks.stop()
 
     def status_json(self) -> PrefetchStatus:
         """Return prefetch statistics."""

@@ -17,6 +17,7 @@ from agent.objects.interfaces import L1, L2, L3, MISS, PEER, STALE, ReadResult, 
 from agent.objects.purge_stamps import PurgeStamps
 from agent.objects.stats import ObjectStats
 from agent.runtime.redis.interfaces import Found, Key, Leased, Tier, TierError, Wait
+from agent.runtime.task_set import TaskSet
 
 SKETCH_WIDTH: Final = 8_192
 """Width of the sketch that counts L3 reads. Counts are halved after ten times this many."""
@@ -79,7 +80,7 @@ class Reader:
         self._region = region
         self._wall_s = wall_s
         self._l3_reads = Sketch(SKETCH_WIDTH)
-        self._promoting: set[asyncio.Task[None]] = set()
+        self._promoting = TaskSet()
 
     async def lookup(self, namespace: Namespace, key: bytes, lease: Lease | None = None, least: Version | None = None) -> ReadResult:
         """Query the tiers and return a fresh object, else a `stale` one within its grace period, else a miss.
@@ -332,9 +333,7 @@ class Reader:
         near = self._tier(namespace, L2)
         if near is None or not near.writable or len(self._promoting) >= PROMOTING_MAX:
             return False
-        task = self.loop.create_task(self._put(namespace, near, name, record, token))
-        self._promoting.add(task)
-        task.add_done_callback(self._promoting.discard)
+        self._promoting.start(self._put(namespace, near, name, record, token))
         return True
 
     async def _put(self, namespace: Namespace, tier: Tier, name: Key, record: Record, token: int) -> None:
@@ -351,8 +350,7 @@ class Reader:
             pass  # promotion is best effort
 
     async def close(self) -> None:
-        for task in list(self._promoting):
-            task.cancel()
+        self._promoting.cancel()
 
 
 def _supersedes(found: Record, best: Record) -> bool:

@@ -13,6 +13,7 @@ from agent.core.swim.io import Input, OpenStream, StreamAnswer, StreamFailed, St
 from agent.core.swim.messages import Foreign, Message, Place
 from agent.core.swim.stream import StreamReader, encode_slices
 from agent.runtime.link_stats import LinkStats
+from agent.runtime.task_set import TaskSet
 from agent.runtime.transport import Connection, Stream, Transport
 
 CLOSED: Final = "closed without an answer"
@@ -63,7 +64,7 @@ class Streams:
         self._feed = feed
         self._links = links
         self._bounds = bounds
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = TaskSet()
         self._waiting: dict[int, asyncio.Future[Message | None]] = {}
         self._hosts: dict[str, int] = {}
         self._incoming = 0
@@ -203,12 +204,8 @@ class Streams:
     # -- shutdown
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
-        task = asyncio.get_running_loop().create_task(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        self._tasks.start(work)
 
     async def close(self) -> None:
         """Cancel all open streams."""
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self._tasks.stop()

@@ -31,6 +31,7 @@ from agent.documents.interface.scans import Reader, id_scans
 from agent.documents.interface.service import Changed, NotOwnerError, State
 from agent.documents.keys import FIRST_PUBLIC, DocumentKey
 from agent.runtime.api.errors import ApiError
+from agent.runtime.task_set import TaskSet
 from agent.runtime.ticks import next_tick
 
 INTERVAL_S: Final = 1.0
@@ -89,7 +90,7 @@ class SharedDocuments:
         self._current: dict[tuple[str, int], float] = {}
         """By cell and partition, when a copy began after which nothing has changed."""
         self._locks: dict[tuple[str, int], asyncio.Lock] = defaultdict(asyncio.Lock)
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = TaskSet()
         cell.forwarder.handle(_SUMMARY, self._summary_here)
         cell.forwarder.handle(_UPDATE, self._update_here)
         if cell.is_directory:
@@ -118,8 +119,7 @@ class SharedDocuments:
                     for pair in due:
                         self._start(*pair)
         finally:
-            for task in self._tasks:
-                task.cancel()
+            self._tasks.cancel()
 
     async def publish(self, partition: int, timeout_s: float) -> None:
         """Wait until the connected cells have a write, so that its client can use it anywhere. The others get it later."""
@@ -128,10 +128,7 @@ class SharedDocuments:
             await asyncio.wait([self._start(other, partition) for other in connected], timeout=timeout_s)
 
     def _start(self, other: str, partition: int) -> asyncio.Task[None]:
-        task = asyncio.create_task(self._bring_up_to_date(other, partition))
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-        return task
+        return self._tasks.start(self._bring_up_to_date(other, partition))
 
     async def _bring_up_to_date(self, other: str, partition: int) -> None:
         async with self._locks[other, partition]:

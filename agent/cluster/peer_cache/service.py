@@ -27,6 +27,7 @@ from agent.core.peer_cache.messages import (
 )
 from agent.core.peer_cache.ring import Ring
 from agent.core.swim.messages import Place
+from agent.runtime.task_set import TaskSet
 from agent.runtime.ticks import until_tick
 
 if TYPE_CHECKING:
@@ -78,7 +79,7 @@ class PeerCache:
         self._rings: dict[frozenset[str], Ring] = {}
         self._seen = -1
         self._withdrawn = False
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = TaskSet()
         self._watching: asyncio.Task[None] | None = None
 
     # -- lifecycle
@@ -109,9 +110,7 @@ class PeerCache:
             self._watching.cancel()
             await asyncio.gather(self._watching, return_exceptions=True)
         self.key_owner.stop()
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self._tasks.stop()
         await self.channel.stop()
 
     def share(self, spaces: dict[str, CacheSpace]) -> None:
@@ -307,9 +306,7 @@ class PeerCache:
         if len(self._tasks) >= TASKS_MAX:
             self.stats.count_request(request.kind, "busy")
             return
-        task = self._loop.create_task(self._send_request(peer, request))
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        self._tasks.start(self._send_request(peer, request))
 
     async def _send_request(self, peer: str, request: PeerRequest) -> None:
         began = time.monotonic()

@@ -20,6 +20,7 @@ from agent.core.rollout.steps import Move, RolloutPlan, StepObservation, judge, 
 from agent.core.routing.shift import Shift
 from agent.core.schema import Schema
 from agent.runtime.api.errors import NO, ApiError
+from agent.runtime.task_set import TaskSet
 
 RESTART: Final = "rollouts/restart"
 ROLLOUTS_MAX: Final = 256
@@ -46,7 +47,7 @@ class RolloutsPart(Part):
         self._evaluated_at: dict[str, float] = {}
         self._versions: dict[str, int] = {}
         self._watch = Watch()
-        self._drain_tasks: set[asyncio.Task[None]] = set()
+        self._drain_tasks = TaskSet()
 
     # -- leading
 
@@ -69,8 +70,7 @@ class RolloutsPart(Part):
                 await asyncio.sleep(POLL_S)
         finally:
             self.term = None
-            for task in self._drain_tasks:
-                task.cancel()
+            self._drain_tasks.cancel()
 
     def _install(self, rollout: Rollout) -> None:
         """Activate a stored rollout and publish its shift to agents."""
@@ -202,9 +202,7 @@ class RolloutsPart(Part):
         if changed != restart:
             await self.keep(changed, COORDINATOR, f"restart.{changed.phase}", changed.why)
         for name in following:  # an unresponsive agent must not delay the others or hold the lock
-            task = asyncio.create_task(self._drain(name))
-            self._drain_tasks.add(task)
-            task.add_done_callback(self._drain_tasks.discard)
+            self._drain_tasks.start(self._drain(name))
 
     async def _drain(self, name: str) -> None:
         try:

@@ -4,12 +4,12 @@ Load gossip has a cluster-wide budget (`agent.core.gossip.damper`), so updates a
 and go to the stalest member first. If a probe is not answered, the old report expires as usual.
 """
 
-import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Final
 
 from agent.core.gossip.facts import Load
 from agent.core.routing.cluster import Cluster
+from agent.runtime.task_set import TaskSet
 
 OLD_S: Final = 5.0
 """Age at which a report triggers a probe. Half its lifetime (`advice.FRESH_S`), which leaves time for the response."""
@@ -31,7 +31,7 @@ class LoadProbes:
         self._probed_at: dict[str, float] = {}
         self._requests: dict[str, tuple[int, float]] = {}
         """Address → (request count, time it last changed)."""
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = TaskSet()
         self.sent = 0
         self.answered = 0
 
@@ -49,13 +49,10 @@ class LoadProbes:
         for _, member in sorted(stale)[:PROBES_PER_S]:
             self._probed_at[member] = now
             self.sent += 1
-            task = asyncio.ensure_future(self._probe(member, now))
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
+            self._tasks.start(self._probe(member, now))
 
     def stop(self) -> None:
-        for task in self._tasks:
-            task.cancel()
+        self._tasks.cancel()
 
     async def _probe(self, member: str, now: float) -> None:
         try:

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from agent.proxy.upstream.dialer import Connector, Dialer
 from agent.runtime.sockets import reset
+from agent.runtime.task_set import TaskSet
 
 CONNECT_S: Final = 10.0
 TUNNELS_MAX: Final = 256
@@ -19,7 +20,7 @@ class MeshDialer:
         self._connector = connector
         self._tunnels: OrderedDict[tuple[str, int], asyncio.Server] = OrderedDict()
         self._opening = asyncio.Lock()
-        self._relays: set[asyncio.Task[None]] = set()
+        self._relays = TaskSet()
 
     async def covers(self, host: str, port: int) -> bool:
         route = self._connector.route
@@ -39,9 +40,7 @@ class MeshDialer:
 
     def _accept(self, host: str, port: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Owns the task, because `start_server` prints a traceback for one that is cancelled at shutdown."""
-        task = self.loop.create_task(self._relay(host, port, reader, writer))
-        self._relays.add(task)
-        task.add_done_callback(self._relays.discard)
+        self._relays.start(self._relay(host, port, reader, writer))
 
     async def _relay(self, host: str, port: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:

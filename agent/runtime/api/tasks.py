@@ -9,6 +9,7 @@ from agent.runtime.api.call import Call
 from agent.runtime.api.errors import NO, UNKNOWN, ApiError
 from agent.runtime.api.plan import TIMEOUT_S_MAX
 from agent.runtime.log import Logger
+from agent.runtime.task_set import TaskSet
 
 GRACE_S: Final = 0.5
 """Lets a handler report which step ran out of time."""
@@ -29,15 +30,13 @@ class RequestTasks:
         self._log = log
         self._failure_event = failure_event
         self._loop = asyncio.get_running_loop()
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = TaskSet()
 
     def start(
         self, call: Call, answer: Answer, *, is_read: bool, ends_with_client: bool, on_timeout: TimeoutCause = _plain_timeout
     ) -> None:
         """A request that `ends_with_client` is cancelled when its client disconnects."""
-        task = self._loop.create_task(self._respond(call, answer, NO if is_read else UNKNOWN, on_timeout))
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        task = self._tasks.start(self._respond(call, answer, NO if is_read else UNKNOWN, on_timeout))
 
         def cancel() -> None:
             task.cancel()
@@ -46,8 +45,7 @@ class RequestTasks:
             call.on_gone = cancel
 
     def stop(self) -> None:
-        for task in self._tasks:
-            task.cancel()
+        self._tasks.cancel()
 
     async def _respond(self, call: Call, answer: Answer, applied: str, on_timeout: TimeoutCause) -> None:
         plan = call.plan

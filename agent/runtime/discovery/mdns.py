@@ -1,6 +1,5 @@
 """Discovery by multicast DNS (RFC 6762, 6763). Imported only when configured: zeroconf costs 5 MB and 0.1 s."""
 
-import asyncio
 import socket
 from typing import Any, Final
 
@@ -9,6 +8,7 @@ from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo, AsyncZerocon
 
 from agent.core.swim.messages import Place
 from agent.runtime.discovery import PLACES_MAX, ordered
+from agent.runtime.task_set import TaskSet
 
 SERVICE_TYPE: Final = "_pilotfish._tcp.local."
 INFO_TIMEOUT_MS: Final = 2000
@@ -34,7 +34,7 @@ class Mdns:
         self._zeroconf: AsyncZeroconf | None = None
         self._browser: AsyncServiceBrowser | None = None
         self._known: dict[str, set[Place]] = {}
-        self._asking: set[asyncio.Task[None]] = set()
+        self._asking = TaskSet()
 
     async def find(self) -> tuple[Place, ...]:
         if self._browser is None:
@@ -67,9 +67,7 @@ class Mdns:
         if state_change is ServiceStateChange.Removed:
             self._known.pop(name, None)
         elif len(self._known) + len(self._asking) < PLACES_MAX:
-            task = asyncio.get_running_loop().create_task(self._ask(zeroconf, name))
-            self._asking.add(task)
-            task.add_done_callback(self._asking.discard)
+            self._asking.start(self._ask(zeroconf, name))
 
     async def _ask(self, zeroconf: Zeroconf, name: str) -> None:
         info = AsyncServiceInfo(SERVICE_TYPE, name)
@@ -85,8 +83,7 @@ class Mdns:
         browser, zeroconf = self._browser, self._zeroconf
         self._browser = self._zeroconf = None
         self._known.clear()
-        for task in self._asking:
-            task.cancel()
+        self._asking.cancel()
         if browser is not None:
             await browser.async_cancel()
         if zeroconf is not None:

@@ -17,6 +17,7 @@ from agent.runtime.redis.interfaces import TierError
 from agent.runtime.redis.node import Node
 from agent.runtime.redis.topology import Place, Share, places_of, query_cluster, query_sentinels
 from agent.runtime.redis.tracking import Tracker
+from agent.runtime.task_set import TaskSet
 
 REFRESH_S_MIN: Final = 0.05
 """Minimum interval between refreshes triggered by hints."""
@@ -57,7 +58,7 @@ class NodePool:
         self._primary: Node | None = None
         self._hint = asyncio.Event()
         self._latest: Place | None = None
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = TaskSet()
 
     def start(self) -> None:
         self._loop = asyncio.get_running_loop()
@@ -69,8 +70,7 @@ class NodePool:
             self._run(self._keep_fresh())
 
     async def close(self) -> None:
-        for task in list(self._tasks):
-            task.cancel()
+        self._tasks.cancel()
         await asyncio.gather(*self._tasks, *[node.close() for node in self.nodes.values()], return_exceptions=True)
 
     def of(self, key: bytes) -> Node | None:
@@ -192,6 +192,4 @@ class NodePool:
             self._run(self.nodes.pop(address).close())
 
     def _run(self, work: Coroutine[Any, Any, None]) -> None:
-        task = self._loop.create_task(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        self._tasks.start(work)
