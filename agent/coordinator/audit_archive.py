@@ -16,6 +16,7 @@ from agent.coordinator.audit import HEAD, RECORDS, Audit
 from agent.coordinator.audit_chain import Record, verify
 from agent.coordinator.config import CoordinatorAudit
 from agent.coordinator.store.interfaces import Conflict, Store, Term
+from agent.runtime.file_sync import sync_file
 
 POLL_S: Final = 10.0
 STEP: Final = 50
@@ -88,7 +89,7 @@ def append(folder: Path, records: list[Record]) -> None:
     with open(path, "ab") as file:
         file.write(b"".join(msgspec.json.encode(record) + b"\n" for record in fresh))
         file.flush()
-        os.fsync(file.fileno())
+        sync_file(file.fileno())
 
 
 def _fresh(lines: list[bytes], records: list[Record]) -> tuple[bool, list[Record]]:

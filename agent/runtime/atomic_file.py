@@ -7,6 +7,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import BinaryIO
 
+from agent.runtime.file_sync import sync_file
+
 
 def write(path: Path, data: bytes) -> None:
     """Atomically and durably replace a file, readable only by this user. Raises OSError."""
@@ -22,7 +24,7 @@ def replacing(path: Path) -> Iterator[BinaryIO]:
         with os.fdopen(handle, "wb") as file:
             yield file
             file.flush()
-            os.fsync(file.fileno())
+            sync_file(file.fileno())
         os.replace(fresh, path)
     except BaseException:
         if os.path.exists(fresh):
@@ -35,6 +37,6 @@ def sync_directory(path: Path) -> None:
     """Make renames within a directory durable."""
     directory = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        os.fsync(directory)
+        sync_file(directory)
     finally:
         os.close(directory)

@@ -24,6 +24,7 @@ PRAGMA auto_vacuum = INCREMENTAL;
 SETTINGS: Final = """
 PRAGMA journal_mode = WAL;
 PRAGMA synchronous = FULL;
+PRAGMA fullfsync = ON;  -- on macOS, fsync alone leaves the data in the cache of the drive
 PRAGMA secure_delete = ON;
 PRAGMA temp_store = MEMORY;
 """

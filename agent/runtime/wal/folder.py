@@ -8,12 +8,13 @@ from typing import Final
 
 from agent.core.wal.disk import LOCK, Op, Remove, Rename, Sync, SyncFolder, Truncate, Write
 from agent.runtime.atomic_file import sync_directory
+from agent.runtime.file_sync import sync_file
 
 DSYNC: Final[int] = getattr(os, "RWF_DSYNC", 0)
 """Writes and syncs in one system call (Linux 4.7). Each call saved avoids reacquiring the GIL from a busy event loop."""
 _NO_FLAGS: Final = frozenset({errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL})
 """Errors from a kernel or sandbox that does not support the call or its flag."""
-_datasync: Final = getattr(os, "fdatasync", os.fsync)
+_datasync: Final = getattr(os, "fdatasync", sync_file)
 
 
 class WalInUse(Exception):
@@ -57,15 +58,15 @@ class RealFolder:
             self._write(op)
         elif isinstance(op, Sync):
             self.syncs += 1
-            os.fsync(self._file(op.name))
+            sync_file(self._file(op.name))
         elif isinstance(op, SyncFolder):
             self.syncs += 1
-            os.fsync(self._folder)
+            sync_file(self._folder)
         elif isinstance(op, Truncate):
             file = self._file(op.name)
             os.ftruncate(file, op.size)
             self.syncs += 1
-            os.fsync(file)
+            sync_file(file)
         elif isinstance(op, Rename):
             self.forget(op.old)
             self.forget(op.new)
