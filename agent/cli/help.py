@@ -3,6 +3,11 @@
 import argparse
 from collections.abc import Mapping
 
+DESCRIPTION = """\
+Pilotfish is a sidecar for real-time AI role-play platforms. An agent beside each pod caches,
+routes and circuit-breaks traffic, gossips, takes part in consensus, reports to a coordinator,
+and keeps characters' state and memory across regions."""
+
 # Task -> command -> example arguments. A command that is missing here is listed under "Other".
 GROUPS = {
     "Everyday commands": {
@@ -31,6 +36,7 @@ GROUPS = {
         "fleet": "agents",
         "cluster": "members",
         "consensus": "status",
+        "cells": "move user_7 --to eu",
         "network": "--json",
         "rollout": "start web web-v2 --steps 10%,50%,100%",
         "scaling": "set web max_replicas=20",
@@ -38,6 +44,7 @@ GROUPS = {
     },
     "Manage data": {
         "objects": "put personas zoe @zoe.json --ttl 5m",
+        "characters": "get mira",
         "kv": "put config/colour blue",
         "database": "status --config pilotfish.yaml",
         "redis": "check --nodes 127.0.0.1:6379",
@@ -61,7 +68,7 @@ EXAMPLES = {name: f"pilotfish {name} {arguments}" for group in GROUPS.values() f
 
 def overview(summaries: Mapping[str, str]) -> str:
     """The top-level help for the given commands."""
-    lines = ["usage: pilotfish COMMAND [options]"]
+    lines = ["usage: pilotfish COMMAND [options]", "", DESCRIPTION]
     for title in (*GROUPS, "Other"):
         names = GROUPS.get(title) or [name for name in summaries if name not in EXAMPLES]
         lines += ["", f"{title}:", *(f"  {name:<12} {summaries[name]}" for name in names if name in summaries)]

@@ -3,6 +3,7 @@
 import gc
 import importlib
 import io
+import os
 import sys
 
 from agent.app.registry import FEATURES
@@ -38,7 +39,21 @@ def build_parser(name: str) -> Parser:
 
 def main(argv: list[str] | None = None) -> int:
     """Exit codes: 0 success, 1 failure, 2 usage or configuration error."""
-    words = sys.argv[1:] if argv is None else argv
+    try:
+        try:
+            return _run(sys.argv[1:] if argv is None else argv)
+        finally:
+            if sys.stdout is not None:
+                sys.stdout.flush()
+    except KeyboardInterrupt:
+        return 130
+    except BrokenPipeError:
+        # The reader, such as `head`, has left. Python would fail again when it flushes at exit.
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+        return 1
+
+
+def _run(words: list[str]) -> int:
     if len(words) > 1 and words[0] == "help" and words[1] in COMMANDS:
         words = [*words[1:], "--help"]
     if not words or words[0] in ("-h", "--help", "help"):
@@ -64,12 +79,7 @@ def main(argv: list[str] | None = None) -> int:
         sys.stdout.reconfigure(errors="backslashreplace")  # names in the user's data may be outside the terminal's encoding
     module = importlib.import_module(known[0])
     parser = build_parser(words[0])
-    try:
-        return int(module.run(parser.parse_args(words[1:])))
-    except KeyboardInterrupt:
-        return 130
-    except BrokenPipeError:
-        return 1
+    return int(module.run(parser.parse_args(words[1:])))
 
 
 if __name__ == "__main__":

@@ -226,3 +226,15 @@ def test_an_interrupted_demo_leaves_no_process_behind() -> None:
         if demo.poll() is None:
             demo.kill()
             demo.wait()
+
+
+@pytest.mark.parametrize("unbuffered", ["", "1"])
+@pytest.mark.parametrize("arguments", [["--help"], ["check", "--help"]])
+def test_closed_pipe_prints_no_traceback(arguments, unbuffered):
+    reader, writer = os.pipe()
+    os.close(reader)
+    command = [sys.executable, "-m", "agent", *arguments]
+    environ = {**os.environ, "PYTHONUNBUFFERED": unbuffered}
+    with open(writer, "wb") as output:
+        done = subprocess.run(command, stdout=output, stderr=subprocess.PIPE, env=environ)
+    assert done.stderr == b""
