@@ -14,32 +14,18 @@ defaults:
 
 jobs:
   checks:
+    uses: ./.github/workflows/checks.yaml
+
+  packages:
     runs-on: ubuntu-24.04
+    timeout-minutes: 30
     steps:
       - uses: actions/checkout@v6
-        with:
-          fetch-depth: 0 # make compat installs the earlier releases
       - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
       - name: Check that the tag matches the version
         run: test "$GITHUB_REF_NAME" = "v$(python -c 'import agent; print(agent.__version__)')"
-      - name: Install micromamba
-        run: |
-          "$CONDA/bin/conda" create --yes --quiet --prefix "$RUNNER_TEMP/mamba" --override-channels --channel conda-forge micromamba
-          sudo install "$RUNNER_TEMP/mamba/bin/micromamba" /usr/local/bin/
-      # A skipped test fails this step. Tests need root for network namespaces, and run servers from the checkout as other users.
-      - run: |
-          chmod o+x "$HOME"
-          sudo env "PATH=$PATH" .ci/run
-
-  packages:
-    runs-on: ubuntu-24.04
-    steps:
-      - uses: actions/checkout@v6
-      - uses: actions/setup-python@v6
-        with:
-          python-version: "3.11"
       - run: make dist COMPILE=0 IMAGE="ghcr.io/${GITHUB_REPOSITORY,,}"
       - uses: actions/upload-artifact@v7
         with:
@@ -52,6 +38,7 @@ jobs:
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm, macos-15]
     runs-on: ${{ matrix.runner }}
+    timeout-minutes: 180
     steps:
       - uses: actions/checkout@v6
       - run: pipx run --spec 'cibuildwheel>=3,<4' cibuildwheel --output-dir dist
@@ -73,6 +60,7 @@ jobs:
           - { architecture: amd64, runner: ubuntu-24.04 }
           - { architecture: arm64, runner: ubuntu-24.04-arm }
     runs-on: ${{ matrix.runner }}
+    timeout-minutes: 90
     env:
       ARCHITECTURE: ${{ matrix.architecture }}
     steps:
@@ -93,6 +81,7 @@ jobs:
   publish:
     needs: [checks, packages, compiled-wheels, images]
     runs-on: ubuntu-24.04
+    timeout-minutes: 30
     permissions:
       contents: write
       packages: write
@@ -118,4 +107,7 @@ jobs:
           echo "$GH_TOKEN" | docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin
           push pilotfish "$image"
           push slim "$image-slim"
-      - run: gh release create "$GITHUB_REF_NAME" dist/* --verify-tag --notes-file CHANGELOG.md
+      - name: Publish the release with its section of the changelog
+        run: |
+          awk -v version="${GITHUB_REF_NAME#v}" '/^## / { wanted = ($2 == version); next } wanted' CHANGELOG.md > notes.md
+          gh release create "$GITHUB_REF_NAME" dist/* --verify-tag --notes-file notes.md

@@ -70,6 +70,7 @@ def test_the_feature_serves_counts_and_reports(tree):
             try:
                 ready = next(json.loads(line) for line in process.stderr if '"ready"' in line)
                 assert json.loads(get(ready["api"][0], "/v1/greeting")) == {"text": "ahoy"}
+                assert "/v1/greeting" in get(ready["api"][0], "/v1/openapi.json")
                 assert "pilotfish_greetings_total 1.0" in get(ready["admin"], "/metrics")
                 wait_until(
                     lambda: ask(coordinator, "GET", "/v1/agents/a")[1].get("sections", {}).get("greeting") == {"served": 1},

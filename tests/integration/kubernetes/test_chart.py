@@ -634,6 +634,8 @@ def test_on_openshift_no_pod_has_a_fixed_uid() -> None:
 def test_a_release_is_published_only_after_every_check() -> None:
     jobs = yaml.safe_load((CHART.parents[1] / ".github" / "workflows" / "release.yaml").read_text())["jobs"]
     assert set(jobs["publish"]["needs"]) == jobs.keys() - {"publish"}
+    jobs |= yaml.safe_load((CHART.parents[1] / jobs["checks"]["uses"]).read_text())["jobs"]
+    assert all("timeout-minutes" in job for job in jobs.values())
     steps = [step for job in jobs.values() for step in job["steps"]]
     assert [one for one in (*jobs.values(), *steps) if one.keys() & {"if", "continue-on-error"}] == []
     assert ".ci/run" in jobs["checks"]["steps"][-1]["run"]  # which fails on a skipped test
