@@ -27,11 +27,12 @@ FILES = {
     "agent/main.py": "",
     "docs/guide.md": "",
     "docs/results.md": "",
+    "loadtest/proxy.py": "",
     IMAGES: "",
     "tests/kubernetes/test_pods.py": "",
     UNIT: "",
     GUIDE: "PAGE = 'docs/guide.md'",
-    REUSE: "from tests.unit import test_a",
+    REUSE: "from tests.unit import test_a\nimport loadtest",
 }
 EVERYTHING = ["static", "site", "dist", UNIT, "test-released", GUIDE, REUSE, "test-kubernetes", IMAGES]
 
@@ -58,6 +59,7 @@ def run(root, stages=STAGES, paths=()):
         ("docs/results.md", ["static", "site", "test-released"]),
         ("docs/guide.md", ["static", "site", "test-released", GUIDE]),
         (UNIT, ["static", "site", UNIT, "test-released", REUSE]),
+        ("loadtest/proxy.py", ["static", "site", REUSE]),
         ("dist/wheel", ["dist"]),
         ("agent/main.py", EVERYTHING),
         ("agent/new.py", EVERYTHING),

@@ -26,7 +26,8 @@ class Checkout:
         self.files = set(self._contents)
         self.modules = set(filter(TEST_MODULE.fullmatch, self.files))
         self._pages = set(filter(PAGE.fullmatch, self.files))
-        self._shared = self._with_imports(self.files - self._pages - self.modules)
+        self._benchmarks = {name for name in self.files if name.startswith("loadtest/")}
+        self._shared = self._with_imports(self.files - self._pages - self.modules - self._benchmarks)
 
     def digest(self, files: Iterable[str]) -> str:
         lines = [platform.python_version(), platform.machine()]
@@ -34,14 +35,15 @@ class Checkout:
         return hashlib.sha256("\n".join(lines).encode()).hexdigest()
 
     def inputs_of(self, module: str) -> set[str]:
-        """Every file, except the test modules that this one does not import and the pages that it does not name."""
+        """Return every file, except the test modules, pages and benchmarks that this module does not use."""
         if module.startswith("tests/architecture/"):
             return self.files
         sources = self._with_imports({module})
         text = "".join(self._contents[name].decode() for name in sources)
         reads_any = READS_ANY_PAGE.search(text)
         pages = {page for page in self._pages if reads_any or Path(page).name in text}
-        return self._shared | sources | pages
+        benchmarks = self._benchmarks if "loadtest" in text else set()
+        return self._shared | sources | pages | benchmarks
 
     def _with_imports(self, files: set[str]) -> set[str]:
         """Adds the files under tests/ that these import, directly or not."""

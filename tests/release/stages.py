@@ -2,11 +2,12 @@
 
 The checks compile once, and run each test module once. A check is repeated when its inputs change:
 
-- `static`, `site` and `test-released`: any file.
+- `static` and `site`: any file.
+- `test-released`: any file but the benchmarks.
 - `dist`: the packaged sources, including the README, or `dist/`.
 - `test-all` (the in-process folders), `compat`, `test-containers` and `test-wheel` (all other folders): each module runs again by itself.
   Its inputs are all files, except the test modules that it does not import and the pages that it does not name. A module with an unexpected
-  skip also runs again.
+  skip also runs again. The benchmarks count only for the modules that mention `loadtest`.
 - `test-kubernetes`: the inputs of any of its modules.
 
 `test-kubernetes` and `test-containers` use interpreted agents.
@@ -42,6 +43,8 @@ def checks_of(stage: str, checkout: Checkout) -> dict[str, str]:
         inputs = {name for name in checkout.files if not name.startswith(NOT_PACKAGED)}
     elif modules:
         inputs = {name for module in modules for name in checkout.inputs_of(module)}
+    elif stage == "test-released":
+        inputs = {name for name in checkout.files if not name.startswith(("loadtest/", "docs/benchmarks/"))}
     else:
         inputs = checkout.files
     return {stage: checkout.digest(inputs)}
