@@ -159,7 +159,9 @@ def test_a_drained_pod_is_killed_without_traffic_and_returns():
 
 def test_a_pod_whose_page_cache_fills_its_limit_stays_in_service():
     name = min(pods("cached"))
-    peak_usage = f"{KUBECTL} exec {name} -c app -- cat /sys/fs/cgroup/memory/memory.max_usage_in_bytes"
+    is_v2 = Path("/sys/fs/cgroup/cgroup.controllers").exists()
+    peak_file = "memory.peak" if is_v2 else "memory/memory.max_usage_in_bytes"
+    peak_usage = f"{KUBECTL} exec {name} -c app -- cat /sys/fs/cgroup/{peak_file}"
     wait_until(lambda: int(run(peak_usage)) >= 0.99 * LIMIT_BYTES, "a full page cache", 2 * LEAK_S, interval_s=5)
     wait_until(lambda: insights(name)["signals"]["memory"]["value"] > LIMIT_BYTES / 2, "the agent to see the cache", LEAK_S, interval_s=3)
     decisions = [one for one in coordinator("recoveries") if one["pod"] == name]  # reclaim can blur the trend, so there may be none

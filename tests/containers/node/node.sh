@@ -11,8 +11,17 @@ CHECKOUT=$(realpath "$(dirname "$SELF")/../../..")
 # shellcheck source=tests/containers/node/common.sh
 . "$(dirname "$SELF")/common.sh"
 
+has_only_cgroup_v2() { [ -e /sys/fs/cgroup/cgroup.controllers ]; }
+
 # Children of the caller's cgroups, so that the caller's limits still apply.
+# In v2, a cgroup with processes cannot pass controllers on, so the node is the caller's sibling.
 own_cgroups() {
+  if has_only_cgroup_v2; then
+    local own
+    own=$(sed -n 's/^0:://p' /proc/self/cgroup)
+    echo "/sys/fs/cgroup${own%/*}/pilotfish-node-$$"
+    return
+  fi
   while IFS=: read -r _ name path; do
     name=${name#name=}
     [ -n "$name" ] || name=unified
@@ -21,18 +30,22 @@ own_cgroups() {
 }
 
 join_cgroups() {
-  while read -r group; do echo $BASHPID > "$group/cgroup.procs"; done < "$STATE/cgroups"
+  while read -r group; do
+    [ ! -d "$group/init" ] || group=$group/init
+    echo $BASHPID > "$group/cgroup.procs"
+  done < "$STATE/cgroups"
 }
 
 init_pid() { pgrep --parent "$(cat "$STATE/pid")" --exact catatonit; }
 
 up() {
-  [ ! -e /sys/fs/cgroup/cgroup.controllers ] || { echo "The node needs cgroup v1, and this machine has only v2." >&2; exit 1; }
+  if has_only_cgroup_v2; then echo "The node is untested with cgroup v2." >&2; fi
   cd "$STATE"
   mkdir -p log
   own_cgroups > cgroups
   while read -r group; do
     mkdir "$group"
+    if has_only_cgroup_v2; then continue; fi
     for file in cpuset.cpus cpuset.mems; do
       [ ! -f "$group/$file" ] || cat "$group/../$file" > "$group/$file"
     done
@@ -45,10 +58,22 @@ up() {
   ) < /dev/null > log/node.log 2>&1 &
   echo $! > pid
   retry 60 init_pid
+  if has_only_cgroup_v2; then delegate_controllers "$(cat cgroups)"; fi
   (in_node tests/containers/node/engines.sh)
 }
 
+# Moves the node's first processes into a leaf, so that Docker and the kubelet get the controllers.
+delegate_controllers() {
+  mkdir "$1/init"
+  for process in "$(cat pid)" "$(init_pid)"; do echo "$process" > "$1/init/cgroup.procs"; done
+  sed -E 's/[^ ]+/+&/g' "$1/cgroup.controllers" > "$1/cgroup.subtree_control"
+}
+
 mount_cgroups() {
+  if has_only_cgroup_v2; then
+    mount -t cgroup2 cgroup2 sys/fs/cgroup
+    return
+  fi
   mount -t tmpfs tmpfs sys/fs/cgroup
   for hierarchy in /sys/fs/cgroup/*; do
     local name=${hierarchy##*/}
