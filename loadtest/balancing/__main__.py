@@ -8,13 +8,14 @@ from statistics import fmean
 from loadtest.balancing.replay import replay
 from loadtest.balancing.simulation import simulate
 from loadtest.balancing.workload import FLEETS, HELD_OUT, TUNING, backends, percentile, read_trace, uniform
+from loadtest.harness.data_sets import require
 
 OURS = ["ml_optimized", "p2c_ewma", "least_request"]
 
 
 def compare(args: argparse.Namespace, fleet: str) -> None:
     speedup = args.speedup if args.benchmark == "replay" else 1.0
-    requests = read_trace(args.trace, TUNING if args.tuning else HELD_OUT, speedup)
+    requests = read_trace(require(args.trace), TUNING if args.tuning else HELD_OUT, speedup)
     if fleet == "uniform":
         requests = uniform(requests, args.seed)
     results = {}

@@ -29,6 +29,7 @@ from agent.core.cache.eviction.miss_cost import weighted_cost
 from agent.tools.commands.simulate.cache import belady, mixed, read_trace, replay
 from agent.tools.commands.simulate.reference_policies import make
 from loadtest.harness.builds import ROOT, build
+from loadtest.harness.data_sets import instructions
 
 POLICIES = ("adaptive", "s3fifo", "wtinylfu", "sieve", "lru", "arc", "lirs")
 BELADY = "Belady"
@@ -73,7 +74,7 @@ def cells(folder: Path, policies: tuple[str, ...]) -> Iterator[dict[str, object]
     public = {name: (folder / file, limit, sizes) for name, (file, limit, sizes) in TRACES.items()}
     for name, (path, limit, sizes) in public.items():
         if not path.exists():
-            print(f"{path.name} is not in {folder}", file=sys.stderr)
+            print(instructions(path), file=sys.stderr)
             continue
         yield from _of(name, read_trace(path, limit=limit), sizes, policies, "public")
     for name, (keys, some) in synthetic().items():

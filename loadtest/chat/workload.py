@@ -7,6 +7,7 @@ from random import Random
 from typing import NamedTuple
 
 from loadtest.balancing.workload import BYTES_PER_TOKEN, HELD_OUT, TUNING, read_trace
+from loadtest.harness.data_sets import require
 
 WORKLOADS = ("chat", "trimmed", "personas", "azure", "mooncake")
 THINK_S = 12.0
@@ -62,13 +63,13 @@ def conversations(workload: str, seconds: float, rate: float, seed: int) -> list
 
 def azure(data: Path, tuning: bool) -> list[Request]:
     """The trace has no text, so no two prompts share a prefix."""
-    trace = read_trace(data / "azure-llm-conversations.csv.gz", TUNING if tuning else HELD_OUT, 1.0)
+    trace = read_trace(require(data / "azure-llm-conversations.csv.gz"), TUNING if tuning else HELD_OUT, 1.0)
     return [Request(one.at, (Message("user", str(number), one.prompt),), one.generated) for number, one in enumerate(trace)]
 
 
 def mooncake(data: Path, tuning: bool) -> list[Request]:
     """The trace has block hashes but no roles, so blocks become alternating messages."""
-    with gzip.open(data / "mooncake-conversation.jsonl.gz", "rt") as file:
+    with gzip.open(require(data / "mooncake-conversation.jsonl.gz"), "rt") as file:
         rows = [json.loads(line) for line in file][slice(0, 6_000) if tuning else slice(6_000, None)]
     requests = []
     for row in rows:

@@ -19,8 +19,6 @@ def main() -> None:
     elif args.benchmark == "memory":
         half = "tuning" if args.tuning_only else "held_out"
         scores.print_scores([one for one in recording.load() if one.half == half])
-    elif not args.data.is_dir():
-        parser.error(f"{args.data} is not a folder")
     elif args.benchmark == "failures":
         failures.main(args.data, args.tuning_only)
     elif args.benchmark == "petshop":

@@ -11,6 +11,7 @@ from typing import NamedTuple
 from agent.core.anomaly.detector import WARM_UP, alarms, quiet_period
 from agent.core.timeseries.reader import Options, Points, read_series
 from agent.core.timeseries.times import parse_time
+from loadtest.harness.data_sets import require
 from loadtest.insights.public_data import unpack
 
 Z_WINDOW = 168
@@ -56,7 +57,7 @@ def nab_credit(raised: list[int], windows: list[tuple[int, int]], length: int) -
 
 
 def nab_series(folder: Path) -> Iterator[Labelled]:
-    files = unpack(folder / "nab-half.tar.xz")
+    files = unpack(require(folder / "nab-half.tar.xz"))
     for name, labels in sorted(json.loads(files["windows.json"]).items()):
         (points,) = read_series(files[Path(name).name], name).values()
         times = [at for at, _ in points]
@@ -66,7 +67,7 @@ def nab_series(folder: Path) -> Iterator[Labelled]:
 
 def cloud_series(folder: Path) -> Iterator[Labelled]:
     """Labels within 20 points form one event. As in NAB, the windows start early, by 5% of the series in total."""
-    with tarfile.open(folder / "cloud-monitoring-half.tar.gz") as archive:
+    with tarfile.open(require(folder / "cloud-monitoring-half.tar.gz")) as archive:
         files = {
             Path(member.name): file.read() for member in archive if member.name.endswith(".csv") and (file := archive.extractfile(member))
         }

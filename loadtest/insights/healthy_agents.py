@@ -8,6 +8,7 @@ from math import sqrt
 from pathlib import Path
 from random import Random
 
+from loadtest.harness.data_sets import require
 from loadtest.insights import held_out_signals, signals
 
 DAY = 24 * signals.HOUR
@@ -37,9 +38,9 @@ def _ratio(limit: float, events: int, random: Random) -> list[float]:
 
 def weeks(data: Path, held_out: bool) -> Iterator[Episodes]:
     """Held-out agents use the later half of each public series. Memory, queue and disk restart daily with a new look-alike."""
-    with tarfile.open(data / "nab-half.tar.xz") as archive:
+    with tarfile.open(require(data / "nab-half.tar.xz")) as archive:
         cpus = [_column(file.read()) for member in archive if "cpu_utilization" in member.name and (file := archive.extractfile(member))]
-    traffic = _column(gzip.decompress((data / "worldcup98-per-minute.csv.gz").read_bytes()))
+    traffic = _column(gzip.decompress((require(data / "worldcup98-per-minute.csv.gz")).read_bytes()))
     random = Random(held_out_signals.SEED if held_out else 1)
 
     def week(series: list[float], minutes: int) -> list[float]:

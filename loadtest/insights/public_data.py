@@ -9,6 +9,7 @@ from statistics import fmean
 
 from agent.core.anomaly.root_cause import Graph, rank_causes
 from agent.core.timeseries.reader import read_edges, read_series
+from loadtest.harness.data_sets import require
 from loadtest.insights.degraded import Case, variants
 
 
@@ -28,7 +29,7 @@ def by_z_score(case: Case) -> list[str]:
 
 
 def petshop(folder: Path) -> None:
-    files = unpack(folder / "petshop-low-traffic.tar.xz")
+    files = unpack(require(folder / "petshop-low-traffic.tar.xz"))
     baseline, edges = read_series(files["baseline.csv"], "baseline.csv"), read_edges(files["graph.csv"], "graph.csv")
     results: dict[str, list[list[bool]]] = {}
     random = Random(1)
