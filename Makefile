@@ -1,4 +1,4 @@
-# Sets up, runs and tests a checkout; `make help` lists the targets. Needs Python 3.11 or later, make and a package index.
+# Sets up, runs and tests a checkout; `make help` lists the targets. Needs Python 3.11 to 3.14, make and a package index.
 PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
@@ -21,7 +21,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .PHONY: $(shell sed -n 's/^\([a-z][a-z0-9-]*\):.*/\1/p' Makefile)
 
 # The fleet uses Redis and a PostgreSQL new enough for sharding, which most systems lack.
-up: $(VENV)/.run $(if $(filter --fleet,$(ARGS)),.cache/conda.stamp) ## run the demo; pass options in ARGS, such as ARGS=--fleet or ARGS="--for 10s"
+up: $(VENV)/.run $(if $(filter --fleet,$(ARGS)),$(VENV)/.ml .cache/conda.stamp) ## run the demo; pass options in ARGS, such as ARGS=--fleet or ARGS="--for 10s"
 	$(WITH_CONDA) $(BIN)/pilotfish up $(ARGS)
 
 help: ## list these targets
@@ -198,7 +198,10 @@ clean: ## remove the virtual environment, test tools and build output
 	rm -rf $(VENV) .cache tests/node_modules build dist *.egg-info sdk/build sdk/*.egg-info $(addprefix $(TYPESCRIPT)/,node_modules build dist src/generated)
 
 # After Ctrl-C, make deletes this target, and --clear then removes the half-installed pip.
+# A newer Python may lack wheels of the pinned packages, and pip would fail minutes later while it builds them.
 $(VENV)/bin/python:
+	@$(PYTHON) -c 'import sys; sys.exit(not (3, 11) <= sys.version_info[:2] <= (3, 14))' || { \
+	  echo "Found $$($(PYTHON) --version), expected Python 3.11 to 3.14. Choose one with: make $(MAKECMDGOALS) PYTHON=python3.13" >&2; exit 1; }
 	$(PYTHON) -m venv --clear $(VENV)
 	$(PIN_PIP)
 
@@ -213,12 +216,17 @@ $(VENV)/.run: $(VENV)/bin/python $(SOURCES)
 	PILOTFISH_COMPILE=$(COMPILE) $(PIP) install --quiet $(LOCKED) '.[postgres]'
 	touch $@
 
+# The fleet demo trains its models with LightGBM.
+$(VENV)/.ml: constraints.txt | $(VENV)/.run
+	$(PIP) install --quiet $(LOCKED) lightgbm
+	touch $@
+
 # The tests import a small part of these packages, so Python writes the bytecode as they do, and pip writes none.
 $(VENV)/.dev: $(VENV)/bin/python $(SOURCES)
 	$(PIN_PIP)
 	rm -rf build/lib*
 	PILOTFISH_COMPILE=0 $(PIP) install --quiet --no-compile $(LOCKED) '.[dev,ml]' matplotlib
-	touch $@ $(VENV)/.run
+	touch $@ $(VENV)/.run $(VENV)/.ml
 
 # These installs may fail: the demo and the tests then name what they lack, and the next run tries again.
 .cache/conda.stamp: tests/conda-packages.txt
