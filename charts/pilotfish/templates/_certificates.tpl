@@ -1,12 +1,6 @@
 {{- /* Jobs that keep a certificate for `.service` in `.secret`, and its CA in the object `.caller`. */}}
 {{- define "pilotfish.certificateJobs" }}
-apiVersion: v1
-kind: ServiceAccount
-metadata:
-  name: {{ .job }}
-  namespace: {{ .Release.Namespace }}
-  labels: {{- include "pilotfish.labels" . | nindent 4 }}
-automountServiceAccountToken: false
+{{ include "pilotfish.serviceAccount" (list . .job dict) }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -94,17 +88,20 @@ spec:
 {{- end }}
 
 {{- define "pilotfish.certificatePod" -}}
+{{- $pod := include "pilotfish.podValues" (list . "certificate" .Values .owner) | fromJson -}}
 metadata:
   labels:
-    {{- include "pilotfish.selector" (list . "certificate") | nindent 4 }}
-    pilotfish.io/inject: "false"
+    {{- include "pilotfish.podLabels" $pod | nindent 4 }}
+  {{- with $pod.podAnnotations }}
+  annotations: {{- toYaml . | nindent 4 }}
+  {{- end }}
 spec:
   restartPolicy: OnFailure
   serviceAccountName: {{ .job }}
   automountServiceAccountToken: true
   {{- include "pilotfish.imagePullSecrets" . | nindent 2 }}
-  securityContext: {{- include "pilotfish.podSecurity" . | nindent 4 }}
-  {{- include "pilotfish.scheduling" .scheduling | nindent 2 }}
+  securityContext: {{- toYaml $pod.podSecurityContext | nindent 4 }}
+  {{- include "pilotfish.scheduling" $pod | nindent 2 }}
   containers:
     - name: certificate
       image: {{ include "pilotfish.image" . | quote }}
@@ -120,5 +117,14 @@ spec:
       resources:
         requests: { cpu: 10m, memory: 64Mi }
         limits: { cpu: "1", memory: 128Mi }
-      securityContext: {{- include "pilotfish.containerSecurity" . | nindent 8 }}
+      securityContext: {{- toYaml $pod.containerSecurityContext | nindent 8 }}
+      {{- with $pod.extraEnv }}
+      env: {{- toYaml . | nindent 8 }}
+      {{- end }}
+      {{- with $pod.extraVolumeMounts }}
+      volumeMounts: {{- toYaml . | nindent 8 }}
+      {{- end }}
+  {{- with $pod.extraVolumes }}
+  volumes: {{- toYaml . | nindent 4 }}
+  {{- end }}
 {{- end }}

@@ -1,14 +1,24 @@
 {{- define "pilotfish.name" -}}
-{{- $name := default .Chart.Name .Values.nameOverride -}}
-{{- ternary .Release.Name (printf "%s-%s" .Release.Name $name) (contains $name .Release.Name) | trunc 40 | trimSuffix "-" -}}
+{{- /* A parent chart's alias replaces the chart's name, and may have capitals. */}}
+{{- $name := .Values.nameOverride | default (lower .Chart.Name) -}}
+{{- $full := ternary .Release.Name (printf "%s-%s" .Release.Name $name) (contains $name .Release.Name) -}}
+{{- .Values.fullnameOverride | default $full | trunc 40 | trimSuffix "-" -}}
+{{- end }}
+
+{{- /* Makes a version a valid label value. Flux appends `+DIGEST` to the chart's. */}}
+{{- define "pilotfish.labelValue" -}}
+{{- replace "+" "_" . | trunc 63 | trimAll "-_." -}}
 {{- end }}
 
 {{- define "pilotfish.labels" -}}
-app.kubernetes.io/name: {{ .Chart.Name }}
-app.kubernetes.io/instance: {{ .Release.Name }}
-app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
-app.kubernetes.io/managed-by: {{ .Release.Service }}
-helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
+{{- $own := dict
+  "app.kubernetes.io/name" .Chart.Name
+  "app.kubernetes.io/instance" .Release.Name
+  "app.kubernetes.io/version" (include "pilotfish.labelValue" .Chart.AppVersion)
+  "app.kubernetes.io/managed-by" .Release.Service
+  "helm.sh/chart" (include "pilotfish.labelValue" (print .Chart.Name "-" .Chart.Version))
+}}
+{{- merge dict (.Values.commonLabels | default dict) $own | toYaml }}
 {{- end }}
 
 {{- /* Selector labels, which are immutable. Called with (list . "component"). */}}
@@ -23,57 +33,13 @@ app.kubernetes.io/component: {{ index . 1 }}
 {{- if .Values.image.digest -}}
 {{ .Values.image.repository }}@{{ .Values.image.digest }}
 {{- else -}}
-{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+{{- /* Unlike toString, toJson writes a large number without an exponent. */ -}}
+{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion | toJson | trimAll `"` }}
 {{- end -}}
 {{- end }}
 
 {{- define "pilotfish.openshift" -}}
 {{- if or .Values.openshift (.Capabilities.APIVersions.Has "security.openshift.io/v1") }}true{{ end -}}
-{{- end }}
-
-{{- /* The Pod Security Standard "restricted". OpenShift assigns the IDs from the namespace's range. */}}
-{{- define "pilotfish.podSecurity" -}}
-runAsNonRoot: true
-{{- if not (include "pilotfish.openshift" .) }}
-runAsUser: 15001
-runAsGroup: 15001
-fsGroup: 15001
-{{- end }}
-seccompProfile: { type: RuntimeDefault }
-{{- end }}
-
-{{- define "pilotfish.containerSecurity" -}}
-allowPrivilegeEscalation: false
-readOnlyRootFilesystem: true
-capabilities: { drop: [ALL] }
-{{- end }}
-
-{{- /* Pod placement and priority. Called with the component's values. */}}
-{{- define "pilotfish.scheduling" -}}
-{{- with .nodeSelector }}
-nodeSelector: {{- toYaml . | nindent 2 }}
-{{- end }}
-{{- with .tolerations }}
-tolerations: {{- toYaml . | nindent 2 }}
-{{- end }}
-{{- with .affinity }}
-affinity: {{- toYaml . | nindent 2 }}
-{{- end }}
-{{- with .priorityClassName }}
-priorityClassName: {{ . }}
-{{- end }}
-{{- end }}
-
-{{- /* Spreads pods across nodes and zones where possible. Called with (list . "component"). */}}
-{{- define "pilotfish.spread" -}}
-{{- $root := . -}}
-{{- range list "kubernetes.io/hostname" "topology.kubernetes.io/zone" }}
-- maxSkew: 1
-  topologyKey: {{ . }}
-  whenUnsatisfiable: ScheduleAnyway
-  labelSelector:
-    matchLabels: {{- include "pilotfish.selector" $root | nindent 6 }}
-{{- end }}
 {{- end }}
 
 {{- define "pilotfish.keysSecret" -}}

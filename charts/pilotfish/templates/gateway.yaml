@@ -1,6 +1,7 @@
 {{- if (.Values.gateway).enabled }}
 {{- $g := .Values.gateway }}
 {{- $name := printf "%s-gateway" (include "pilotfish.name" .) }}
+{{- $account := include "pilotfish.accountName" (list . "gateway") }}
 {{- $any := ternary "[::]" "0.0.0.0" (eq (first .Values.ipFamilies) "ipv6") }}
 {{- $region := required "region: expected the name that other regions' gateways list this one under" .Values.region }}
 {{- /* Under your own CA, gateways authenticate by certificate. Keys of their own then remain as a fallback for older peers. */}}
@@ -17,7 +18,7 @@
 {{- $remotes := omit ($g.gateways | default dict) $region | deepCopy }}
 {{- range $key, $remote := $remotes }}
 {{- if $identified }}
-{{- $_ := set $remote "identity" ($remote.identity | default (printf "/ns/%s/sa/%s" $.Release.Namespace $name)) }}
+{{- $_ := set $remote "identity" ($remote.identity | default (printf "/ns/%s/sa/%s" $.Release.Namespace $account)) }}
 {{- else if $remote.identity }}
 {{- fail (printf "gateway.gateways.%s.identity: needs mtls.mode, and mtls.caSecret under a root that the regions share" $key) }}
 {{- end }}
@@ -64,13 +65,8 @@
 {{- with .Values.access }}{{ $_ := set $config "access" (omit (include "pilotfish.access" $ | fromJson) "members") }}{{ end }}
 {{- $mtls := include "pilotfish.mtls" . }}
 {{- if $mtls }}{{ $config = merge $config (include "pilotfish.identityConfig" (list . (ternary $ports list $exposed)) | fromYaml) }}{{ end }}
-apiVersion: v1
-kind: ServiceAccount
-metadata:
-  name: {{ $name }}
-  namespace: {{ .Release.Namespace }}
-  labels: {{- include "pilotfish.labels" . | nindent 4 }}
-automountServiceAccountToken: false
+{{- $pod := include "pilotfish.podValues" (list . "gateway" .Values $g) | fromJson }}
+{{ include "pilotfish.serviceAccount" (list . $account $g.serviceAccount) }}
 {{- /* A gateway keeps one link per region, so each replica is a Deployment that links to its counterparts on a port of its own. */}}
 {{- range $index := until $replicas }}
 {{- with $ }}
@@ -108,8 +104,7 @@ spec:
   template:
     metadata:
       labels:
-        {{- include "pilotfish.selector" (list . "gateway") | nindent 8 }}
-        pilotfish.io/inject: "false"
+        {{- include "pilotfish.podLabels" $pod | nindent 8 }}
         {{- if $index }}
         pilotfish.io/gateway: {{ quote $index }}
         {{- end }}
@@ -122,18 +117,16 @@ spec:
         {{- if $exposed }}
         pilotfish.io/exclude-inbound-ports: "{{ include "pilotfish.port" (list . "gossip") }},{{ add $link $index }},15021"
         {{- end }}
-        {{- with $g.podAnnotations }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
+        {{- include "pilotfish.entries" $pod.podAnnotations | nindent 8 }}
     spec:
-      serviceAccountName: {{ $name }}
+      serviceAccountName: {{ $account }}
       automountServiceAccountToken: false
       enableServiceLinks: false
       {{- include "pilotfish.imagePullSecrets" . | nindent 6 }}
-      securityContext: {{- include "pilotfish.podSecurity" . | nindent 8 }}
+      securityContext: {{- toYaml $pod.podSecurityContext | nindent 8 }}
       terminationGracePeriodSeconds: {{ add 30 (mul 20 $index) }}
-      topologySpreadConstraints: {{- include "pilotfish.spread" (list . "gateway") | nindent 8 }}
-      {{- include "pilotfish.scheduling" $g | nindent 6 }}
+      topologySpreadConstraints: {{- include "pilotfish.spread" $pod | nindent 8 }}
+      {{- include "pilotfish.scheduling" $pod | nindent 6 }}
       containers:
         - name: gateway
           image: {{ include "pilotfish.image" . | quote }}
@@ -146,6 +139,7 @@ spec:
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
             - name: POD_IP
               valueFrom: { fieldRef: { fieldPath: status.podIP } }
+            {{- include "pilotfish.entries" $pod.extraEnv | nindent 12 }}
           {{- if $index }}
           # An upgrade replaces all replicas at once. This one keeps serving until the one before it is back.
           lifecycle:
@@ -164,7 +158,7 @@ spec:
             timeoutSeconds: 3
           {{- include "pilotfish.healthProbes" "{ path: /healthz, port: health }" | nindent 10 }}
           resources: {{- toYaml ($g.resources | default dict) | nindent 12 }}
-          securityContext: {{- include "pilotfish.containerSecurity" . | nindent 12 }}
+          securityContext: {{- toYaml $pod.containerSecurityContext | nindent 12 }}
           volumeMounts:
             - { name: config, mountPath: /etc/pilotfish/config, readOnly: true }
             {{- if $secret }}
@@ -176,6 +170,7 @@ spec:
             {{- if $mtls }}
             {{- include "pilotfish.identityMounts" . | nindent 12 }}
             {{- end }}
+            {{- include "pilotfish.entries" $pod.extraVolumeMounts | nindent 12 }}
       volumes:
         {{- if $mtls }}
         {{- include "pilotfish.identityVolumes" . | nindent 8 }}
@@ -190,6 +185,7 @@ spec:
         - name: keys
           secret: { secretName: {{ include "pilotfish.keysSecret" . }}, defaultMode: 0440 }
         {{- end }}
+        {{- include "pilotfish.entries" $pod.extraVolumes | nindent 8 }}
 {{- end }}
 {{- end }}
 {{- if gt $replicas 1 }}

@@ -4,6 +4,12 @@
 {{- $chained := dig "chained" true $plugin }}
 {{- $resources := $plugin.resources | default (dict "requests" (dict "cpu" "10m" "memory" "32Mi") "limits" (dict "cpu" "1" "memory" "128Mi")) }}
 {{- $hasProfileField := semverCompare ">=1.30.0-0" (.Values.kubernetesVersion | default .Capabilities.KubeVersion.Version) }}
+{{- /* It runs as root, on every node and in another namespace, so the other shared values would stop it. */}}
+{{- $shared := pick .Values "podLabels" "podAnnotations" }}
+{{- $pod := include "pilotfish.podValues" (list . "node" $shared $plugin) | fromJson }}
+{{- if not $hasProfileField }}
+{{- $_ := set $pod.podAnnotations "container.apparmor.security.beta.kubernetes.io/node" "unconfined" }}
+{{- end }}
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -17,14 +23,19 @@ spec:
   template:
     metadata:
       labels:
-        {{- include "pilotfish.selector" (list . "node") | nindent 8 }}
-        pilotfish.io/inject: "false"
-      {{- if not $hasProfileField }}
-      annotations: { container.apparmor.security.beta.kubernetes.io/node: unconfined }
+        {{- include "pilotfish.podLabels" $pod | nindent 8 }}
+      {{- with $pod.podAnnotations }}
+      annotations: {{- toYaml . | nindent 8 }}
       {{- end }}
     spec:
       # It must start whatever the state of the CNI configuration, which it may have to repair.
       hostNetwork: true
+      {{- with ($plugin.serviceAccount).name }}
+      serviceAccountName: {{ . }}
+      {{- end }}
+      {{- with $plugin.podSecurityContext }}
+      securityContext: {{- toYaml . | nindent 8 }}
+      {{- end }}
       automountServiceAccountToken: false
       priorityClassName: system-node-critical
       nodeSelector: { kubernetes.io/os: linux }
@@ -37,6 +48,9 @@ spec:
           imagePullPolicy: {{ . }}
           {{- end }}
           command: [pilotfish, node-plugin, --netns-dir, /host/netns]
+          {{- with $pod.extraEnv }}
+          env: {{- toYaml . | nindent 12 }}
+          {{- end }}
           resources: {{- toYaml $resources | nindent 12 }}
           securityContext:
             runAsUser: 0
@@ -51,6 +65,7 @@ spec:
           volumeMounts:
             - { name: socket, mountPath: /run/pilotfish-node }
             - { name: netns, mountPath: /host/netns, mountPropagation: HostToContainer }
+            {{- include "pilotfish.entries" $pod.extraVolumeMounts | nindent 12 }}
         {{- if $chained }}
         # If the node cannot provide a CNI folder, only this container fails, and pods still get their rules from the other.
         - name: chain
@@ -59,6 +74,9 @@ spec:
           imagePullPolicy: {{ . }}
           {{- end }}
           command: [pilotfish, node-plugin, --chain-only, --netns-dir, /host/netns, --bin-dir, /host/bin, --conf-dir, /host/conf]
+          {{- with $pod.extraEnv }}
+          env: {{- toYaml . | nindent 12 }}
+          {{- end }}
           resources: {{- toYaml $resources | nindent 12 }}
           securityContext:
             runAsUser: 0
@@ -71,6 +89,7 @@ spec:
             - { name: netns, mountPath: /host/netns, mountPropagation: HostToContainer, readOnly: true }
             - { name: bin, mountPath: /host/bin }
             - { name: conf, mountPath: /host/conf }
+            {{- include "pilotfish.entries" $pod.extraVolumeMounts | nindent 12 }}
         {{- end }}
       volumes:
         - { name: socket, hostPath: { path: /run/pilotfish-node, type: DirectoryOrCreate } }
@@ -80,4 +99,5 @@ spec:
         - { name: bin, hostPath: { path: {{ $plugin.binDir | default "/opt/cni/bin" | quote }} } }
         - { name: conf, hostPath: { path: {{ $plugin.confDir | default "/etc/cni/net.d" | quote }} } }
         {{- end }}
+        {{- include "pilotfish.entries" $pod.extraVolumes | nindent 8 }}
 {{- end }}

@@ -1,4 +1,17 @@
 {{- /* Reject contradictory values, which would otherwise fail silently or much later. */}}
+{{- if eq (toString .Values.enabled) "false" }}
+{{- fail "enabled: false needs a parent chart whose dependency has `condition: pilotfish.enabled`" }}
+{{- end }}
+{{- if regexMatch `^[0-9]+\.` (toJson .Values.image.tag) }}
+{{- fail "image.tag: put a tag with a dot in quotes, because YAML reads 1.10 as 1.1" }}
+{{- end }}
+{{- $accounts := list }}
+{{- range list "injector" "coordinator" "data" "gateway" }}
+{{- $accounts = append $accounts (include "pilotfish.accountName" (list $ .)) }}
+{{- end }}
+{{- if or (.Values.serviceAccount).name (lt (len (uniq $accounts)) (len $accounts)) }}
+{{- fail "serviceAccount.name: the account is a component's identity, so give each its own, as in coordinator.serviceAccount.name" }}
+{{- end }}
 {{- range $part := list "injector" "coordinator" }}
 {{- $scaled := (index $.Values $part).autoscaling }}
 {{- if and $scaled.enabled (gt (int $scaled.min) (int $scaled.max)) }}

@@ -3,8 +3,11 @@
 {{- $mount := dict "name" "backups" "mountPath" "/var/lib/backups" "readOnly" (eq .component "restore") }}
 {{- with .target.name }}{{ $_ := set $mount "subPath" . }}{{ end }}
 {{- $b := .root.Values.backup }}
+{{- /* `owner` has the values of the component whose data the Job handles. */}}
+{{- $pod := include "pilotfish.podValues" (list .root .component .root.Values .owner $b) | fromJson }}
 {{- $arguments := .arguments }}
 {{- $env := .env }}
+{{- range $pod.extraEnv }}{{ $env = append $env . }}{{ end }}
 {{- $volumes := deepCopy .volumes }}
 {{- if and $b.recipients (eq (first $arguments) "save") }}
 {{- range $b.recipients }}{{ $arguments = append $arguments (print "--recipient=" .) }}{{ end }}
@@ -19,15 +22,20 @@
 {{- $claim := required "backup.existingClaim: expected a PersistentVolumeClaim" .target.existingClaim -}}
 metadata:
   labels:
-    {{- include "pilotfish.selector" (list .root .component) | nindent 4 }}
-    pilotfish.io/inject: "false"
+    {{- include "pilotfish.podLabels" $pod | nindent 4 }}
+  {{- with $pod.podAnnotations }}
+  annotations: {{- toYaml . | nindent 4 }}
+  {{- end }}
 spec:
   restartPolicy: Never
+  {{- with ($b.serviceAccount).name }}
+  serviceAccountName: {{ . }}
+  {{- end }}
   automountServiceAccountToken: false
   enableServiceLinks: false
   {{- include "pilotfish.imagePullSecrets" .root | nindent 2 }}
-  securityContext: {{- include "pilotfish.podSecurity" .root | nindent 4 }}
-  {{- include "pilotfish.scheduling" .scheduling | nindent 2 }}
+  securityContext: {{- toYaml $pod.podSecurityContext | nindent 4 }}
+  {{- include "pilotfish.scheduling" $pod | nindent 2 }}
   containers:
     - name: {{ .component }}
       image: {{ include "pilotfish.image" .root | quote }}
@@ -37,17 +45,19 @@ spec:
       command: {{- concat (list "pilotfish" "backup") $arguments | toYaml | nindent 8 }}
       env: {{- toYaml $env | nindent 8 }}
       resources: {{- toYaml (.resources | default dict) | nindent 8 }}
-      securityContext: {{- include "pilotfish.containerSecurity" .root | nindent 8 }}
+      securityContext: {{- toYaml $pod.containerSecurityContext | nindent 8 }}
       volumeMounts:
         - {{ toJson $mount }}
         {{- range $path, $source := $volumes }}
         - { name: {{ $source.name }}, mountPath: {{ $path }}{{ if hasPrefix "/etc/" $path }}, readOnly: true{{ end }} }
         {{- end }}
+        {{- include "pilotfish.entries" $pod.extraVolumeMounts | nindent 8 }}
   volumes:
     - { name: backups, persistentVolumeClaim: { claimName: {{ $claim | quote }} } }
     {{- range $volumes }}
     - {{ toJson . }}
     {{- end }}
+    {{- include "pilotfish.entries" $pod.extraVolumes | nindent 4 }}
 {{- end }}
 
 {{- /* A CronJob that saves `target`: an entry of backup.applications, or the coordinator, which has no `name`. */}}
@@ -95,7 +105,7 @@ spec:
     spec:
       backoffLimit: 3
       activeDeadlineSeconds: 3000
-      {{- $pod := dict "root" .root "component" "backup" "target" $t "scheduling" .scheduling
+      {{- $pod := dict "root" .root "component" "backup" "target" $t "owner" .owner
         "arguments" .arguments "env" .env "volumes" .volumes "resources" $b.resources }}
       template: {{- include "pilotfish.backupPod" $pod | nindent 8 }}
 {{- end }}

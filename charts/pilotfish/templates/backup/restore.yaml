@@ -15,7 +15,7 @@ metadata:
   labels: {{- include "pilotfish.labels" $ | nindent 4 }}
 spec:
   backoffLimit: 0
-  template: {{- include "pilotfish.backupPod" (dict "root" $ "component" "restore" "scheduling" $.Values.platform
+  template: {{- include "pilotfish.backupPod" (dict "root" $ "component" "restore" "owner" $.Values.platform
     "target" (dict "name" "platform" "existingClaim" $.Values.backup.existingClaim) "resources" $.Values.platform.resources
     "env" (list (dict "name" "TMPDIR" "value" "/var/lib/scratch")) "volumes" $volumes
     "arguments" (list "restore" (print "/var/lib/backups/" $.Values.backup.restoreFile) "--force" "--config" "/etc/pilotfish/config/restore.yaml")) | nindent 4 }}
@@ -24,7 +24,7 @@ spec:
 {{- $name := include "pilotfish.name" . }}
 {{- $b := .Values.backup }}
 {{- $c := .Values.coordinator }}
-{{- $pod := dict "root" . "component" "restore" "target" $b "scheduling" $c "resources" $c.resources }}
+{{- $pod := dict "root" . "component" "restore" "target" $b "owner" $c "resources" $c.resources }}
 {{- $volumes := dict "/var/lib/scratch" (dict "name" "scratch" "emptyDir" dict) }}
 {{- $variables := dict "TMPDIR" "/var/lib/scratch" }}
 {{- $env := list (dict "name" "POD_IP" "valueFrom" (dict "fieldRef" (dict "fieldPath" "status.podIP"))) }}
@@ -41,7 +41,7 @@ spec:
 {{- $config = "/etc/pilotfish/pilotfish.yaml" }}
 {{- $claim = $r.claim }}
 {{- $_ := set $pod "target" $app }}
-{{- $_ = set $pod "scheduling" $app }}
+{{- $_ = set $pod "owner" $app }}
 {{- with $r.resources }}{{ $_ = set $pod "resources" . }}{{ end }}
 {{- $_ = set $variables "POD_NAME" $r.pod }}
 {{- $_ = set $variables "PILOTFISH_AGENT_ID" (print $r.pod "." $namespace) }}

@@ -4,14 +4,14 @@
 {{- $c := .Values.coordinator }}
 {{- range $b.applications }}
 ---
-{{ include "pilotfish.backupCronJob" (dict "root" $ "target" . "address" .address "scheduling" .) }}
+{{ include "pilotfish.backupCronJob" (dict "root" $ "target" . "address" .address "owner" .) }}
 {{- end }}
 {{- if include "pilotfish.embeddedDocuments" . }}
 {{- /* It reads the first data pod's volume on that pod's node, so documents never cross the network. */}}
 {{- $first := print $name "-data-0" }}
 {{- $beside := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (dict "statefulset.kubernetes.io/pod-name" $first)) }}
 {{- $affinity := dict "podAffinity" (dict "requiredDuringSchedulingIgnoredDuringExecution" (list $beside)) }}
-{{- $job := dict "root" . "scheduling" (dict "affinity" $affinity "tolerations" .Values.platform.tolerations) "env" list
+{{- $job := dict "root" . "owner" (set (deepCopy .Values.platform) "affinity" $affinity) "env" list
   "volumes" (dict "/var/lib/pilotfish" (dict "name" "data" "persistentVolumeClaim" (dict "claimName" (print "data-" $first))))
   "target" (dict "name" "platform" "existingClaim" $b.existingClaim) }}
 {{- $store := "--documents=/var/lib/pilotfish/documents" }}
@@ -29,7 +29,7 @@
 {{- fail "backup.erasuresSchedule: with platform.config.documents.postgres, run `pilotfish backup erasures` in a CronJob of your own" }}
 {{- end }}
 {{- $url := dict "secretKeyRef" (dict "name" .Values.platform.postgresSecret "key" "url") }}
-{{- $job := dict "root" . "suffix" "-erasures" "scheduling" (dict "tolerations" .Values.platform.tolerations) "volumes" dict
+{{- $job := dict "root" . "suffix" "-erasures" "owner" (omit .Values.platform "affinity") "volumes" dict
   "env" (list (dict "name" "DOCUMENTS_URL" "valueFrom" $url))
   "arguments" (list "erasures" "/var/lib/backups" "--postgres=${DOCUMENTS_URL}")
   "target" (dict "name" "platform" "existingClaim" $b.existingClaim "schedule" $b.erasuresSchedule) }}
@@ -47,13 +47,13 @@
 {{- if eq $transport "identity" }}
 {{- $port = 15045 }}
 {{- $domain := .Values.mtls.trustDomain | default "cluster.local" }}
-{{- $_ := set $target "serverId" (printf "spiffe://%s/ns/%s/sa/%s-coordinator" $domain .Release.Namespace $name) }}
+{{- $_ := set $target "serverId" (printf "spiffe://%s/ns/%s/sa/%s" $domain .Release.Namespace (include "pilotfish.accountName" (list . "coordinator"))) }}
 {{- $_ = set $target "caSecret" (print $name "-identity-ca") }}
 {{- end }}
 {{- $scheme := eq $transport "plain" | ternary "http" "https" }}
 {{- $address := printf "%s://%s-coordinator.%s.svc:%d" $scheme $name .Release.Namespace $port }}
 ---
-{{ include "pilotfish.backupCronJob" (dict "root" . "target" $target "address" $address "scheduling" (omit $c "affinity")) }}
+{{ include "pilotfish.backupCronJob" (dict "root" . "target" $target "address" $address "owner" (omit $c "affinity")) }}
 {{- if .Values.networkPolicy.enabled }}
 ---
 apiVersion: networking.k8s.io/v1

@@ -5,7 +5,7 @@
   "job" $job
   "secret" (include "pilotfish.metricsSecret" .)
   "service" (printf "%s-coordinator" (include "pilotfish.name" .))
-  "scheduling" .Values.coordinator
+  "owner" .Values.coordinator
   "caller" (dict "flag" "api-service" "group" "apiregistration.k8s.io" "resource" "apiservices" "name" "v1beta1.external.metrics.k8s.io")
   "afterUpgrade" true) .) }}
 ---

@@ -1,13 +1,9 @@
 {{- if .Values.coordinator.enabled }}
 {{- $name := printf "%s-coordinator" (include "pilotfish.name" .) }}
+{{- $account := include "pilotfish.accountName" (list . "coordinator") }}
 {{- $c := .Values.coordinator }}
-apiVersion: v1
-kind: ServiceAccount
-metadata:
-  name: {{ $name }}
-  namespace: {{ .Release.Namespace }}
-  labels: {{- include "pilotfish.labels" . | nindent 4 }}
-automountServiceAccountToken: false
+{{- $pod := include "pilotfish.podValues" (list . "coordinator" .Values $c) | fromJson }}
+{{ include "pilotfish.serviceAccount" (list . $account $c.serviceAccount) }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -29,22 +25,19 @@ spec:
   template:
     metadata:
       labels:
-        {{- include "pilotfish.selector" (list . "coordinator") | nindent 8 }}
-        pilotfish.io/inject: "false"
+        {{- include "pilotfish.podLabels" $pod | nindent 8 }}
       annotations:
-        checksum/config: {{ include (print $.Template.BasePath "/coordinator/config.yaml") . | sha256sum }}
-        {{- with $c.podAnnotations }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
+        checksum/config: {{ include "pilotfish.checksum" (list . "/coordinator/config.yaml") }}
+        {{- include "pilotfish.entries" $pod.podAnnotations | nindent 8 }}
     spec:
-      serviceAccountName: {{ $name }}
+      serviceAccountName: {{ $account }}
       automountServiceAccountToken: {{ not (empty (or $c.scaling.namespaces ($c.recovery).namespaces ($c.recovery).evict .Values.injector.enabled (.Values.platform).enabled)) }}
       enableServiceLinks: false
       terminationGracePeriodSeconds: 60
       {{- include "pilotfish.imagePullSecrets" . | nindent 6 }}
-      securityContext: {{- include "pilotfish.podSecurity" . | nindent 8 }}
-      topologySpreadConstraints: {{- include "pilotfish.spread" (list . "coordinator") | nindent 8 }}
-      {{- include "pilotfish.scheduling" $c | nindent 6 }}
+      securityContext: {{- toYaml $pod.podSecurityContext | nindent 8 }}
+      topologySpreadConstraints: {{- include "pilotfish.spread" $pod | nindent 8 }}
+      {{- include "pilotfish.scheduling" $pod | nindent 6 }}
       containers:
         - name: coordinator
           image: {{ include "pilotfish.image" . | quote }}
@@ -60,6 +53,7 @@ spec:
             {{- if $c.secretName }}
             - { name: POD_PILOTFISH_SECRETS, value: /etc/pilotfish/secret }
             {{- end }}
+            {{- include "pilotfish.entries" $pod.extraEnv | nindent 12 }}
           ports:
             - { name: api, containerPort: 15040 }
             - { name: agents, containerPort: 7950 }
@@ -93,7 +87,7 @@ spec:
             timeoutSeconds: 3
           {{- include "pilotfish.healthProbes" "{ path: /healthz, port: health }" | nindent 10 }}
           resources: {{- toYaml $c.resources | nindent 12 }}
-          securityContext: {{- include "pilotfish.containerSecurity" . | nindent 12 }}
+          securityContext: {{- toYaml $pod.containerSecurityContext | nindent 12 }}
           volumeMounts:
             - { name: config, mountPath: /etc/pilotfish/config, readOnly: true }
             - { name: keys, mountPath: /etc/pilotfish/keys, readOnly: true }
@@ -116,6 +110,7 @@ spec:
             {{- if $c.tls.secretName }}
             - { name: tls, mountPath: /etc/pilotfish/tls, readOnly: true }
             {{- end }}
+            {{- include "pilotfish.entries" $pod.extraVolumeMounts | nindent 12 }}
       volumes:
         - name: config
           configMap: { name: {{ $name }} }
@@ -148,6 +143,7 @@ spec:
         - name: data
           emptyDir: {}
         {{- end }}
+        {{- include "pilotfish.entries" $pod.extraVolumes | nindent 8 }}
   {{- if $c.persistence.enabled }}
   volumeClaimTemplates:
     - apiVersion: v1
@@ -180,7 +176,7 @@ metadata:
   labels: {{- include "pilotfish.labels" $ | nindent 4 }}
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}-scaling }
 subjects:
-  - { kind: ServiceAccount, name: {{ $name }}, namespace: {{ $.Release.Namespace }} }
+  - { kind: ServiceAccount, name: {{ $account }}, namespace: {{ $.Release.Namespace }} }
 {{- end }}
 {{- if .Values.injector.enabled }}
 ---
@@ -200,7 +196,7 @@ metadata:
   labels: {{- include "pilotfish.labels" . | nindent 4 }}
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ $name }}-{{ .Release.Namespace }}-pod-metrics }
 subjects:
-  - { kind: ServiceAccount, name: {{ $name }}, namespace: {{ .Release.Namespace }} }
+  - { kind: ServiceAccount, name: {{ $account }}, namespace: {{ .Release.Namespace }} }
 {{- end }}
 {{- if or (.Values.platform).enabled ($c.recovery).evict (hasKey (.Values.injector.agentConfig | default dict) "insights") }}
 ---
@@ -224,7 +220,7 @@ metadata:
   labels: {{- include "pilotfish.labels" . | nindent 4 }}
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ $name }}-{{ .Release.Namespace }}-prediction }
 subjects:
-  - { kind: ServiceAccount, name: {{ $name }}, namespace: {{ .Release.Namespace }} }
+  - { kind: ServiceAccount, name: {{ $account }}, namespace: {{ .Release.Namespace }} }
 {{- end }}
 {{- range include "pilotfish.liveNamespaces" (list . ($c.recovery).namespaces) | fromJsonArray }}
 ---
@@ -246,7 +242,7 @@ metadata:
   labels: {{- include "pilotfish.labels" $ | nindent 4 }}
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}-recovery }
 subjects:
-  - { kind: ServiceAccount, name: {{ $name }}, namespace: {{ $.Release.Namespace }} }
+  - { kind: ServiceAccount, name: {{ $account }}, namespace: {{ $.Release.Namespace }} }
 {{- end }}
 ---
 # Routes operators, the CLI and agents to any ready replica.

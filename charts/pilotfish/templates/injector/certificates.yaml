@@ -65,7 +65,7 @@ spec:
   "job" $job
   "secret" (include "pilotfish.certificateSecret" .)
   "service" $name
-  "scheduling" .Values.injector
+  "owner" .Values.injector
   "caller" (dict "flag" "webhook" "group" "admissionregistration.k8s.io" "resource" "mutatingwebhookconfigurations" "name" $name)) .) }}
 {{- end }}
 {{- end }}

@@ -1,12 +1,8 @@
 {{- if .Values.injector.enabled }}
 {{- $name := printf "%s-injector" (include "pilotfish.name" .) }}
-apiVersion: v1
-kind: ServiceAccount
-metadata:
-  name: {{ $name }}
-  namespace: {{ .Release.Namespace }}
-  labels: {{- include "pilotfish.labels" . | nindent 4 }}
-automountServiceAccountToken: false
+{{- $account := include "pilotfish.accountName" (list . "injector") }}
+{{- $pod := include "pilotfish.podValues" (list . "injector" .Values .Values.injector) | fromJson }}
+{{ include "pilotfish.serviceAccount" (list . $account .Values.injector.serviceAccount) }}
 ---
 apiVersion: apps/v1
 kind: Deployment
@@ -21,25 +17,31 @@ spec:
   selector:
     matchLabels: {{- include "pilotfish.selector" (list . "injector") | nindent 6 }}
   strategy:
+    {{- if .Values.injector.hostNetwork }}
+    # A new pod may need the node's ports that an old one holds.
+    rollingUpdate: { maxUnavailable: 1, maxSurge: 1 }
+    {{- else }}
     rollingUpdate: { maxUnavailable: 0, maxSurge: 1 }
+    {{- end }}
   template:
     metadata:
       labels:
-        {{- include "pilotfish.selector" (list . "injector") | nindent 8 }}
-        pilotfish.io/inject: "false"
+        {{- include "pilotfish.podLabels" $pod | nindent 8 }}
       annotations:
-        checksum/config: {{ include (print $.Template.BasePath "/injector/config.yaml") . | sha256sum }}
-        {{- with .Values.injector.podAnnotations }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
+        checksum/config: {{ include "pilotfish.checksum" (list . "/injector/config.yaml") }}
+        {{- include "pilotfish.entries" $pod.podAnnotations | nindent 8 }}
     spec:
-      serviceAccountName: {{ $name }}
+      serviceAccountName: {{ $account }}
       automountServiceAccountToken: true
       enableServiceLinks: false
+      {{- if .Values.injector.hostNetwork }}
+      hostNetwork: true
+      dnsPolicy: ClusterFirstWithHostNet
+      {{- end }}
       {{- include "pilotfish.imagePullSecrets" . | nindent 6 }}
-      securityContext: {{- include "pilotfish.podSecurity" . | nindent 8 }}
-      topologySpreadConstraints: {{- include "pilotfish.spread" (list . "injector") | nindent 8 }}
-      {{- include "pilotfish.scheduling" .Values.injector | nindent 6 }}
+      securityContext: {{- toYaml $pod.podSecurityContext | nindent 8 }}
+      topologySpreadConstraints: {{- include "pilotfish.spread" $pod | nindent 8 }}
+      {{- include "pilotfish.scheduling" $pod | nindent 6 }}
       containers:
         - name: injector
           image: {{ include "pilotfish.image" . | quote }}
@@ -47,6 +49,9 @@ spec:
           imagePullPolicy: {{ . }}
           {{- end }}
           command: [pilotfish, injector, --config, /etc/pilotfish/config/injector.yaml]
+          {{- with $pod.extraEnv }}
+          env: {{- toYaml . | nindent 12 }}
+          {{- end }}
           ports:
             - { name: https, containerPort: 15443 }
             {{- if include "pilotfish.mtls" . }}
@@ -64,15 +69,17 @@ spec:
             # The API server keeps sending requests briefly after pod termination begins.
             preStop: { exec: { command: [sleep, "5"] } }
           resources: {{- toYaml .Values.injector.resources | nindent 12 }}
-          securityContext: {{- include "pilotfish.containerSecurity" . | nindent 12 }}
+          securityContext: {{- toYaml $pod.containerSecurityContext | nindent 12 }}
           volumeMounts:
             - { name: config, mountPath: /etc/pilotfish/config, readOnly: true }
             - { name: certificate, mountPath: /etc/pilotfish/tls, readOnly: true }
+            {{- include "pilotfish.entries" $pod.extraVolumeMounts | nindent 12 }}
       volumes:
         - name: config
           configMap: { name: {{ $name }} }
         - name: certificate
           secret: { secretName: {{ include "pilotfish.certificateSecret" . }}, defaultMode: 0440 }
+        {{- include "pilotfish.entries" $pod.extraVolumes | nindent 8 }}
 ---
 apiVersion: v1
 kind: Service

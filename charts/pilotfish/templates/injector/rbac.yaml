@@ -1,5 +1,6 @@
 {{- if .Values.injector.enabled }}
 {{- $name := printf "%s-injector" (include "pilotfish.name" .) }}
+{{- $account := include "pilotfish.accountName" (list . "injector") }}
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -44,7 +45,7 @@ metadata:
   labels: {{- include "pilotfish.labels" . | nindent 4 }}
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ $name }} }
 subjects:
-  - { kind: ServiceAccount, name: {{ $name }}, namespace: {{ .Release.Namespace }} }
+  - { kind: ServiceAccount, name: {{ $account }}, namespace: {{ .Release.Namespace }} }
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -76,5 +77,5 @@ metadata:
   labels: {{- include "pilotfish.labels" . | nindent 4 }}
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }} }
 subjects:
-  - { kind: ServiceAccount, name: {{ $name }}, namespace: {{ .Release.Namespace }} }
+  - { kind: ServiceAccount, name: {{ $account }}, namespace: {{ .Release.Namespace }} }
 {{- end }}

@@ -15,7 +15,7 @@
 {{- define "pilotfish.access" -}}
 {{- $access := deepCopy .Values.access }}
 {{- if and (include "pilotfish.membersMode" .) (.Values.platform).enabled }}
-{{- $own := printf "/ns/%s/sa/%s-data" .Release.Namespace (include "pilotfish.name" .) }}
+{{- $own := printf "/ns/%s/sa/%s" .Release.Namespace (include "pilotfish.accountName" (list . "data")) }}
 {{- $_ := set $access.members "data_agents" (append ($access.members.data_agents | default list) $own | uniq) }}
 {{- end }}
 {{- if not (or ($access.audit).url ($access.audit).directory) }}{{ $_ := unset $access "audit" }}{{ end }}

@@ -2,13 +2,9 @@
 {{- $p := .Values.platform }}
 {{- $rooms := $p.rooms | default dict }}
 {{- $name := printf "%s-data" (include "pilotfish.name" .) }}
-apiVersion: v1
-kind: ServiceAccount
-metadata:
-  name: {{ $name }}
-  namespace: {{ .Release.Namespace }}
-  labels: {{- include "pilotfish.labels" . | nindent 4 }}
-automountServiceAccountToken: false
+{{- $account := include "pilotfish.accountName" (list . "data") }}
+{{- $pod := include "pilotfish.podValues" (list . "data" .Values $p) | fromJson }}
+{{ include "pilotfish.serviceAccount" (list . $account $p.serviceAccount) }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -26,24 +22,21 @@ spec:
   template:
     metadata:
       labels:
-        {{- include "pilotfish.selector" (list . "data") | nindent 8 }}
-        pilotfish.io/inject: "false"
+        {{- include "pilotfish.podLabels" $pod | nindent 8 }}
         pilotfish.io/mtls: "true"
       annotations:
-        checksum/config: {{ include (print $.Template.BasePath "/platform/config.yaml") . | sha256sum }}
+        checksum/config: {{ include "pilotfish.checksum" (list . "/platform/config.yaml") }}
         {{- include "pilotfish.onlyMtlsPorts" (include "pilotfish.dataMtlsPorts" . | fromJsonArray) | nindent 8 }}
-        {{- with $p.podAnnotations }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
+        {{- include "pilotfish.entries" $pod.podAnnotations | nindent 8 }}
     spec:
-      serviceAccountName: {{ $name }}
+      serviceAccountName: {{ $account }}
       automountServiceAccountToken: false
       enableServiceLinks: false
       terminationGracePeriodSeconds: 60
       {{- include "pilotfish.imagePullSecrets" . | nindent 6 }}
-      securityContext: {{- include "pilotfish.podSecurity" . | nindent 8 }}
-      topologySpreadConstraints: {{- include "pilotfish.spread" (list . "data") | nindent 8 }}
-      {{- include "pilotfish.scheduling" $p | nindent 6 }}
+      securityContext: {{- toYaml $pod.podSecurityContext | nindent 8 }}
+      topologySpreadConstraints: {{- include "pilotfish.spread" $pod | nindent 8 }}
+      {{- include "pilotfish.scheduling" $pod | nindent 6 }}
       containers:
         - name: data
           image: {{ include "pilotfish.image" . | quote }}
@@ -72,6 +65,7 @@ spec:
             - name: ROOM_SECRET
               valueFrom: { secretKeyRef: { name: {{ quote . }}, key: secret } }
             {{- end }}
+            {{- include "pilotfish.entries" $pod.extraEnv | nindent 12 }}
           ports:
             - { name: health, containerPort: 15021 }
             {{- range list "gossip" "consensus" "documents" }}
@@ -92,7 +86,7 @@ spec:
             timeoutSeconds: 3
           {{- include "pilotfish.healthProbes" "{ path: /healthz, port: health }" | nindent 10 }}
           resources: {{- toYaml ($p.resources | default dict) | nindent 12 }}
-          securityContext: {{- include "pilotfish.containerSecurity" . | nindent 12 }}
+          securityContext: {{- toYaml $pod.containerSecurityContext | nindent 12 }}
           volumeMounts:
             - { name: config, mountPath: /etc/pilotfish/config, readOnly: true }
             - { name: keys, mountPath: /etc/pilotfish/keys, readOnly: true }
@@ -109,6 +103,7 @@ spec:
             - { name: cells, mountPath: /etc/pilotfish/cells, readOnly: true }
             {{- end }}
             {{- include "pilotfish.identityMounts" . | nindent 12 }}
+            {{- include "pilotfish.entries" $pod.extraVolumeMounts | nindent 12 }}
       volumes:
         - name: config
           configMap: { name: {{ $name }} }
@@ -131,6 +126,7 @@ spec:
           secret: { secretName: {{ quote .Values.cells.keysSecret }}, defaultMode: 0440 }
         {{- end }}
         {{- include "pilotfish.identityVolumes" . | nindent 8 }}
+        {{- include "pilotfish.entries" $pod.extraVolumes | nindent 8 }}
   {{- if not $p.postgresSecret }}
   volumeClaimTemplates:
     - apiVersion: v1
