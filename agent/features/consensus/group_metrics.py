@@ -101,7 +101,11 @@ _STATUS.gauge(
 _STATUS.gauge("pilotfish_consensus_term", "Current election term", lambda status: status["term"])
 _STATUS.gauge("pilotfish_consensus_commit_index", "Highest log index known to be committed", lambda status: status["commit"])
 _STATUS.gauge("pilotfish_consensus_applied_index", "Highest log index applied to the state machine", lambda status: status["applied"])
-_STATUS.gauge("pilotfish_consensus_writable", "0 while the disk rejects writes", lambda status: float(status["writable"]))
+_SERVICE.gauge(
+    "pilotfish_consensus_writable",
+    "0 while the disk rejects writes",
+    lambda consensus: float(consensus.lifecycle.member is None or consensus.lifecycle.member.writable),
+)
 _STATUS.gauge("pilotfish_consensus_commands_in_flight", "In-flight commands from local applications", lambda status: status["under_way"])
 _STATUS.gauge("pilotfish_consensus_log_bytes", "Size of the log on disk", lambda status: status["log_bytes"])
 _STATUS.gauge("pilotfish_consensus_snapshot_bytes", "Size of the latest snapshot", lambda status: status["snapshot_bytes"])

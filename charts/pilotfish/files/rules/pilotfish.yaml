@@ -176,7 +176,7 @@ groups:
       summary: '{{ $labels.instance }} cannot reach the consensus leader'
       description: The group works, but this agent's writes, locks and strong document requests fail. Check that the `consensus.bind` port is open between this agent and the leader, which `pilotfish consensus members` names.
   - alert: PilotfishReplicaOff
-    expr: pilotfish_consensus_disabled == 1 or pilotfish_consensus_writable == 0
+    expr: pilotfish_consensus_disabled == 1 or (pilotfish_consensus_writable == 0 unless ignoring (role) pilotfish_consensus_role{role=~"client|absent"} == 1)
     for: 1m
     labels:
       severity: ticket
