@@ -10,7 +10,7 @@ from agent.cells.endpoints import UserMoveRequest, UserPlacement
 from agent.cells.moves.private_names import PrivateNames
 from agent.cells.moves.source import MOVE, MoveQuery
 from agent.cells.responses import CellsStatus, CellUsers, UserCell, UserMove, UserNames
-from agent.cells.routing.router import Routed, Router, Use
+from agent.cells.routing.router import CONFIRM, Routed, Router, Use
 from agent.core.replication.partitions import partition_of
 from agent.documents.interface.routes import path_name, wait_time
 from agent.runtime.api.call import Call
@@ -18,12 +18,6 @@ from agent.runtime.api.errors import NO, ApiError, bad
 
 _PLACEMENT: Final = Decoder(UserPlacement)
 _MOVE: Final = Decoder(UserMoveRequest)
-_CONFIRM: Final = "confirm"
-
-
-async def _confirm(payload: bytes, wait_s: float) -> bytes:
-    """A request that does nothing. The cell that serves it is the home."""
-    return b""
 
 
 def _user_of(call: Call) -> str:
@@ -39,7 +33,6 @@ class CellsApi:
         self._router = router
         self._census = census
         self._private = PrivateNames(cell)
-        router.handlers[_CONFIRM] = _confirm
 
     async def report(self, timeout_s: float) -> CellsStatus:
         config = self._cell.config
@@ -67,7 +60,7 @@ class CellsApi:
     async def move(self, call: Call) -> UserMove:
         cell = self._cell
         request = call.read_body(_MOVE)
-        query = MoveQuery(_user_of(call), cell.check_member(request.cell), wait_time(call))
+        query = MoveQuery(_user_of(call), cell.check_member(request.cell), wait_time(call), request.accept_loss)
         source = cell.check_member(request.source) if request.source else (await self.find(call))["cell"]
         return await cell.call(source, partition_of(query.name), MOVE, query, cell.requests.deadline(call) + query.wait_s)
 
@@ -82,7 +75,7 @@ class CellsApi:
         )
 
     async def _locate(self, call: Call, use: Use, wanted: str = "") -> UserCell:
-        answer = await self._router.run(Routed(_user_of(call), use, call.plan.timeout_s, _CONFIRM, cell=wanted))
+        answer = await self._router.run(Routed(_user_of(call), use, call.plan.timeout_s, CONFIRM, cell=wanted, needs_data=False))
         if answer.home is None:
             raise ApiError(404, "user_not_found", f"{_user_of(call)} has no cell yet", NO)
         member = self._cell.config.members[answer.home.cell]

@@ -24,6 +24,8 @@ class UserMoveRequest(Body):
     """The target. The user's present cell cancels a move."""
     source: str = ""
     """The `source` of the previous response. With it, the move is complete only once that cell has removed its copy."""
+    accept_loss: bool = False
+    """If a restore has lost the user's data, give it up, and serve the user without it."""
 
 
 def _own_cell(request: UserRequest) -> None:

@@ -16,7 +16,7 @@ from agent.core.clocks.vector import descends, merge
 from agent.core.crdt.entries import Change
 from agent.core.replication.partitions import partition_of
 from agent.documents.changes import progress
-from agent.documents.changes.progress import Progress
+from agent.documents.changes.progress import LAPSED_S, Progress
 from agent.documents.damage import readable_version
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import Replica, Write
@@ -33,8 +33,6 @@ REMEMBERED_MAX: Final = 16 * PENDING_MAX
 """Bounds what a follower remembers of delivered documents."""
 SAVE_S: Final = 2.0
 RENEW_S: Final = 60.0
-LAPSED_S: Final = 180.0
-"""A replica that has not renewed its record for this long no longer has the webhook."""
 
 
 class Sent(NamedTuple):

@@ -33,6 +33,8 @@ PREFETCH_EVENTS: Final = 32
 PURGE_EVENTS: Final = 200
 ORPHAN_S: Final = 3600.0
 """Far longer than a pointer lives."""
+_LOGGED_AGAIN: Final = "\n"
+"""Follows an idempotency key that the log already has without its outcome, as after a move. No client can send it."""
 _HEAD: Final = ("state",)
 _EVENT: Final = ("event",)
 _DRAFTS: Final = "drafts"
@@ -171,11 +173,28 @@ def delete_unordered(replica: Replica, key: DocumentKey) -> None:
 
 def earlier_outcome(replica: Replica, key: DocumentKey, request: str) -> tuple[bytes, SceneState] | None:
     """The fingerprint of the settled change with this idempotency key, and the state after it."""
-    for change in replica.changes_of_request(key, request) if request else ():
-        for entry in change.adds:
-            if entry.path == _HEAD:
+    while request and (changes := replica.changes_of_request(key, request)):
+        for change in changes:
+            if entry := outcome_entry(change.adds):
                 return change.fingerprint, _decode_head(entry.value).scene
+        request += _LOGGED_AGAIN
     return None
+
+
+def log_outcome(replica: Replica, key: DocumentKey, request: str, fingerprint: bytes, outcome: Entry) -> None:
+    """Put the outcome of a request in another cell into the log, without changing the scene."""
+    request = request.rstrip(_LOGGED_AGAIN)
+    if earlier_outcome(replica, key, request) is not None:
+        return
+    while replica.changes_of_request(key, request):
+        request += _LOGGED_AGAIN
+    change = replica.write(key, Write(partial(Editor.copy, entry=outcome), request=request, fingerprint=fingerprint))
+    replica.write(key, Write(partial(Editor.drop, entries=change.adds), stamp=0))
+
+
+def outcome_entry(added: list[Entry]) -> Entry | None:
+    """Return the entry of a change that holds the scene's state after it."""
+    return next((entry for entry in added if entry.path == _HEAD), None)
 
 
 def purge(replica: Replica, key: DocumentKey) -> None:

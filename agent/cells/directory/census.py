@@ -33,6 +33,7 @@ class Count(Struct, frozen=True, array_like=True):
     problem: str
     is_failing: bool
     """It cannot store a new user's data."""
+    lost: int = 0
 
 
 class Cursor(Struct, frozen=True, array_like=True):
@@ -133,6 +134,8 @@ class Census:
         status["headroom"] = max(member.capacity - count.users, 0)
         status["moving"] = count.moving
         status["problem"] = count.problem
+        if count.lost and not count.problem:
+            status["problem"] = f"it lacks the data of {count.lost:,} who moved in; see `cell_arrival_lost` in its log"
         return status
 
     async def users(self, name: str, cursor: str, deadline: float) -> CellUsers:
@@ -153,7 +156,8 @@ class Census:
         shares = await self._cell.forwarder.scatter(range(PARTITIONS), _COUNT_SHARE, list, self._cell.now() + timeout_s)
         problem = max(share.problem for share in shares)
         is_failing = any(share.is_failing for share in shares)
-        return Count(sum(share.users for share in shares), sum(share.moving for share in shares), problem, is_failing)
+        lost = sum(share.lost for share in shares)
+        return Count(sum(share.users for share in shares), sum(share.moving for share in shares), problem, is_failing, lost)
 
     async def _count_share(self, partitions: list[int], peer: str) -> Count:
         summaries = await asyncio.gather(*(records.load_summary(self._cell.service, partition) for partition in partitions))
@@ -161,7 +165,8 @@ class Census:
         is_failing = bool(service.state.down) or not service.health.works  # the summaries may come from memory
         problem = _STORAGE_FAILS if is_failing else self._cell.obstacle()
         is_failing |= self._cell.has_earlier_data()
-        return Count(sum(summary.residents for summary in summaries), self._moving(), problem, is_failing)
+        lost = sum(summary.lost for summary in summaries)
+        return Count(sum(summary.residents for summary in summaries), self._moving(), problem, is_failing, lost)
 
     async def _list_here(self, cursor: Cursor, peer: str) -> RecordPage:
         cell = self._cell

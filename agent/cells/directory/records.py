@@ -63,6 +63,10 @@ class Record(Struct, frozen=True, array_like=True, order=True):
     """At its target: the source's latest attempt, and that attempt's latest shipment."""
     late_writer: str = ""
     """At a restored source: the ID of its store, whose writes came too late for the move."""
+    is_duplicate: bool = False
+    """At a source that was the name's second home: the target has none of its entries."""
+    lost_at: float = 0.0
+    """At a restored home: when it found that it lacks the data that a move had brought."""
 
 
 class Summary(Struct, frozen=True):
@@ -75,6 +79,8 @@ class Summary(Struct, frozen=True):
     """The store and the revision of the directory's cell up to which characters and lore have been copied here."""
     compared: str = ""
     """The store whose records have been compared with the other cells'. A restored one has another ID."""
+    lost: int = 0
+    """How many residents' data is missing."""
 
 
 class _Rendered(Struct):
@@ -124,6 +130,9 @@ def store(replica: Replica, cell: str, name: str, record: Record) -> Record:
     was_here = former is not None and former.home.cell == cell
     if change := int(record.home.cell == cell) - int(was_here):
         replica.write(summary_key(key.partition), Write(partial(Editor.increment, path=("residents",), by=change)))
+    was_lost = former is not None and former.lost_at > 0
+    if change := int(record.lost_at > 0) - int(was_lost):
+        replica.write(summary_key(key.partition), Write(partial(Editor.increment, path=("lost",), by=change)))
     return record
 
 

@@ -43,25 +43,28 @@ class _Load(NamedTuple):
     """Of the last parcel's document."""
     clocks: dict[DocumentKey, Version]
     erasures: dict[str, float]
+    log_end: int
 
 
-def _load(name: str, keys: list[DocumentKey], after: EntryId, replica: Replica) -> _Load:
+def _load(name: str, keys: list[DocumentKey], after: EntryId, sent: dict[DocumentKey, int], replica: Replica) -> _Load:
     """Fill one shipment, starting in the first document."""
     loaded: list[Parcel] = []
     rest = None
     for key in keys:
-        parcel, rest = parcels.pack(replica, name, key, START if loaded else after)
+        parcel, rest = parcels.pack(replica, name, key, START if loaded else after, sent.get(key, 0))
         loaded.append(parcel)
-        is_full = sum(len(one.entries) for one in loaded) >= PARCEL_ENTRIES or sum(map(Parcel.size, loaded)) >= PARCEL_BYTES
+        rows = sum(max(len(one.entries), len(one.requests)) for one in loaded)
+        is_full = rows >= PARCEL_ENTRIES or sum(map(Parcel.size, loaded)) >= PARCEL_BYTES
         if rest is not None or is_full:
             break
     clocks = {parcel.key: replica.clock(parcel.key.collection).seen for parcel in loaded if parcel.is_first}
-    return _Load(loaded, rest, clocks, _erasures(replica, name, loaded))
+    return _Load(loaded, rest, clocks, _erasures(replica, name, loaded), replica.log_end)
 
 
-def _load_update(name: str, key: DocumentKey, messages: list[str], replica: Replica) -> _Load:
-    loaded = [parcels.pack_update(replica, key, messages)]
-    return _Load(loaded, None, {}, _erasures(replica, name, loaded))
+def _load_update(name: str, key: DocumentKey, messages: list[str], since: int, replica: Replica) -> _Load:
+    update = parcels.pack_update(replica, key, messages)
+    loaded = [parcels.with_requests(replica, update, since)]
+    return _Load(loaded, None, {}, _erasures(replica, name, loaded), replica.log_end)
 
 
 def _erasures(replica: Replica, name: str, loaded: list[Parcel]) -> dict[str, float]:
@@ -82,6 +85,8 @@ class Copy:
         self._shipments = 0
         self._clocks: dict[DocumentKey, Version] = {}
         """For each document, its partition's clock when its copy began."""
+        self._requests_sent: dict[DocumentKey, int] = {}
+        """For each document, the log position up to which the target has its idempotency keys."""
 
     async def tell(self, operation: Operation[Attempt, bool]) -> bool:
         return await self._call(operation, self._attempt)
@@ -93,6 +98,15 @@ class Copy:
         self._shipments += 1
         loaded = [replace(parcel, key=scene_keys.outgoing(parcel.key, self._cell.scene_group)) for parcel in loaded]
         await self._call(operation, Shipment(self._attempt, self._shipments, loaded, erasures))
+
+    async def _install(self, load: _Load) -> None:
+        """Send a shipment, and then the remaining idempotency keys of the documents that it completes."""
+        await self._ship(target.INSTALL, load.parcels, load.erasures)
+        for parcel in load.parcels if load.rest is None else load.parcels[:-1]:
+            since = self._requests_sent.get(parcel.key, 0)
+            async for page in parcels.further_requests(self._cell.service, parcel, since):
+                await self._ship(target.INSTALL, [page], {})
+            self._requests_sent[parcel.key] = load.log_end
 
     async def seal(self) -> None:
         await self._ship(target.SEAL, [], {})
@@ -111,9 +125,9 @@ class Copy:
         after = START
         while queue:
             group = list(islice(queue, STEP_DOCUMENTS))
-            job = partial(_load, self._attempt.name, group, after)
+            job = partial(_load, self._attempt.name, group, after, self._requests_sent)
             load = await service.on_replica(self._attempt.partition, job, need=needs_of(group), fresh=True)
-            await self._ship(target.INSTALL, load.parcels, load.erasures)
+            await self._install(load)
             self._clocks |= load.clocks
             for _ in load.parcels:
                 last = queue.popleft()
@@ -132,7 +146,7 @@ class Copy:
         (touched,) = await self._cell.scanner.run([key.partition], partial(touched_between, key=key, after=self._clocks[key], seen=seen))
         if touched is None:
             return False
-        job = partial(_load_update, self._attempt.name, key, sorted(touched.messages))
+        job = partial(_load_update, self._attempt.name, key, sorted(touched.messages), self._requests_sent[key])
         load = await service.on_replica(key.partition, job, need=Need(key, Selection().add(MESSAGES, keys=touched.messages)), fresh=True)
-        await self._ship(target.INSTALL, load.parcels, load.erasures)
+        await self._install(load)
         return True

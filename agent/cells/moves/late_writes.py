@@ -45,14 +45,21 @@ async def send_late_writes(cell: Cell, name: str, record: Record) -> None:
 
 
 async def _send_document(cell: Cell, name: str, key: DocumentKey, record: Record) -> None:
+    async def send(parcel: Parcel) -> None:
+        await cell.call(record.target, key.partition, _MERGE, _Late(name, parcel), cell.now() + CALL_S)
+
+    writer = "" if record.is_duplicate else record.late_writer
+    has_late_writes = False
     after: EntryId | None = START
     while after is not None:
         pack = partial(parcels.pack, name=name, key=key, after=after)
         parcel, after = await cell.service.on_replica(key.partition, pack, need=needs_of([key]), fresh=True)
-        entries = [entry for entry in parcel.entries if entry.id[0].startswith(record.late_writer)]
-        if entries:
-            late = _Late(name, Parcel(key, entries, is_first=False, requests=parcel.requests))
-            await cell.call(record.target, key.partition, _MERGE, late, cell.now() + CALL_S)
+        entries = [entry for entry in parcel.entries if entry.id[0].startswith(writer)]
+        has_late_writes |= bool(entries)
+        if entries or (has_late_writes and parcel.requests):
+            await send(replace(parcel, entries=entries, is_first=False))
+            async for page in parcels.further_requests(cell.service, parcel, since=0):
+                await send(page)
 
 
 def _missing(entries: list[Entry], document: Document) -> list[Entry]:

@@ -3,12 +3,13 @@
 A copy keeps its stamp, and so its place in its log and on its branch. Each job handles a bounded number of entries.
 """
 
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
 from functools import partial
 from itertools import groupby, islice
 from typing import Final, NamedTuple
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from agent.cells import names
 from agent.chat.conversations.conversation_model import MESSAGES, as_announced
@@ -26,22 +27,23 @@ from agent.documents.erasure.ownership import is_content
 from agent.documents.erasure.scrubbing import scrub_document
 from agent.documents.interface.changes import delivered_entries
 from agent.documents.interface.jobs import Replica, Write, decode_entry
+from agent.documents.interface.service import DocumentService
 from agent.documents.keys import FIRST_PUBLIC, DocumentKey
 from agent.documents.replica import decode_change
 from agent.scenes.records import COLLECTION as SCENES
+from agent.scenes.records import log_outcome, outcome_entry
 
 PARCEL_ENTRIES: Final = 128
 PARCEL_BYTES: Final = 1024 * 1024
-REQUESTS_MAX: Final = 32
-REQUESTS_S: Final = 120.0
+PARCEL_REQUESTS: Final = 64
 START: Final[EntryId] = ("", 0, 0)
 _ENTRIES: Final = (
     "SELECT data FROM $entries WHERE {scope} AND collection = ? AND document = ? AND (origin, sequence, item) > (?, ?, ?) "
     "ORDER BY origin, sequence, item LIMIT ?"
 )
 _REQUESTS: Final = (
-    "SELECT data FROM $changes WHERE {scope} AND document = ? AND request != '' AND collection || '' = ? AND stored > ? "
-    "ORDER BY revision + 0 DESC LIMIT ?"
+    "SELECT data FROM $changes WHERE {scope} AND document = ? AND request > ? AND collection || '' = ? AND revision + 0 > ? "
+    "ORDER BY request LIMIT ?"
 )
 
 
@@ -51,9 +53,11 @@ class Parcel(Struct, frozen=True, array_like=True):
     is_first: bool = True
     """It replaces what the receiver has of the document."""
     requests: list[tuple[str, bytes]] = []
-    """The latest idempotency keys and their fingerprints, so that a retry at the new home has no second effect."""
+    """Idempotency keys and their fingerprints, so that a retry at the new home has no second effect."""
     messages: list[str] | None = None
     """If set, the parcel replaces these messages of a conversation, and all its entries that are no messages."""
+    outcomes: dict[str, Entry] = {}
+    """By idempotency key, the state with which a scene answers a retry."""
 
     def size(self) -> int:
         return sum(entry.size() for entry in self.entries)
@@ -97,8 +101,8 @@ def _may_split(last: Entry, following: Entry) -> bool:
     return last.kind == Kind.LOG or (last.kind != Kind.YJS and _change_of(last) != _change_of(following))
 
 
-def pack(replica: Replica, name: str, key: DocumentKey, after: EntryId) -> Packed:
-    """The next entries of one of a name's documents."""
+def pack(replica: Replica, name: str, key: DocumentKey, after: EntryId, since: int = 0) -> Packed:
+    """Read the next entries of one of a name's documents. The last parcel comes `with_requests`."""
     entries: list[Entry] = []
     size = 0
     rest = None
@@ -111,8 +115,8 @@ def pack(replica: Replica, name: str, key: DocumentKey, after: EntryId) -> Packe
             size += entry.size()
     if ids.conversation_name(key):
         entries = _for_new_conversation(replica, entries)
-    requests = _recent_requests(replica, key) if rest is None else []
-    return Packed(Parcel(key, entries, after == START, requests), rest)
+    parcel = Parcel(key, entries, after == START)
+    return Packed(with_requests(replica, parcel, since) if rest is None else parcel, rest)
 
 
 def _replaced_by_update(document: Document, messages: list[str]) -> list[Entry]:
@@ -124,7 +128,7 @@ def _replaced_by_update(document: Document, messages: list[str]) -> list[Entry]:
 def pack_update(replica: Replica, key: DocumentKey, messages: list[str]) -> Parcel:
     """Brings the copy of a conversation up to date, in which only these messages have changed."""
     entries = replica.inspect(key, partial(_replaced_by_update, messages=messages))
-    return Parcel(key, _for_new_conversation(replica, entries), is_first=False, requests=_recent_requests(replica, key), messages=messages)
+    return Parcel(key, _for_new_conversation(replica, entries), is_first=False, messages=messages)
 
 
 def _for_new_conversation(replica: Replica, entries: list[Entry]) -> list[Entry]:
@@ -139,12 +143,29 @@ def _for_new_conversation(replica: Replica, entries: list[Entry]) -> list[Entry]
     return copies
 
 
-def _recent_requests(replica: Replica, key: DocumentKey) -> list[tuple[str, bytes]]:
-    if key.collection == SCENES:  # a scene answers a retry from the change itself, which a bare key lacks
-        return []
-    rows = replica.query(_REQUESTS, key.id, key.collection, replica.database.now() - REQUESTS_S, REQUESTS_MAX)
-    changes = [decode_change(data) for (data,) in rows]
-    return [(change.request, change.fingerprint) for change in changes]
+def with_requests(replica: Replica, parcel: Parcel, since: int, after: str = "") -> Parcel:
+    """Add a page of the document's idempotency keys: those that sort `after` one, and were logged beyond the position `since`."""
+    key = parcel.key
+    is_scene = key.collection == SCENES  # replacing a scene's copy also removes its outcomes from the log
+    rows = replica.query(_REQUESTS, key.id, after, key.collection, 0 if is_scene else since, PARCEL_REQUESTS)
+    requests = []
+    outcomes = {}
+    for (data,) in rows:
+        change = decode_change(data)
+        requests.append((change.request, change.fingerprint))
+        if is_scene and (outcome := outcome_entry(change.adds)):
+            outcomes[change.request] = outcome
+    return replace(parcel, requests=requests, outcomes=outcomes)
+
+
+async def further_requests(service: DocumentService, parcel: Parcel, since: int) -> AsyncIterator[Parcel]:
+    """Yield the pages of idempotency keys that follow the parcel's own. Call it on the event loop."""
+    empty = Parcel(parcel.key, [], is_first=False)
+    while len(parcel.requests) == PARCEL_REQUESTS:
+        last, _ = parcel.requests[-1]
+        read = partial(with_requests, parcel=empty, since=since, after=last)
+        parcel = await service.on_replica(parcel.key.partition, read, fresh=True)
+        yield parcel
 
 
 def selection_of(parcel: Parcel) -> Selection:
@@ -193,7 +214,9 @@ def install(replica: Replica, parcel: Parcel) -> None:
     for entries in _changes(parcel.entries):
         replica.write(key, Write(indexing_conversation(key, partial(_copy, entries)), unlimited=True))
     for request, fingerprint in parcel.requests:
-        if not replica.changes_of_request(key, request):
+        if request in parcel.outcomes:
+            log_outcome(replica, key, request, fingerprint, parcel.outcomes[request])
+        elif key.collection != SCENES and not replica.changes_of_request(key, request):
             replica.write(key, Write(lambda editor: None, request=request, fingerprint=fingerprint))
 
 

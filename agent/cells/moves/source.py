@@ -2,7 +2,7 @@
 
 1. COPYING: the source sends the documents, while requests go on.
 2. FROZEN: writes wait. Once the backup region has stopped writing too, the source sends the documents that have changed.
-3. LEFT: one transaction makes the target the home. The source tells the target, and then removes its own copy.
+3. LEFT: one transaction makes the target the home. The source removes its own copy once the home confirms that it has the data.
 
 A failure before step 3 returns to step 1, so a target that is down does not keep the name frozen. At no time do two cells accept writes.
 """
@@ -21,8 +21,10 @@ from agent.cells.directory.homes import Homes
 from agent.cells.directory.records import OUTGOING, Home, Record, Stage
 from agent.cells.moves import scene_keys, target
 from agent.cells.moves.copy import Copy, Progress
+from agent.cells.moves.deliveries import wait_for_deletions
 from agent.cells.moves.late_writes import send_late_writes
 from agent.cells.moves.recent import RecentMoves
+from agent.cells.moves.recovery import RECORD, data_lost
 from agent.cells.moves.removal import remove_documents
 from agent.cells.moves.target import SYNC_S, Attempt
 from agent.cells.responses import UserMove
@@ -50,6 +52,7 @@ class MoveQuery(Struct, frozen=True, array_like=True):
     name: str
     to: str
     wait_s: float
+    accepts_loss: bool = False
 
 
 MOVE: Final = Operation("cells.move", MoveQuery, UserMove)
@@ -95,7 +98,7 @@ class MoveSource:
     async def _on_request(self, query: MoveQuery, peer: str) -> UserMove:
         self._cell.require_authority()
         name = query.name
-        record = await self._order(name, self._cell.check_member(query.to))
+        record = await self._order(name, self._cell.check_member(query.to), accepts_loss=query.accepts_loss)
         progress = Progress()
         if record.stage in OUTGOING:
             task, progress = self.resume(name)
@@ -111,11 +114,15 @@ class MoveSource:
             problem=progress.problem,
         )
 
-    async def _order(self, name: str, to: str) -> Record:
+    async def _order(self, name: str, to: str, *, accepts_loss: bool) -> Record:
         """Store the request. A move to another cell is cancelled first."""
         record = await records.load(self._service, name)
         if record is None:
             raise ApiError(503, "catching_up", f"cell {self._cell.name} has no record of {name} yet", NO)
+        if record.lost_at:
+            if not accepts_loss:
+                raise data_lost(name, self._cell.name)
+            record = await self._change(name, record, Record(record.home))
         if record.stage == Stage.SETTLED and record.home.cell == self._cell.name != to:
             for key in await self._cell.documents_of(name):
                 scene_keys.outgoing(key, self._cell.scene_group)
@@ -184,7 +191,7 @@ class MoveSource:
         record = await self._change(name, record, record)
         erasure = await self._service.on_replica(partition_of(name), partial(erasure_state, subject=name))
         epoch = record.home.epoch - 1 if record.stage == Stage.LEFT else record.home.epoch
-        attempt = Attempt(name, Home(epoch, self._cell.name, erasure.requested_at), record.step)
+        attempt = Attempt(name, Home(epoch, self._cell.name, erasure.requested_at), record.step, record.is_duplicate)
         return record, Copy(self._cell, attempt, record.target, progress)
 
     async def _sync(self, name: str) -> None:
@@ -195,12 +202,16 @@ class MoveSource:
         record, copy = await self._new_attempt(name, record, progress)
         await copy.tell(target.RESET)
         await asyncio.gather(self._sync(name), copy.tell(target.SYNC))  # a region that is down must not keep the name frozen
+        keys = await self._cell.documents_of(name)
+        await wait_for_deletions(self._cell, keys)  # nor must a destination that is down
         progress.problem = ""
         try:
-            await copy.send_changed(await self._cell.documents_of(name))
+            await copy.send_changed(keys)
             record = await self._change(name, record, replace(record, stage=Stage.FROZEN))
             await self._sync(name)
-            await copy.send_changed(await self._cell.documents_of(name))
+            keys = await self._cell.documents_of(name)
+            await wait_for_deletions(self._cell, keys)
+            await copy.send_changed(keys)
             await copy.seal()
         except ApiError:
             await self._change(name, record, replace(record, stage=Stage.COPYING))
@@ -208,6 +219,23 @@ class MoveSource:
         self._departures.note(name)
         home = Home(record.home.epoch + 1, record.target)
         await self._change(name, record, replace(record, home=home, stage=Stage.LEFT))
+
+    async def _follow_later_move(self, name: str, record: Record) -> bool:
+        """Point a restored source at the name's present home, since only that can confirm the data. False if the target is it."""
+        cell = self._cell
+        at_target = await cell.call(record.target, partition_of(name), RECORD, name, cell.now() + SYNC_S)
+        if at_target is None or at_target.home.epoch < record.home.epoch:
+            raise ApiError(503, "catching_up", f"cell {record.target} no longer confirms the move", NO)
+        home = at_target.home
+        if (home.epoch, home.cell) == (record.home.epoch, record.target):
+            return False
+        if home.cell == cell.name:
+            if at_target.stage == Stage.LEFT:
+                return False  # the target has a newer copy, and waits to deliver it
+            await self._change(name, record, Record(home))
+        else:
+            await self._change(name, record, replace(record, home=home, target=home.cell))
+        return True
 
     async def _hand_over(self, name: str, record: Record, progress: Progress) -> None:
         self._departures.note(name)  # this owner may have taken the move over
@@ -217,6 +245,8 @@ class MoveSource:
             await copy.tell(target.RESET)
             await copy.send_changed(await self._cell.documents_of(name))
             await copy.seal()
+            return
+        if record.late_writer and await self._follow_later_move(name, record):
             return
         progress.problem = ""
         await self._homes.announce(name, record.home)

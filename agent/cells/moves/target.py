@@ -32,6 +32,8 @@ class Attempt(Struct, frozen=True, array_like=True):
     source: Home
     number: int
     """Rises with each attempt to leave that home."""
+    is_merge: bool = False
+    """The target is the name's home already, and the source was a second one."""
 
     @property
     def partition(self) -> int:
@@ -69,6 +71,11 @@ def _current(attempt: Attempt, replica: Replica, before_shipment: int | None = N
     return record
 
 
+def _lacks_data(record: Record, attempt: Attempt) -> bool:
+    """Return whether a restore has lost what this move had delivered."""
+    return record.lost_at > 0 and record.home.epoch == attempt.source.epoch + 1
+
+
 def _check_erasures(shipment: Shipment, replica: Replica) -> None:
     """Refuse entries that an erasure has overtaken on their way. The source tries again, and by then has erased them itself."""
     erased_here = {subject: erasure_state(replica, subject).requested_at for subject in shipment.erasures}
@@ -104,7 +111,7 @@ class MoveTarget:
 
     def _begin(self, attempt: Attempt, replica: Replica) -> None:
         record = records.read(replica, records.key_of(attempt.name))
-        if record is not None:
+        if record is not None and not _lacks_data(record, attempt):
             if record.stage in OUTGOING or record.home.cell == self._cell.name:
                 raise EditError("conflict", f"cell {self._cell.name} has not finished an earlier move")
             if (record.home.epoch, record.attempt) >= (attempt.source.epoch, attempt.number):
@@ -173,9 +180,12 @@ class MoveTarget:
 
     def _take_over(self, attempt: Attempt, replica: Replica) -> bool:
         record = records.read(replica, records.key_of(attempt.name))
-        if record is not None and record.home.epoch > attempt.source.epoch:
-            return True
-        if record is None or record.home.epoch < attempt.source.epoch or record.stage != Stage.ARRIVED:
+        if record is None or record.home.epoch < attempt.source.epoch:
+            return False
+        if record.home.epoch > attempt.source.epoch:
+            return not _lacks_data(record, attempt)
+        is_first_home = attempt.is_merge and (record.home.cell, record.stage) == (self._cell.name, Stage.SETTLED)
+        if record.stage != Stage.ARRIVED and not is_first_home:
             return False
         records.store(replica, self._cell.name, attempt.name, Record(Home(attempt.source.epoch + 1, self._cell.name)))
         return True

@@ -18,8 +18,9 @@ from agent.cells.cell import Cell
 from agent.cells.directory.homes import Homes
 from agent.cells.directory.records import Home
 from agent.cells.moves.recent import RecentMoves
+from agent.cells.moves.recovery import DATA_LOST
 from agent.cells.names import name_in, name_of
-from agent.cells.routing.router import Routed, Router, Use
+from agent.cells.routing.router import CONFIRM, Routed, Router, Use
 from agent.cells.routing.spans import CHECK_ERASURE, EXPORT, SPANS, Span
 from agent.chat.memories.writes import FIND as FIND_MEMORY
 from agent.chat.memories.writes import Search
@@ -33,6 +34,7 @@ from agent.runtime.api.errors import ApiError
 
 UNREACHABLE: Final[ContextVar[set[str]]] = ContextVar("unreachable_cells")
 """Collects the cells that the current request's result lacks."""
+CONFIRM_S: Final = 2.0
 
 
 class _Gather(Struct, frozen=True, array_like=True):
@@ -91,6 +93,10 @@ class Gathering:
         for name in needed:
             if isinstance(failure := by_cell[name], ApiError):
                 raise failure
+        home = homes.get(user or exported)
+        has_moved_in = home is not None and home.epoch > 0 and isinstance(by_cell[home.cell], _Gathered)
+        if has_moved_in and await self._is_lost(user or exported, deadline):
+            UNREACHABLE.get(set()).add(homes[user or exported].cell)
         if operation.name == CHECK_ERASURE:
             return self._erasure_parts(operation, by_cell)
         return [part for name, gathered in by_cell.items() for part in self._parts(operation, name, gathered, homes)]
@@ -112,6 +118,14 @@ class Gathering:
         if failure is not None:
             raise failure
         return None
+
+    async def _is_lost(self, name: str, deadline: float) -> bool:
+        """Ask a name's home whether a restore has lost its data."""
+        try:
+            await self._router.run(Routed(name, Use.READ, min((deadline - self._cell.now()) / 2, CONFIRM_S), CONFIRM))
+        except ApiError as error:
+            return error.code == DATA_LOST
+        return False
 
     async def _locate(self, named: set[str], needed: str, deadline: float) -> dict[str, Home]:
         timeout_s = (deadline - self._cell.now()) / 2

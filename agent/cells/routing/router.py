@@ -33,6 +33,8 @@ REPORT_S: Final = 0.3
 """Another cell gives up this much earlier than its caller, so that its reason arrives."""
 ARRIVAL_S: Final = 2.0
 """After waiting this long for a name to arrive, a request checks whether any cell still has it."""
+CONFIRM: Final = "confirm"
+"""The kind of request that does nothing. The cell that serves it is the home."""
 
 
 class Use(IntEnum):
@@ -58,6 +60,8 @@ class Routed(Struct, frozen=True, array_like=True):
     """A new name gets this home."""
     home: Home | None = None
     """Set by the cell that has sent the request to this one."""
+    needs_data: bool = True
+    """The request fails if a restore has lost the name's data."""
 
     def after(self, elapsed_s: float) -> "Routed":
         """What is left of its times. It uses up `wait_s` first."""
@@ -74,6 +78,10 @@ class Answer(Struct, frozen=True, array_like=True):
 _ROUTE: Final = Operation("cells.route", Routed, Answer)
 
 
+async def _confirm(payload: bytes, wait_s: float) -> bytes:
+    return b""
+
+
 def _ignore_outcome(task: "asyncio.Task[bytes]") -> None:
     """A poll can outlive its cancellation, which `wait_for` drops if its event is set at the same moment."""
     if not task.cancelled():
@@ -82,7 +90,7 @@ def _ignore_outcome(task: "asyncio.Task[bytes]") -> None:
 
 class Router:
     def __init__(self, cell: Cell, homes: Homes, census: Census, recovery: Recovery) -> None:
-        self.handlers: dict[str, Serve] = {}
+        self.handlers: dict[str, Serve] = {CONFIRM: _confirm}
         """By kind."""
         self._cell = cell
         self._service = cell.service
@@ -149,6 +157,8 @@ class Router:
             if not has_arrived and not changed.is_set():
                 await self._recovery.reclaim(request.name, home, request.timeout_s - ARRIVAL_S)
             return Answer(home, is_redirect=True)
+        if record is not None and record.lost_at and request.needs_data:
+            await self._recovery.refuse_lost(request.name)
         if request.use == Use.WRITE:
             return Answer(home, await self._handle(request))  # its transaction checks the record again
         return await self._read(request, home, changed)

@@ -47,6 +47,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     move.add_argument("--to", required=True, metavar="CELL", help="the target; a user's present cell cancels their move")
     move.add_argument("--from", dest="source", metavar="CELL", help="move a share of this cell's users")
     move.add_argument("--share", type=_share, help="such as 25%%; the same share always selects the same users")
+    move.add_argument("--accept-loss", action="store_true", help="give up the data that a restore has lost, and serve its users without it")
 
 
 def run(args: argparse.Namespace) -> int:
@@ -95,6 +96,9 @@ async def _move(sidecar: AsyncSidecar, args: argparse.Namespace) -> int:
         raise ValueError(f"--to: found {args.to!r}, expected one of {', '.join(cells)}")
     users = args.users or [user async for user in _users_in_share(sidecar, args)]
     is_partial_share = bool(args.share) and args.share < 1
+    order: dict[str, Any] = {"cell": args.to}
+    if args.accept_loss:  # agents of 0.6 refuse the field
+        order["accept_loss"] = True
     waiting = iter(users)
     outcomes: Counter[str] = Counter()
 
@@ -105,7 +109,7 @@ async def _move(sidecar: AsyncSidecar, args: argparse.Namespace) -> int:
                 if private["belongs_to"] and is_partial_share:
                     outcomes["skipped"] += 1
                     continue
-                await _move_user(sidecar, user, private, args.to)
+                await _move_user(sidecar, user, private, order)
                 outcomes["moved"] += 1
                 print(f"[{outcomes.total()}/{len(users)}] {plain(user)} is in {args.to}", flush=True)
             except SidecarError as error:
@@ -127,30 +131,30 @@ async def _users_in_share(sidecar: AsyncSidecar, args: argparse.Namespace) -> As
                 yield user
 
 
-async def _move_user(sidecar: AsyncSidecar, user: str, private: dict[str, Any], to: str) -> None:
+async def _move_user(sidecar: AsyncSidecar, user: str, private: dict[str, Any], order: dict[str, Any]) -> None:
     """The user's private names move first, so that a repeated command finds the rest. Those created meanwhile follow."""
     for name in (*private["names"], user):
-        await _move_name(sidecar, name, to)
+        await _move_name(sidecar, name, order)
     left = await sidecar.documents.request("GET", _path(user, "names"), {"cell": private["cell"]})
     for name in left["names"]:
-        await _move_name(sidecar, name, to)
-    await _move_graph_items(sidecar, user, to)
+        await _move_name(sidecar, name, order)
+    await _move_graph_items(sidecar, user, order)
 
 
-async def _move_graph_items(sidecar: AsyncSidecar, user: str, to: str) -> None:
+async def _move_graph_items(sidecar: AsyncSidecar, user: str, order: dict[str, Any]) -> None:
     """The LangGraph adapter stores the items of a user such as `Zm9v==` under an escaped name."""
     try:
         if escape(user) != user:
-            await _move_name(sidecar, escape(user), to)
+            await _move_name(sidecar, escape(user), order)
     except SidecarError as error:
         if error.code != "user_not_found":
             raise
 
 
-async def _move_name(sidecar: AsyncSidecar, name: str, to: str) -> None:
+async def _move_name(sidecar: AsyncSidecar, name: str, order: dict[str, Any]) -> None:
     source = shown = ""
     while True:
-        move = await sidecar.documents.request("POST", _path(name, "move"), {}, {"cell": to, "source": source}, wait_s=PROGRESS_S)
+        move = await sidecar.documents.request("POST", _path(name, "move"), {}, {**order, "source": source}, wait_s=PROGRESS_S)
         if move["complete"]:
             return
         source = move["source"]

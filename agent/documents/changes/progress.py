@@ -1,6 +1,6 @@
 """A webhook's progress in one collection and partition. It is a replicated document, with one field for each replica that can send."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from functools import cache
 from itertools import count
 from typing import Final
@@ -18,6 +18,8 @@ from agent.documents.keys import DocumentKey
 from agent.documents.replica import Replica
 
 COLLECTION: Final = InternalCollection.WEBHOOKS
+LAPSED_S: Final = 180.0
+"""A replica that has not renewed its record for this long no longer has the webhook."""
 FORGET_AFTER_S: Final = 86_400.0
 _FEED: Final = (
     "SELECT revision, id, version, %s FROM $documents WHERE {scope} AND collection = ? AND revision > 0 AND revision > ? "
@@ -63,19 +65,30 @@ def epoch_of(records: dict[str, Progress]) -> int:
     return max((record.epoch for record in records.values()), default=0)
 
 
-def delivered_entries(replica: Replica, collection: str) -> Callable[[EntryId], bool]:
-    """A test of whether every webhook has sent an entry of this partition."""
+def delivered_by_webhook(replica: Replica, collection: str, configured: Container[str] | None = None) -> dict[str, dict[str, int]]:
+    """Return the changes of this partition that each webhook has sent.
+
+    With `configured`, any other webhook counts only while some replica renews its record.
+    """
     assert replica.partition is not None
     prefix = record_key("", collection, replica.partition).id.partition("/")[0]
     select = "SELECT id FROM $documents WHERE {scope} AND collection = ? AND id >= ? AND id < ?"
     rows = replica.query(select, COLLECTION, f"{prefix}/", f"{prefix}0")  # "0" follows "/"
     names = [name for (name,) in rows if name.endswith(f"/{collection}")]
-    forgotten_before = replica.store.environment.wall_time() - FORGET_AFTER_S
-    by_webhook = []
+    now = replica.store.environment.wall_time()
+    by_webhook = {}
     for name in names:
+        webhook = name.removeprefix(f"{prefix}/").removesuffix(f"/{collection}")
+        age_max_s = FORGET_AFTER_S if configured is None or webhook in configured else LAPSED_S
         records = read(replica.document(DocumentKey(COLLECTION, name))).values()
-        if current := [record.done for record in records if record.time > forgotten_before]:
-            by_webhook.append(merge(*current))
+        if current := [record.done for record in records if record.time > now - age_max_s]:
+            by_webhook[webhook] = merge(*current)
+    return by_webhook
+
+
+def delivered_entries(replica: Replica, collection: str) -> Callable[[EntryId], bool]:
+    """Return a test of whether every webhook has sent an entry of this partition."""
+    by_webhook = delivered_by_webhook(replica, collection).values()
 
     def is_delivered(entry_id: EntryId) -> bool:
         origin, sequence, _ = entry_id

@@ -263,6 +263,24 @@ def test_webhooks_report_no_deletion(cells, eu, receiver, user):
     assert [kind for kind, data in receiver.events if kind.endswith("deleted") or data.get("deleted")] == []
 
 
+def test_move_waits_until_a_destination_has_received_a_deletion(cells, eu, receiver, user, monkeypatch):
+    hooked = eu.persona("hooked")
+    hooked.add_message(f"{user}/1", user, "kept")
+    hooked.add_message(f"{user}/1", user, "regretted", id="regretted")
+    wait_until(lambda: "regretted" in receiver.texts(), "the message's event")
+    monkeypatch.setattr(receiver, "events", [])
+    with monkeypatch.context() as outage:
+        outage.setattr(receiver, "status_for", lambda data: 503)
+        hooked.delete_message(f"{user}/1", "regretted")
+        with ThreadPoolExecutor() as pool:
+            move = pool.submit(cells.move, user, "us")
+            wait_until(lambda: "destination app has yet" in str(cells.agents["eu"].events), "the move to wait")
+            hooked.add_message(f"{user}/1", user, "meanwhile")
+            outage.undo()
+            move.result()
+    assert ["regretted"] in [data.get("deleted") for _, data in receiver.events]
+
+
 @pytest.mark.slow
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("victim", ["eu", "us"])

@@ -5,7 +5,7 @@ import shutil
 import pytest
 
 from agent.documents.storage import sqlite
-from pilotfish import Update
+from pilotfish import SidecarError, Update
 from tests.harness.documents.cells import Cells
 from tests.harness.wait import wait_until
 from tests.integration.cells.conftest import texts
@@ -99,7 +99,7 @@ def test_writes_to_a_restored_source_that_is_cut_off_reach_the_present_cell(tmp_
         assert cells.holders("a secret") == set()
 
 
-def test_restored_target_serves_the_users_that_it_has_lost(tmp_path):
+def test_restored_target_serves_a_lost_user_once_the_loss_is_accepted(tmp_path):
     with Cells(tmp_path, "eu", "us") as cells:
         eu = cells.client("eu")
         say(eu, "ann", "not in the backup")
@@ -111,6 +111,9 @@ def test_restored_target_serves_the_users_that_it_has_lost(tmp_path):
 
         restore(cells, "us")
         eu = cells.client("eu")
+        with pytest.raises(SidecarError, match="--accept-loss"):
+            texts(eu, "ann/1")
+        assert cells.command("move", "ann", "--to", "us", "--accept-loss").returncode == 0
         say(eu, "ann", "after the restore")
         assert texts(eu, "ann/1") == ["after the restore"]
         cells.move("returner", "eu")

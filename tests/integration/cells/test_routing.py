@@ -221,6 +221,20 @@ def test_scene_moves_with_its_watchers(cells, eu, us, user):
     assert [event.data for event in us.scene(f"{user}/inn").history()] == [f"{number} in {user}" for number in range(3)]
 
 
+def test_scene_answers_a_retry_after_each_move(cells, eu, user):
+    def post(key):
+        url = f"http://{cells.agents['eu'].addresses['api'][0]}/v1/scenes/{user}/events"
+        body = {"author": "ann", "data": key}
+        return httpx.post(url, json=body, headers={"Idempotency-Key": key}, timeout=60, trust_env=False).json()
+
+    responses = list(map(post, "ab"))
+    for cell in ("us", "eu", "us"):
+        cells.move(user, cell)
+        assert list(map(post, "ab")) == responses
+    post("c")
+    assert [event.data for event in eu.scene(user).history()] == ["a", "b", "c"]
+
+
 def test_status_counts_each_cells_users(cells, user):
     before = cells.statuses("eu")["us"]["users"]
     assert cells.command("place", user, "--region", "us").stdout == cells.command("find", user).stdout == "us\n"

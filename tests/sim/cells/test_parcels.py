@@ -16,7 +16,6 @@ from agent.core.stored_names import MarkerPath
 from agent.documents.erasure import deletion
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import Write
-from agent.scenes.records import COLLECTION as SCENES
 
 NOTE = DocumentKey("notes", "ann")
 
@@ -149,20 +148,27 @@ def test_a_frozen_user_waits_only_for_what_has_changed(world, eu, us):
     assert [entry.key for entry in update.entries if entry.kind == Kind.LOG] == ["b", "e"]
 
 
-def test_a_recent_retry_has_no_second_effect_after_a_move(world, eu, limit):
+def test_no_retry_has_a_second_effect_after_a_move(world, eu, us, limit):
     def increment(collection, key):
         update = {"operations": [{"op": "increment", "path": "gold", "by": 1}]}
         eu.request("POST", f"documents/{collection}/ann", update, f"Idempotency-Key: {key}\r\n")
 
-    limit(REQUESTS_S=2.0)
-    increment("notes", "old")
-    world.sleep(2.1)
-    for collection, keys in (("notes", ["once"]), ("tables", ["once"]), (SCENES, [])):
-        increment(collection, "once")
-        assert [key for key, _ in packed(eu, DocumentKey(collection, "ann"))[0].requests] == keys
-    eu.move("ann", "us")
-    increment("notes", "once")
-    assert eu.request("GET", "documents/notes/ann")["value"] == {"gold": 2}
+    limit(PARCEL_REQUESTS=2)
+    for key in "edcba":
+        increment("notes", key)
+    increment("tables", "a")
+    world.sleep(150)
+    with us.pausing("cells.move.install"):
+        eu.move("ann", "us", "0.1s")
+        for key in "zAB":
+            increment("notes", key)
+    assert eu.move("ann", "us")["complete"] and us.move("ann", "ap")["complete"]
+    for key in "abcdezAB":
+        increment("notes", key)
+    increment("tables", "a")
+    increment("tables", "b")
+    assert eu.request("GET", "documents/notes/ann")["value"] == {"gold": 8}
+    assert eu.request("GET", "documents/tables/ann")["value"] == {"gold": 2}
 
 
 def test_only_delivered_messages_are_marked_so_that_webhooks_skip_them(world, eu):
@@ -252,7 +258,7 @@ def test_only_a_personas_document_tells_its_partition_that_personas_are_spread()
         assert record_spreading.called == (collection == "personas")
 
 
-def test_a_long_document_travels_in_several_parcels_and_the_last_has_the_latest_32_requests(eu):
+def test_a_long_document_travels_in_several_parcels_and_the_last_has_the_first_page_of_requests(eu):
     def append(replica):
         for number in range(130):
             replica.write(NOTE, Write(lambda editor: editor.append(("log",), 1), request=str(number)))
@@ -260,7 +266,7 @@ def test_a_long_document_travels_in_several_parcels_and_the_last_has_the_latest_
     eu.commit("ann", append)
     first, last = packed(eu, NOTE)
     assert sizes([first, last]) == [128, 2]
-    assert (first.requests, {int(key) for key, _ in last.requests}) == ([], set(range(98, 130)))
+    assert (first.requests, [key for key, _ in last.requests]) == ([], sorted(map(str, range(130)))[:64])
 
 
 def test_a_changed_conversation_with_another_log_is_sent_whole(world, eu, us):

@@ -127,7 +127,7 @@ def test_a_request_waits_for_an_arrival_and_asks_after_two_seconds_whether_it_wa
     set_home("ann", Home(1, "us"), us)
     assert world.run(arriving).result == b"us"
     assert not lost.done()
-    assert world.run(lost).result == b"us"
+    assert refusal(world.run, lost).code == "user_data_lost"
     assert world.timeouts("cells.record") == about([2.7, 2.7])
     assert len(world.take("cells.route")) == 2
 

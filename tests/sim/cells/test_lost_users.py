@@ -1,0 +1,77 @@
+"""A restore loses a user who had moved in, or gives a user a second home."""
+
+import time
+
+import pytest
+
+from agent.cells.directory.records import Home, Record
+from agent.cells.moves import recovery
+
+
+def read_error(agent):
+    return agent.attempt("GET", "personas/mira/messages", conversation="ann/1").get("error")
+
+
+def problems(agent):
+    return [cell["name"] for cell in agent.request("GET", "cells")["cells"] if cell["problem"]]
+
+
+def lose(world, *route):
+    """Move ann along the route, and restore its last cell. Returns the first cell's backup."""
+    world["eu"].say("ann/1", "her story")
+    first, last = world["eu"].backup(), world[route[-1]].backup()
+    for source, target in zip(("eu", *route), route, strict=False):
+        assert world[source].move("ann", target)["complete"]
+    world.start(route[-1], last, is_restored=True)
+    return first
+
+
+@pytest.mark.parametrize("route", [["us"], ["ap", "us"]])
+def test_lost_user_is_refused_until_a_former_cell_is_restored(world, eu, route):
+    backup = lose(world, *route)
+    assert eu.request("GET", "subjects/ann")["pending"] == ["cell us"]
+    assert list(map(read_error, world.agents.values())) == ["user_data_lost"] * 3
+    assert eu.attempt("PUT", "documents/notes/ann", {})["error"] == "user_data_lost"
+    assert eu.attempt("POST", "users/ann/move", {"cell": "eu"})["error"] == "user_data_lost"
+    assert (eu.home_of("ann"), problems(eu)) == ("us", ["us"])
+
+    restored = world.start("eu", backup, is_restored=True)
+    world.tick(recovery, 2)
+    assert restored.texts("ann/1") == ["her story"]
+    assert (world.holders("her story"), problems(restored)) == ({"us"}, [])
+
+
+@pytest.mark.parametrize("remedy", ["accept", "erase"])
+def test_lost_user_starts_again_only_by_a_decision(world, eu, remedy):
+    lose(world, "us")
+    assert read_error(eu) == "user_data_lost"
+    if remedy == "accept":
+        assert eu.request("POST", "users/ann/move", {"cell": "us", "accept_loss": True})["complete"]
+    else:
+        world["us"].note_erasure("ann", time.time())
+    eu.say("ann/1", "again")
+    assert (eu.texts("ann/1"), problems(eu)) == (["again"], [])
+
+
+def test_outdated_home_cannot_make_a_restored_cell_drop_the_last_copy(world, ap):
+    lose(world, "us", "eu")
+    ap.set_record("ann", Record(Home(1, "us")))
+    world.cut_off.add("us")
+    world.tick(recovery)
+    world.cut_off.clear()
+    world.sleep(6)
+    assert ap.texts("ann/1") == ["her story"]
+
+
+@pytest.mark.parametrize("second", ["eu", "ap"])
+def test_second_home_merges_into_the_first(world, eu, us, second):
+    backup = eu.backup()
+    us.say("ann/1", "said before")
+    world.cut_off.add("us")
+    world.start("eu", backup, is_restored=True)
+    world[second].say("ann/1", "said after")
+    world.cut_off.clear()
+    world.tick(recovery, 2)
+    for agent in world.agents.values():
+        assert (agent.home_of("ann"), agent.texts("ann/1")) == ("us", ["said before", "said after"])
+    assert world.holders("said") == {"us"}
