@@ -38,6 +38,8 @@ class Cell:
         self.links = links
         self.spreading = Spreading(requests)
         self.now = requests.loop.time
+        self.met: set[str] = set()
+        """Cells that are known to have started. See `directory.started`."""
         self._is_admitted = False
         self.configure(config)
 
@@ -53,6 +55,10 @@ class Cell:
         if cell not in self.config.members:
             raise bad("cell", cell, "one of " + ", ".join(self.config.members))
         return cell
+
+    def may_store(self, cell: str, collection: str) -> bool:
+        """Return whether to ask a cell for a collection. This cell is always asked, and refuses a restricted one itself."""
+        return cell == self.name or self.service.config.allows(collection, self.config.members[cell].region)
 
     def is_connected(self, cell: str) -> bool:
         return (cell == self.name and self.is_home_region) or self.links.is_connected(cell)

@@ -12,6 +12,7 @@ from agent.cells.directory import records
 from agent.cells.directory.adoption import adopt_all, mark_as_cell
 from agent.cells.directory.census import Census
 from agent.cells.directory.homes import Homes
+from agent.cells.directory.started import MetCells
 from agent.cells.moves.late_writes import LateWrites
 from agent.cells.moves.recent import RecentMoves
 from agent.cells.moves.recovery import Recovery
@@ -62,6 +63,7 @@ class CellOwner:
         cell.service.residency = CellResidency(cell, gathering)
         cell.service.change_listeners.insert(0, self._on_changes)
         work = [cell.spreading.run(), moves.resume_all(), recovery.run(), LogScrubber(cell).run(), self._keep_report()]
+        work.append(MetCells(cell).run())
         if cell.is_directory:
             work += [shared.run(), adopt_all(cell)]
         else:

@@ -14,6 +14,7 @@ from msgspec import Struct
 from agent.cells.cell import Cell
 from agent.cells.directory import records
 from agent.cells.directory.records import Home, Record, Stage
+from agent.cells.directory.started import meet
 from agent.core.replication.partitions import partition_of
 from agent.documents.erasure.records import erasure_state, repeat_erasure
 from agent.documents.interface.jobs import Need, Replica
@@ -123,7 +124,7 @@ class Homes:
         if home := await self._find_here(claim.name, peer):
             return home
         self._cell.require_authority()
-        self._cell.check_member(claim.home.cell)
+        await meet(self._cell, self._cell.check_member(claim.home.cell))
         return await self._cell.commit(partition_of(claim.name), partial(self._store_first, claim), [Need(records.key_of(claim.name))])
 
     def _store_first(self, claim: _Placed, replica: Replica) -> Home:

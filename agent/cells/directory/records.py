@@ -81,6 +81,8 @@ class Summary(Struct, frozen=True):
     """The store whose records have been compared with the other cells'. A restored one has another ID."""
     lost: int = 0
     """How many residents' data is missing."""
+    met: tuple[str, frozenset[str]] = ("", frozenset())
+    """In the first partition: a store's ID, and the cells that it has met. See `started`."""
 
 
 class _Rendered(Struct):

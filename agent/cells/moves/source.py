@@ -19,6 +19,7 @@ from agent.cells.cell import Cell
 from agent.cells.directory import records
 from agent.cells.directory.homes import Homes
 from agent.cells.directory.records import OUTGOING, Home, Record, Stage
+from agent.cells.directory.started import meet
 from agent.cells.moves import scene_keys, target
 from agent.cells.moves.copy import Copy, Progress
 from agent.cells.moves.deliveries import wait_for_deletions
@@ -201,6 +202,7 @@ class MoveSource:
         self._cell.require_authority()
         record, copy = await self._new_attempt(name, record, progress)
         await copy.tell(target.RESET)
+        await meet(self._cell, record.target)
         await asyncio.gather(self._sync(name), copy.tell(target.SYNC))  # a region that is down must not keep the name frozen
         keys = await self._cell.documents_of(name)
         await wait_for_deletions(self._cell, keys)  # nor must a destination that is down

@@ -17,11 +17,12 @@ from msgspec.structs import replace
 from agent.cells.cell import Cell
 from agent.cells.directory.homes import Homes
 from agent.cells.directory.records import Home
+from agent.cells.directory.started import started_cells
 from agent.cells.moves.recent import RecentMoves
 from agent.cells.moves.recovery import DATA_LOST
 from agent.cells.names import name_in, name_of
 from agent.cells.routing.router import CONFIRM, Routed, Router, Use
-from agent.cells.routing.spans import CHECK_ERASURE, EXPORT, SPANS, Span
+from agent.cells.routing.spans import CHECK_ERASURE, EXPORT, INDEX_SCAN, SPANS, Span
 from agent.chat.memories.writes import FIND as FIND_MEMORY
 from agent.chat.memories.writes import Search
 from agent.chat.personas.model import COLLECTION as PERSONAS
@@ -108,7 +109,7 @@ class Gathering:
         homes = await self._locate({named} - {""}, named, deadline)
         likely = homes[named].cell if homes else cell.name
         failure = None
-        for cells in ({likely}, cell.config.members.keys() - {likely}):
+        for cells in ({likely}, await started_cells(cell) - {likely}):
             by_cell = await self._ask(cells, FIND_MEMORY, Search(persona, memory_id, []), set(), deadline)
             for gathered in by_cell.values():
                 if isinstance(gathered, ApiError):
@@ -144,7 +145,9 @@ class Gathering:
         self, operation: Operation[Any, Any], query: Any, named: set[str], homes: dict[str, Home], deadline: float
     ) -> tuple[_ByCell, dict[str, Home]]:
         """The cells' answers, and the homes that go with them. A move's target may have answered before the copy, so it is asked again."""
-        cells = set(self._cell.config.members if getattr(query, "scope", None) is None else ())
+        cells = await started_cells(self._cell) if getattr(query, "scope", None) is None else set()
+        if operation.name == INDEX_SCAN:
+            cells = {cell for cell in cells if self._cell.may_store(cell, query.collection)}
         has_any_name = cells and SPANS[operation.name].has_items
         departures_s = deadline - self._cell.now() if has_any_name else 0.0
         by_cell: _ByCell = {}

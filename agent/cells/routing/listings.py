@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from agent.cells.cell import Cell
 from agent.cells.directory.homes import Homes
+from agent.cells.directory.started import started_cells
 from agent.cells.names import name_of
 from agent.core.clocks.session_token import decode_token, encode_token
 from agent.core.clocks.vector import merge
@@ -64,7 +65,9 @@ class Listings:
         config = self._cell.config
         given = _parse_cursor(call.plan.text("after"), config.directory)
         unread = FROM_START if call.plan.text("after") else ""  # a new cell may have deleted what the reader got from another
-        cursors = {cell: given.get(cell, unread) for cell in config.members}
+        started = await started_cells(self._cell)
+        cells = [cell for cell in config.members if cell in started and self._cell.may_store(cell, request.name.decode())]
+        cursors = {cell: given.get(cell, unread) for cell in cells}
         end = self._cell.now() + wait_time(call)
         while True:
             page = await self._read_all(request, cursors, max(call.plan.number("limit", 100, PAGE_MAX), 1))

@@ -79,13 +79,14 @@ class Span(NamedTuple):
 ERASE: Final = "erase"
 CHECK_ERASURE: Final = "erasure"
 EXPORT: Final = "export"
+INDEX_SCAN: Final = "index.scan"
 SPANS: Final = {
     "chats.recent": Span(_recent),
     "chats.search": Span(_matches),
     "conversations": Span(_conversations),
     "memories.recall": Span(_memories),
     "personas.relationships": Span(_relationships),
-    "index.scan": Span(_indexed),
+    INDEX_SCAN: Span(_indexed),
     EXPORT: Span(_exported, may_be_partial=True),
     ERASE: Span(),
     CHECK_ERASURE: Span(may_be_partial=True),

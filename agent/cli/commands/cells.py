@@ -16,6 +16,9 @@ from pilotfish import AsyncSidecar, NotConfigured, SidecarError
 from pilotfish.adapters.graph_ids import escape
 
 PARALLEL_MOVES: Final = 8
+ROUNDS_MAX: Final = 5
+"""How often the command looks for names that traffic has added to the cell that it empties."""
+SHOWN_MAX: Final = 10
 PROGRESS_S: Final = 2.0
 
 
@@ -76,12 +79,19 @@ def _path(user: str, action: str) -> str:
     return f"/v1/users/{quote(user, safe='')}/{action}"
 
 
+def _is_removable(cell: dict[str, Any], status: dict[str, Any]) -> bool:
+    """Return whether a cell is closed and empty, and no other can be moving a user to it."""
+    is_settled = not any(one["problem"] or one["moving"] for one in status["cells"])
+    return is_settled and cell["capacity"] == cell["users"] == 0 and cell["name"] != status["directory"]
+
+
 def _print_status(status: dict[str, Any], *, as_json: bool) -> int:
     rows = [["CELL", "REGION", "USERS", "HEADROOM", "MOVING", "STATUS"]]
     for cell in status["cells"]:
         name = cell["name"] + (" (directory)" if cell["name"] == status["directory"] else "")
         counts = ["-"] * 3 if cell["users"] is None else [f"{cell[field]:,}" for field in ("users", "headroom", "moving")]
-        rows.append([name, plain(cell["region"]), *counts, plain(cell["problem"]) or "ok"])
+        verdict = "ok, safe to remove" if _is_removable(cell, status) else "ok"
+        rows.append([name, plain(cell["region"]), *counts, plain(cell["problem"]) or verdict])
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     lines = ["  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]
     print(json.dumps(status) if as_json else "\n".join(lines))
@@ -95,6 +105,23 @@ async def _move(sidecar: AsyncSidecar, args: argparse.Namespace) -> int:
     if args.to not in cells:
         raise ValueError(f"--to: found {args.to!r}, expected one of {', '.join(cells)}")
     users = args.users or [user async for user in _users_in_share(sidecar, args)]
+    outcomes = await _move_all(sidecar, users, args)
+    remaining: list[str] = []
+    if args.share == 1 and args.source != args.to:
+        for rounds_left in reversed(range(ROUNDS_MAX)):
+            remaining = [user async for user in _users_in_share(sidecar, args)]
+            if not remaining or outcomes["failed"] or not rounds_left:
+                break
+            outcomes += await _move_all(sidecar, remaining, args)
+    print(f"{outcomes['moved']} moved, {outcomes['failed']} failed")
+    if remaining:
+        examples = plain(", ".join(remaining[:SHOWN_MAX]))
+        print(f"{len(remaining)} remain in {args.source}, such as {examples}; set its capacity to 0, and repeat the command")
+    return int(bool(outcomes["failed"] or remaining))
+
+
+async def _move_all(sidecar: AsyncSidecar, users: list[str], args: argparse.Namespace) -> Counter[str]:
+    """Move the users, several at a time, and count the outcomes."""
     is_partial_share = bool(args.share) and args.share < 1
     order: dict[str, Any] = {"cell": args.to}
     if args.accept_loss:  # agents of 0.6 refuse the field
@@ -117,8 +144,7 @@ async def _move(sidecar: AsyncSidecar, args: argparse.Namespace) -> int:
                 print(f"[{outcomes.total()}/{len(users)}] {plain(user)}: {plain(str(error))}", file=sys.stderr)
 
     await asyncio.gather(*(work() for _ in range(PARALLEL_MOVES)))
-    print(f"{outcomes['moved']} moved, {outcomes['failed']} failed")
-    return int(bool(outcomes["failed"]))
+    return outcomes
 
 
 async def _users_in_share(sidecar: AsyncSidecar, args: argparse.Namespace) -> AsyncIterator[str]:
