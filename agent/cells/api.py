@@ -7,7 +7,7 @@ from msgspec.json import Decoder
 from agent.cells.cell import Cell
 from agent.cells.directory.census import Census
 from agent.cells.endpoints import UserMoveRequest, UserPlacement
-from agent.cells.moves.private_names import PrivateNames
+from agent.cells.moves.ownership import Ownership
 from agent.cells.moves.source import MOVE, MoveQuery
 from agent.cells.responses import CellsStatus, CellUsers, UserCell, UserMove, UserNames
 from agent.cells.routing.router import CONFIRM, Routed, Router, Use
@@ -32,7 +32,7 @@ class CellsApi:
         self._cell = cell
         self._router = router
         self._census = census
-        self._private = PrivateNames(cell)
+        self._ownership = Ownership(cell, router)
 
     async def report(self, timeout_s: float) -> CellsStatus:
         config = self._cell.config
@@ -55,6 +55,8 @@ class CellsApi:
         home = await self._locate(call, Use.WATCH, chosen)
         if wanted.cell not in ("", home["cell"]) or wanted.region not in ("", home["region"]):
             raise ApiError(409, "already_placed", f"the user is already in cell {home['cell']}; use `pilotfish cells move`", NO)
+        if wanted.cell or wanted.region:
+            await self._ownership.place(_user_of(call), call.plan.timeout_s)
         return home
 
     async def move(self, call: Call) -> UserMove:
@@ -70,8 +72,9 @@ class CellsApi:
         deadline = self._cell.requests.deadline(call)
         return UserNames(
             cell=cell,
-            names=await self._private.stored_in(cell, name, deadline),
-            belongs_to=await self._private.user_of(name, cell, deadline),
+            names=await self._ownership.stored_in(cell, name, deadline),
+            belongs_to=await self._ownership.user_of(name, cell, deadline),
+            placed=(await self._ownership.describe(name, call.plan.timeout_s)).is_placed,
         )
 
     async def _locate(self, call: Call, use: Use, wanted: str = "") -> UserCell:

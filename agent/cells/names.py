@@ -36,6 +36,14 @@ def name_of(key: DocumentKey, subject: str = "") -> str:
     return name_in(subject) if section == ids.MEMORIES else ""
 
 
+def is_whole_name(key: DocumentKey) -> bool:
+    """Return whether the ID has nothing after its name, as a random ID does."""
+    if key.collection != PERSONAS:
+        return "/" not in key.id
+    _, section, rest = ids.parse(key.id)
+    return section == ids.CONVERSATIONS and "/" not in rest
+
+
 def is_memory(key: DocumentKey) -> bool:
     return key.collection == PERSONAS and ids.parse(key.id).section == ids.MEMORIES
 

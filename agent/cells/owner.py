@@ -65,7 +65,7 @@ class CellOwner:
         work = [cell.spreading.run(), moves.resume_all(), recovery.run(), LogScrubber(cell).run(), self._keep_report()]
         work.append(MetCells(cell).run())
         if cell.is_directory:
-            work += [shared.run(), adopt_all(cell)]
+            work += [shared.run(), adopt_all(cell, homes)]
         else:
             work.append(mark_as_cell(cell))
         self._tasks = list(map(asyncio.create_task, work))

@@ -1,6 +1,6 @@
 """The JSON responses about cells. The OpenAPI description is derived from these types."""
 
-from typing import Final, TypedDict
+from typing import Final, NotRequired, TypedDict
 
 
 class CellStatus(TypedDict):
@@ -8,6 +8,7 @@ class CellStatus(TypedDict):
     region: str
     capacity: int
     users: int | None
+    names: NotRequired[int]
     headroom: int | None
     moving: int
     problem: str
@@ -35,6 +36,7 @@ class UserNames(TypedDict):
     cell: str
     names: list[str]
     belongs_to: str
+    placed: bool
 
 
 class UserMove(TypedDict):

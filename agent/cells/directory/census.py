@@ -34,6 +34,8 @@ class Count(Struct, frozen=True, array_like=True):
     is_failing: bool
     """It cannot store a new user's data."""
     lost: int = 0
+    private: int = 0
+    """The names that belong to a user, which `users` leaves out."""
 
 
 class Cursor(Struct, frozen=True, array_like=True):
@@ -131,6 +133,7 @@ class Census:
             status["problem"] = "it does not respond" if error.code == CELL_UNAVAILABLE else error.detail
             return status
         status["users"] = count.users
+        status["names"] = count.users + count.private
         status["headroom"] = max(member.capacity - count.users, 0)
         status["moving"] = count.moving
         status["problem"] = count.problem
@@ -156,8 +159,9 @@ class Census:
         shares = await self._cell.forwarder.scatter(range(PARTITIONS), _COUNT_SHARE, list, self._cell.now() + timeout_s)
         problem = max(share.problem for share in shares)
         is_failing = any(share.is_failing for share in shares)
+        private = sum(share.private for share in shares)
         lost = sum(share.lost for share in shares)
-        return Count(sum(share.users for share in shares), sum(share.moving for share in shares), problem, is_failing, lost)
+        return Count(sum(share.users for share in shares), sum(share.moving for share in shares), problem, is_failing, lost, private)
 
     async def _count_share(self, partitions: list[int], peer: str) -> Count:
         summaries = await asyncio.gather(*(records.load_summary(self._cell.service, partition) for partition in partitions))
@@ -165,8 +169,10 @@ class Census:
         is_failing = bool(service.state.down) or not service.health.works  # the summaries may come from memory
         problem = _STORAGE_FAILS if is_failing else self._cell.obstacle()
         is_failing |= self._cell.has_earlier_data()
+        private = sum(summary.private for summary in summaries)
+        users = sum(summary.residents for summary in summaries) - private
         lost = sum(summary.lost for summary in summaries)
-        return Count(sum(summary.residents for summary in summaries), self._moving(), problem, is_failing, lost)
+        return Count(users, self._moving(), problem, is_failing, lost, private)
 
     async def _list_here(self, cursor: Cursor, peer: str) -> RecordPage:
         cell = self._cell

@@ -19,6 +19,7 @@ from agent.core.replication.partitions import partition_of
 from agent.documents.erasure.records import erasure_state, repeat_erasure
 from agent.documents.interface.jobs import Need, Replica
 from agent.documents.interface.owners import Operation
+from agent.documents.interface.service import NotOwnerError
 from agent.runtime.api.errors import ApiError
 
 SEARCH_S: Final = 1.0
@@ -31,6 +32,7 @@ class _Placed(Struct, frozen=True, array_like=True):
 
 
 _FIND: Final[Operation[str, Home | None]] = Operation("cells.find", str, Home | None)  # type: ignore[arg-type]
+_AWAIT: Final = Operation("cells.await_home", tuple[str, float], bool)
 _CLAIM: Final = Operation("cells.claim", _Placed, Home)
 _LEARN: Final = Operation("cells.learn", _Placed, bool)
 _KNOWN: Final = Operation("cells.known", list[str], dict[str, Home])
@@ -41,6 +43,7 @@ class Homes:
         self._cell = cell
         self._service = cell.service
         cell.forwarder.handle(_FIND, self._find_here)
+        cell.forwarder.handle(_AWAIT, self._await_here)
         cell.forwarder.handle(_CLAIM, self._claim_here)
         cell.forwarder.handle(_LEARN, self._learn_here)
         cell.forwarder.handle(_KNOWN, self._known_here)
@@ -76,6 +79,19 @@ class Homes:
                 task.cancel()
             await asyncio.gather(*lookups, return_exceptions=True)
 
+    async def await_first(self, name: str, wait_s: float) -> None:
+        """Learn a name's first home as soon as the directory has decided it. Runs until then, or until cancelled."""
+        cell = self._cell
+        while not cell.is_directory:
+            with suppress(ApiError):  # a directory of 0.6 cannot wait, and is polled instead
+                deadline = cell.now() + wait_s + SEARCH_S
+                await cell.call(cell.config.directory, partition_of(name), _AWAIT, (name, wait_s), deadline)
+            with suppress(ApiError, NotOwnerError):
+                if home := await self.find(name, cell.now() + 2 * SEARCH_S):
+                    await self.learn(name, home)
+                    return
+            await asyncio.sleep(SEARCH_S)
+
     async def claim(self, name: str, wanted: str, deadline: float) -> Home:
         """Give a name its first home, and return the one that it has then."""
         claim = _Placed(name, Home(0, wanted))
@@ -102,6 +118,13 @@ class Homes:
         return {name: home for part in parts for name, home in part.items()}
 
     # -- at the name's owner
+
+    async def _await_here(self, request: tuple[str, float], peer: str) -> bool:
+        name, wait_s = request
+        with self._service.watching(records.key_of(name)) as changed, suppress(TimeoutError):
+            if await records.load(self._service, name) is None:
+                await asyncio.wait_for(changed.wait(), wait_s)
+        return True
 
     async def _known_here(self, names: list[str], peer: str) -> dict[str, Home]:
         found = await asyncio.gather(*(records.load(self._service, name) for name in names))

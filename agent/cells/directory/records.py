@@ -22,6 +22,7 @@ from agent.documents.keys import PREFIXES, DocumentKey
 
 COLLECTION: Final = InternalCollection.CELLS
 _FIELD: Final = ("home",)
+_TENANCY: Final = ("tenancy",)
 
 
 class Home(Struct, frozen=True, array_like=True, order=True):
@@ -69,6 +70,22 @@ class Record(Struct, frozen=True, array_like=True, order=True):
     """At a restored home: when it found that it lacks the data that a move had brought."""
 
 
+class Tenancy(Struct, frozen=True, array_like=True):
+    """Says whom a name belongs to. Its home keeps this beside the record, and a move takes it along."""
+
+    is_placed: bool = False
+    """The name is a user whose cell or region a backend has chosen."""
+    owner: str = ""
+    """The user whose private chat or document this is."""
+    writers: frozenset[str] = frozenset()
+    """The authors who have been considered for `owner`."""
+    is_shared: bool = False
+    """No further author can become its owner."""
+
+    def has_considered(self, writer: str) -> bool:
+        return self.is_placed or self.is_shared or writer in self.writers
+
+
 class Summary(Struct, frozen=True):
     """What a cell stores about a whole partition."""
 
@@ -83,13 +100,19 @@ class Summary(Struct, frozen=True):
     """How many residents' data is missing."""
     met: tuple[str, frozenset[str]] = ("", frozenset())
     """In the first partition: a store's ID, and the cells that it has met. See `started`."""
+    private: int = 0
+    """How many residents have an owner, and so are not users."""
+    has_adopted_authors: bool = False
+    """The authors of the data from before cells have records too. Version 0.6 gave them none."""
 
 
 class _Rendered(Struct):
     home: list[Record] = []
+    tenancy: list[Tenancy] = []
 
 
 _decode_record = Decoder(Record).decode
+_decode_tenancy = Decoder(Tenancy).decode
 _decode_rendered = Decoder(_Rendered).decode
 _decode_summary = Decoder(Summary).decode
 
@@ -128,19 +151,48 @@ def store(replica: Replica, cell: str, name: str, record: Record) -> Record:
     former = read(replica, key)
     record = replace(record, step=former.step + 1 if former else 0)
     subject = SubjectPrefix.MOVING if record.stage in OUTGOING else ""
-    replica.write(key, Write(partial(_replace, record), subject))
+    replica.write(key, Write(partial(_replace, _FIELD, record), subject))
     was_here = former is not None and former.home.cell == cell
-    if change := int(record.home.cell == cell) - int(was_here):
-        replica.write(summary_key(key.partition), Write(partial(Editor.increment, path=("residents",), by=change)))
+    arrivals = int(record.home.cell == cell) - int(was_here)
+    _count(replica, key, "residents", arrivals)
+    if read_tenancy(replica, name).owner:
+        _count(replica, key, "private", arrivals)
     was_lost = former is not None and former.lost_at > 0
-    if change := int(record.lost_at > 0) - int(was_lost):
-        replica.write(summary_key(key.partition), Write(partial(Editor.increment, path=("lost",), by=change)))
+    _count(replica, key, "lost", int(record.lost_at > 0) - int(was_lost))
     return record
 
 
-def _replace(record: Record, editor: Editor) -> None:
-    editor.remove(_FIELD)
-    editor.add(_FIELD, record)
+def read_tenancy(replica: Replica, name: str) -> Tenancy:
+    members = replica.document(key_of(name)).field(_TENANCY).entries(Kind.SET)
+    return _decode_tenancy(members[0].key) if members else Tenancy()
+
+
+async def load_tenancy(service: DocumentService, name: str) -> Tenancy:
+    rendered, _, _ = await service.read(key_of(name))
+    members = _decode_rendered(rendered.value or b"{}").tenancy
+    return members[0] if members else Tenancy()
+
+
+def store_tenancy(replica: Replica, cell: str, name: str, tenancy: Tenancy) -> None:
+    """Replace a name's tenancy, and keep the count of the private names at home in `cell`."""
+    key = key_of(name)
+    former = read_tenancy(replica, name)
+    if tenancy == former:
+        return
+    replica.write(key, Write(partial(_replace, _TENANCY, tenancy)))
+    record = read(replica, key)
+    if record is not None and record.home.cell == cell:
+        _count(replica, key, "private", bool(tenancy.owner) - bool(former.owner))
+
+
+def _count(replica: Replica, key: DocumentKey, field: str, change: int) -> None:
+    if change:
+        replica.write(summary_key(key.partition), Write(partial(Editor.increment, path=(field,), by=change)))
+
+
+def _replace(path: tuple[str], value: Record | Tenancy, editor: Editor) -> None:
+    editor.remove(path)
+    editor.add(path, value)
 
 
 def set_summary(replica: Replica, partition: int, field: str, value: object) -> None:

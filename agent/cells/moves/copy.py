@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from agent.cells.cell import Cell
+from agent.cells.directory import records
 from agent.cells.moves import parcels, scene_keys, target
 from agent.cells.moves.parcels import PARCEL_BYTES, PARCEL_ENTRIES, START, Parcel
 from agent.cells.moves.removal import STEP_DOCUMENTS, needs_of
@@ -94,22 +95,23 @@ class Copy:
     async def _call(self, operation: Operation[Q, bool], query: Q) -> bool:
         return await self._cell.call(self._to, self._attempt.partition, operation, query, self._cell.now() + CALL_S)
 
-    async def _ship(self, operation: Operation[Shipment, bool], loaded: list[Parcel], erasures: dict[str, float]) -> None:
+    async def _ship(self, loaded: list[Parcel], erasures: dict[str, float]) -> None:
         self._shipments += 1
         loaded = [replace(parcel, key=scene_keys.outgoing(parcel.key, self._cell.scene_group)) for parcel in loaded]
-        await self._call(operation, Shipment(self._attempt, self._shipments, loaded, erasures))
+        await self._call(target.INSTALL, Shipment(self._attempt, self._shipments, loaded, erasures))
 
     async def _install(self, load: _Load) -> None:
         """Send a shipment, and then the remaining idempotency keys of the documents that it completes."""
-        await self._ship(target.INSTALL, load.parcels, load.erasures)
+        await self._ship(load.parcels, load.erasures)
         for parcel in load.parcels if load.rest is None else load.parcels[:-1]:
             since = self._requests_sent.get(parcel.key, 0)
             async for page in parcels.further_requests(self._cell.service, parcel, since):
-                await self._ship(target.INSTALL, [page], {})
+                await self._ship([page], {})
             self._requests_sent[parcel.key] = load.log_end
 
     async def seal(self) -> None:
-        await self._ship(target.SEAL, [], {})
+        tenancy = await records.load_tenancy(self._cell.service, self._attempt.name)
+        await self._call(target.SEAL, Shipment(self._attempt, self._shipments + 1, [], {}, tenancy))
 
     async def send_changed(self, keys: list[DocumentKey]) -> None:
         """Send the documents that have changed since this attempt sent them."""

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from agent.cells.cell import Cell
 from agent.cells.directory import records
-from agent.cells.directory.records import OUTGOING, Home, Record, Stage
+from agent.cells.directory.records import OUTGOING, Home, Record, Stage, Tenancy
 from agent.cells.moves import parcels, scene_keys
 from agent.cells.moves.parcels import Parcel
 from agent.cells.moves.recent import RecentMoves
@@ -46,6 +46,8 @@ class Shipment(Struct, frozen=True, array_like=True):
     parcels: list[Parcel]
     erasures: dict[str, float]
     """When the source last erased each subject of the parcels."""
+    tenancy: Tenancy | None = None
+    """In the last shipment."""
 
 
 RESET: Final = Operation("cells.move.reset", Attempt, bool)
@@ -154,6 +156,8 @@ class MoveTarget:
 
         def seal(replica: Replica) -> None:
             self._store(last, replica)
+            if last.tenancy is not None:
+                records.store_tenancy(replica, self._cell.name, last.attempt.name, last.tenancy)
             self._enter(last.attempt, Stage.ARRIVED, replica)
 
         await self._cell.commit(last.attempt.partition, seal)

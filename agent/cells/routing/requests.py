@@ -14,6 +14,7 @@ from agent.cells.moves.shared import SharedDocuments
 from agent.cells.routing.gathering import UNREACHABLE, Gathering
 from agent.cells.routing.listings import Listings
 from agent.cells.routing.router import Routed, Router, Use
+from agent.chat.personas.model import COLLECTION as PERSONAS
 from agent.chat.personas.request_names import persona_name
 from agent.core.replication.partitions import partition_of
 from agent.documents.api.routes import ForwardedRequest, Reply, Routes
@@ -60,7 +61,7 @@ def _use_of(endpoint: DocumentEndpoint, call: Call) -> Use:
         return Use.WRITE
     if AT_HOME_PARAMETER in call.plan.parameters:
         return Use.AT_HOME
-    return Use.WATCH if endpoint.is_live and wait_time(call) else Use.READ
+    return Use.READ
 
 
 class RequestRouter:
@@ -109,7 +110,7 @@ class RequestRouter:
         key = DocumentKey(collection, document)
         if name := names.name_of(key):
             user = unquote(name) if is_item_of(unquote(name), document) else plan.text("subject")
-            return await self._send(endpoint, call, name, near=user)
+            return await self._send(endpoint, call, name if collection == PERSONAS else document, near=user)
         if names.is_shared(key) and not endpoint.is_read:
             return await self._write_shared(ForwardedRequest.of(endpoint, call), document)
         return await self._handle_here(endpoint, call)
@@ -150,9 +151,8 @@ class RequestRouter:
     async def _send(self, endpoint: DocumentEndpoint, call: Call, identifier: str, near: str = "") -> Reply:
         payload = encode(ForwardedRequest.of(endpoint, call))
         name = names.name_in(identifier)
-        return await self._run(
-            Routed(name, _use_of(endpoint, call), call.plan.timeout_s, _KIND, payload, wait_time(call), names.name_in(near))
-        )
+        request = Routed(name, _use_of(endpoint, call), call.plan.timeout_s, _KIND, payload, wait_time(call))
+        return await self._run(replace(request, near=names.name_in(near), is_whole_name=name == identifier))
 
     async def _run(self, request: Routed) -> Reply:
         answer = await self._router.run(request)

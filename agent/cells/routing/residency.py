@@ -9,6 +9,8 @@ from agent.cells.directory import records
 from agent.cells.directory.records import Stage
 from agent.cells.routing.gathering import Gathering
 from agent.cells.routing.spans import SPANS
+from agent.chat.personas import ids
+from agent.chat.personas.model import COLLECTION as PERSONAS
 from agent.core.clocks.vector import Vector
 from agent.core.replication.partitions import REPLICA_ID_LENGTH
 from agent.documents.interface.jobs import Replica
@@ -19,6 +21,16 @@ from agent.documents.partitions.partition import Partition
 
 SYNC_S: Final = 2.0
 FOREIGN_MAX: Final = 4096
+
+
+def _has_new_author(replica: Replica, key: DocumentKey, subject: str) -> bool:
+    """Return whether the router must see a write first, because it may decide the name's owner."""
+    name = names.name_of(key)
+    author = names.name_in(subject)
+    if author in ("", name) or not names.is_whole_name(key):
+        return False
+    is_persona = key.collection == PERSONAS and subject == ids.parse(key.id).persona
+    return not is_persona and not records.read_tenancy(replica, name).has_considered(author)
 
 
 class CellResidency:
@@ -44,6 +56,8 @@ class CellResidency:
             is_allowed = is_routed
         else:
             is_allowed = record.home.cell == self._cell.name and record.stage != Stage.FROZEN
+            if not is_routed and (record.lost_at or _has_new_author(replica, key, subject)):
+                is_allowed = False
         may_be_frozen = isinstance(replica, Partition) and record_key in replica.inbox.documents
         if not is_allowed or may_be_frozen:
             raise NotOwnerError

@@ -40,7 +40,7 @@ CONFIRM: Final = "confirm"
 class Use(IntEnum):
     READ = 0
     WATCH = 1
-    """A read that gives a new name a home, so that it waits where the first write will go."""
+    """Gives a new name a home without writing, as for a placement or the members of a new room."""
     WRITE = 2
     AT_HOME = 3
     """A read that must neither wait nor leave this cell."""
@@ -62,6 +62,8 @@ class Routed(Struct, frozen=True, array_like=True):
     """Set by the cell that has sent the request to this one."""
     needs_data: bool = True
     """The request fails if a restore has lost the name's data."""
+    is_whole_name: bool = True
+    """The ID has nothing after the name, so it may be the random ID of `near`'s private data."""
 
     def after(self, elapsed_s: float) -> "Routed":
         """What is left of its times. It uses up `wait_s` first."""
@@ -92,6 +94,8 @@ class Router:
     def __init__(self, cell: Cell, homes: Homes, census: Census, recovery: Recovery) -> None:
         self.handlers: dict[str, Serve] = {CONFIRM: _confirm}
         """By kind."""
+        self.admit_writer: Callable[[Routed], Awaitable[bool]] | None = None
+        """Runs before a user's write to another name. If it returns False, the name is leaving."""
         self._cell = cell
         self._service = cell.service
         self._homes = homes
@@ -140,6 +144,8 @@ class Router:
         elif found := reported or await self._first_home(request):
             home = found
             await self._homes.learn(request.name, home)
+        elif request.wait_s:
+            return await self._wait_unplaced(request, changed)
         else:
             return Answer(None, await self._handle(request))
         is_lost = home.cell != self._cell.name and not self._cell.is_connected(home.cell)
@@ -160,6 +166,9 @@ class Router:
         if record is not None and record.lost_at and request.needs_data:
             await self._recovery.refuse_lost(request.name)
         if request.use == Use.WRITE:
+            names_writer = request.near not in ("", request.name)
+            if names_writer and self.admit_writer and not await self.admit_writer(request):
+                return Answer(home, is_redirect=True)
             return Answer(home, await self._handle(request))  # its transaction checks the record again
         return await self._read(request, home, changed)
 
@@ -206,6 +215,15 @@ class Router:
         if result is None or await self._has_left(request.name, home, changed):
             return Answer(home, is_redirect=True)
         return Answer(home, result)
+
+    async def _wait_unplaced(self, request: Routed, changed: asyncio.Event) -> Answer:
+        """Run a long poll on a name without a home, until its first write gives it one."""
+        placement = asyncio.create_task(self._homes.await_first(request.name, request.wait_s))
+        try:
+            result = await self._wait(request, changed)
+        finally:
+            placement.cancel()
+        return Answer(None, result or b"", is_redirect=result is None)
 
     async def _has_left(self, name: str, home: Home, changed: asyncio.Event) -> bool:
         if not changed.is_set():

@@ -82,7 +82,7 @@ def _path(user: str, action: str) -> str:
 def _is_removable(cell: dict[str, Any], status: dict[str, Any]) -> bool:
     """Return whether a cell is closed and empty, and no other can be moving a user to it."""
     is_settled = not any(one["problem"] or one["moving"] for one in status["cells"])
-    return is_settled and cell["capacity"] == cell["users"] == 0 and cell["name"] != status["directory"]
+    return is_settled and cell["capacity"] == cell.get("names") == 0 and cell["name"] != status["directory"]
 
 
 def _print_status(status: dict[str, Any], *, as_json: bool) -> int:
@@ -101,31 +101,36 @@ def _print_status(status: dict[str, Any], *, as_json: bool) -> int:
 async def _move(sidecar: AsyncSidecar, args: argparse.Namespace) -> int:
     if bool(args.users) == bool(args.source) or bool(args.source) != bool(args.share):
         raise ValueError("expected either users, or both --from and --share")
-    cells = [cell["name"] for cell in (await sidecar.documents.request("GET", "/v1/cells", {}))["cells"]]
+    status = await sidecar.documents.request("GET", "/v1/cells", {})
+    cells = {cell["name"]: cell for cell in status["cells"]}
     if args.to not in cells:
         raise ValueError(f"--to: found {args.to!r}, expected one of {', '.join(cells)}")
     users = args.users or [user async for user in _users_in_share(sidecar, args)]
-    outcomes = await _move_all(sidecar, users, args)
+    outcomes = await _move_all(sidecar, users, args, cells)
     remaining: list[str] = []
     if args.share == 1 and args.source != args.to:
         for rounds_left in reversed(range(ROUNDS_MAX)):
             remaining = [user async for user in _users_in_share(sidecar, args)]
-            if not remaining or outcomes["failed"] or not rounds_left:
+            if not remaining or outcomes["failed"] or outcomes["placed"] or not rounds_left:
                 break
-            outcomes += await _move_all(sidecar, remaining, args)
+            outcomes += await _move_all(sidecar, remaining, args, cells)
     print(f"{outcomes['moved']} moved, {outcomes['failed']} failed")
+    if outcomes["placed"]:
+        print(f"{outcomes['placed']} stay in the region that `place_user` chose; name a user to override that")
     if remaining:
         examples = plain(", ".join(remaining[:SHOWN_MAX]))
-        print(f"{len(remaining)} remain in {args.source}, such as {examples}; set its capacity to 0, and repeat the command")
+        print(f"{len(remaining)} remain in {args.source}, such as {examples}")
     return int(bool(outcomes["failed"] or remaining))
 
 
-async def _move_all(sidecar: AsyncSidecar, users: list[str], args: argparse.Namespace) -> Counter[str]:
+async def _move_all(sidecar: AsyncSidecar, users: list[str], args: argparse.Namespace, cells: dict[str, Any]) -> Counter[str]:
     """Move the users, several at a time, and count the outcomes."""
     is_partial_share = bool(args.share) and args.share < 1
     order: dict[str, Any] = {"cell": args.to}
     if args.accept_loss:  # agents of 0.6 refuse the field
         order["accept_loss"] = True
+    crosses_regions = bool(args.source) and cells[args.source]["region"] != cells[args.to]["region"]
+    searched = [] if args.source else _responding(cells)
     waiting = iter(users)
     outcomes: Counter[str] = Counter()
 
@@ -136,7 +141,10 @@ async def _move_all(sidecar: AsyncSidecar, users: list[str], args: argparse.Name
                 if private["belongs_to"] and is_partial_share:
                     outcomes["skipped"] += 1
                     continue
-                await _move_user(sidecar, user, private, order)
+                if crosses_regions and await _is_placed(sidecar, user, private):
+                    outcomes["placed"] += 1
+                    continue
+                await _move_user(sidecar, user, private, order, searched)
                 outcomes["moved"] += 1
                 print(f"[{outcomes.total()}/{len(users)}] {plain(user)} is in {args.to}", flush=True)
             except SidecarError as error:
@@ -145,6 +153,22 @@ async def _move_all(sidecar: AsyncSidecar, users: list[str], args: argparse.Name
 
     await asyncio.gather(*(work() for _ in range(PARALLEL_MOVES)))
     return outcomes
+
+
+def _responding(cells: dict[str, Any]) -> list[str]:
+    """Return the cells that can be searched for a user's private chats, and warn of the others."""
+    silent = [name for name, cell in cells.items() if cell["users"] is None]
+    for name in silent:
+        print(f"cell {name} does not respond; any private chats there stay until you repeat the command", file=sys.stderr)
+    return [name for name in cells if name not in silent]
+
+
+async def _is_placed(sidecar: AsyncSidecar, name: str, private: dict[str, Any]) -> bool:
+    """Return whether a name is a placed user, her private data, or her escaped name in LangGraph."""
+    user = private["belongs_to"].partition("/")[0] or unquote(name)
+    if user != name and "/" not in user and not private.get("placed"):
+        private = await sidecar.documents.request("GET", _path(user, "names"), {"cell": private["cell"]})
+    return bool(private.get("placed"))
 
 
 async def _users_in_share(sidecar: AsyncSidecar, args: argparse.Namespace) -> AsyncIterator[str]:
@@ -157,13 +181,14 @@ async def _users_in_share(sidecar: AsyncSidecar, args: argparse.Namespace) -> As
                 yield user
 
 
-async def _move_user(sidecar: AsyncSidecar, user: str, private: dict[str, Any], order: dict[str, Any]) -> None:
-    """The user's private names move first, so that a repeated command finds the rest. Those created meanwhile follow."""
+async def _move_user(sidecar: AsyncSidecar, user: str, private: dict[str, Any], order: dict[str, Any], searched: list[str]) -> None:
+    """The user's private names move first, so that a repeated command finds the rest. Newer ones, and those in `searched` cells, follow."""
     for name in (*private["names"], user):
         await _move_name(sidecar, name, order)
-    left = await sidecar.documents.request("GET", _path(user, "names"), {"cell": private["cell"]})
-    for name in left["names"]:
-        await _move_name(sidecar, name, order)
+    for cell in {private["cell"], *searched} - {order["cell"]}:
+        left = await sidecar.documents.request("GET", _path(user, "names"), {"cell": cell})
+        for name in left["names"]:
+            await _move_name(sidecar, name, order)
     await _move_graph_items(sidecar, user, order)
 
 

@@ -122,7 +122,7 @@ class RecordWriter:
                 return None
             write = self._requests.prepare(call, planned.key, planned.write())
             if residency is not None:
-                write = write.guarded_by(partial(residency.check_write, key=planned.key, is_routed=False))
+                write = write.guarded_by(partial(residency.check_write, key=planned.key, subject=write.subject, is_routed=False))
             if write.guard is not None:
                 write = write._replace(guard=partial(_guard_in_one_step, write.guard))
             return _Started(planned, self._service.submit_write(planned.key, write), foreign)

@@ -42,6 +42,15 @@ def test_share_never_separates_a_chat_from_its_user(cells):
     assert list(map(cells.home_of, chats.values())) == homes
 
 
+def test_placed_user_answers_a_greeting_from_another_cell_in_her_own(cells):
+    us = cells.client("us")
+    us.place_user("flo", cell="eu")
+    us.persona("mira").add_message("9be2", "mira", "Welcome")
+    us.persona("mira").add_message("9be2", "flo", "her answer")
+    assert cells.holders("her answer") == {"eu"}
+    assert texts(us, "9be2") == ["Welcome", "her answer"]
+
+
 def test_graph_items_are_stored_in_their_users_cell(cells):
     eu = cells.client("eu")
     store = PilotfishStore(eu, user_at=1)
@@ -57,3 +66,16 @@ def test_graph_items_are_stored_in_their_users_cell(cells):
     assert store.search(("di",)) == []
     assert eu.documents.erase("di", wait_s=30).complete
     assert store.list_namespaces() == [("facts", "cy"), ("rules",)]
+
+
+def test_closed_cell_is_safe_to_remove_only_after_its_placed_user_was_named(tmp_path):
+    with Cells(tmp_path, "eu", "us", members={"us": {"capacity": 0}}) as cells:
+        eu = cells.client("eu")
+        eu.place_user("ann", cell="us")
+        eu.persona("mira").add_message("f3a9", "ann", "private question")
+        share = cells.command("move", "--from", "us", "--to", "eu", "--share", "100%")
+        assert (share.returncode, cells.holders("private question")) == (1, {"us"})
+        assert "2 remain in us" in share.stdout
+        assert "safe to remove" not in cells.command("status").stdout
+        assert cells.command("move", "ann", "--to", "eu").returncode == 0
+        assert "safe to remove" in cells.command("status").stdout

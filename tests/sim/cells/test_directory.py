@@ -129,7 +129,9 @@ def test_earlier_users_are_counted_once_a_second_cell_responds(world, eu, monkey
     stored_in = eu.service.database.query("SELECT part FROM partition_documents WHERE id = ?", records.key_of(moved).id)
     assert stored_in == [(partition_of(moved),)]
     assert [eu.record(name).home for name in (moved, *earlier)] == [Home(1, "us"), *[Home(0, "eu")] * 3]
-    assert world.run(records.load_summary(eu.service, partition_of("ann"))) == records.Summary(3, True, ("", 0), eu.service.state.id)
+    assert world.run(records.load_summary(eu.service, partition_of("ann"))) == records.Summary(
+        3, True, ("", 0), eu.service.state.id, has_adopted_authors=True
+    )
 
 
 @pytest.mark.parametrize("region", ["us", "us-backup"])

@@ -41,17 +41,17 @@ def test_a_new_name_starts_in_the_cell_of_the_user_that_its_first_write_names(eu
     assert set(map(eu.home_of, ("inn", "cy"))) == {"eu"}
 
 
-def test_a_watch_waits_where_the_first_write_will_go(world, eu, us):
+def test_a_watch_follows_the_first_write(world, eu, us):
     cursor = us.request("GET", "documents/notes", prefix="ann/")["cursor"]
     assert us.home_of("ann") is None
     watch = us.begin("GET", "documents/notes", prefix="ann/", after=cursor, wait="5s")
     world.sleep(0.1)
     eu.put("ann/a")
     assert [one["id"] for one in world.run(watch)["documents"]] == ["ann/a"]
-    assert eu.home_of("ann") == "us"
-    idle = eu.begin("GET", "documents/notes", prefix="ann/", after=watch.result()["cursor"], wait="0.5s")
+    assert eu.home_of("ann") == "eu"
+    idle = us.begin("GET", "documents/notes", prefix="ann/", after=watch.result()["cursor"], wait="0.5s")
     world.sleep(0.2)
-    us.set_record("ann", us.record("ann"))
+    eu.set_record("ann", eu.record("ann"))
     assert world.run(idle).seconds == about(0.5), "a watch that is routed again keeps its end"
 
 

@@ -188,6 +188,9 @@ def test_the_store_accepts_writes_only_for_names_that_are_at_home_and_not_frozen
         eu.set_record("ann", Record(Home(0, cell), stage=stage))
         assert eu.commit("ann", accepts) == is_accepted
         assert eu.commit("ann", partial(residency.is_away, key=key)) == (cell != "eu")
+    assert eu.commit("ann", partial(accepts, is_routed=False))
+    eu.set_record("ann", Record(Home(1, "eu"), lost_at=1.0))
+    assert not eu.commit("ann", partial(accepts, is_routed=False))
     eu.set_record("ann", Record(Home(1, "us")))
     for chat in first_layout_chats("ann"):  # it has no moves
         unspread = DocumentKey("personas", chat)

@@ -1,0 +1,75 @@
+"""A chat with a random ID lives and moves with its user."""
+
+import pytest
+
+from agent.cells.directory import adoption
+
+
+def place(agent, user, region):
+    agent.request("PUT", f"users/{user}/cell", {"region": region})
+
+
+def private_names(agent, user):
+    return agent.request("GET", f"users/{user}/names")["names"]
+
+
+def counts(agent):
+    return {cell["name"]: (cell["users"], cell["names"]) for cell in agent.request("GET", "cells")["cells"]}
+
+
+@pytest.mark.parametrize("opener", ["mira", "narrator"])
+def test_chat_that_another_cell_opened_moves_before_her_first_word(world, us, opener):
+    place(us, "ann", "eu")
+    us.say("f3a9", "Welcome", opener)
+    us.say("f3a9", "secret", user="ann")
+    us.say("f3a9", "Night falls", "narrator")
+    assert us.texts("f3a9") == ["Welcome", "secret", "Night falls"]
+    assert world.holders("secret") == {"eu"}
+    assert "secret" not in str(world.take("cells.move.install"))
+    assert private_names(us, "ann") == ["f3a9"]
+
+
+def test_group_chat_stays_and_works_while_a_members_cell_is_down(world, us):
+    for user, region in (("ann", "eu"), ("bob", "us"), ("cy", "ap")):
+        place(us, user, region)
+    world.cut_off.add("ap")
+    for user in ("bob", "ann", "cy"):
+        us.say("inn", "toast", user)
+    world.cut_off.clear()
+    assert world.holders("toast") == {"us"}
+    assert private_names(us, "bob") == []
+
+
+def test_placement_survives_moves_and_a_follower_cannot_own_a_placed_user(eu, us):
+    place(eu, "bob", "us")
+    assert us.move("bob", "eu")["complete"]
+    eu.put("ann/1")
+    eu.put("bob", subject="ann")
+    assert eu.request("GET", "users/bob/names")["placed"]
+    assert private_names(eu, "ann") == []
+
+
+def test_private_names_take_no_capacity(eu):
+    for name in ("77c1", "88d2"):
+        eu.put(name, subject="ann")
+    assert eu.move("77c1", "us")["complete"]
+    assert counts(eu) == {"ap": (0, 0), "eu": (1, 2), "us": (0, 1)}
+
+
+def test_adoption_finds_a_user_without_a_name_of_her_own(world, eu):
+    eu.write_unrouted("77c1", subject="ann")
+    world.tick(adoption, 2)
+    assert (eu.home_of("ann"), counts(eu)["eu"]) == ("eu", (1, 2))
+
+
+@pytest.mark.parametrize("watcher", ["ap", "eu", "us"])
+def test_watch_places_nothing_and_sees_the_first_write_at_once(world, us, watcher):
+    changes = ("GET", "personas/mira/changes")
+    cursor = world[watcher].request(*changes, conversation="ann/1")["cursor"]
+    watch = world[watcher].begin(*changes, conversation="ann/1", after=cursor, wait="20s")
+    world.sleep(1)
+    assert us.home_of("ann") is None
+    us.say("ann/1", "hello")
+    response = world.run(watch)
+    assert response.seconds < 1.2
+    assert response["reset"] or response["messages"][0]["content"] == "hello"
