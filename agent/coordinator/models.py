@@ -46,6 +46,7 @@ class ModelStatus(TypedDict):
     active: ModelVersion | None
     shadow: ModelVersion | None
     error: str
+    verdict: str
 
 
 class TrainingError(Exception):
@@ -188,6 +189,7 @@ class ModelsPart(Part):
                 "active": _describe(lifecycle.active, lifecycle.spec.rules),
                 "shadow": _describe(lifecycle.shadow, lifecycle.spec.rules),
                 "error": self._errors.get(name, ""),
+                "verdict": "training is disabled" if self._config.mode == "disabled" else lifecycle.verdict(),
             }
             for name, lifecycle in sorted(self.context.models.items())
         ]

@@ -111,8 +111,11 @@ def _trial(trial: dict[str, Any] | None) -> str:
 
 
 def _models(rows: Rows) -> RenderableType:
-    cells = ((row["name"], row["state"], row["samples"], _trial(row["active"]), _trial(row["shadow"]), row["error"]) for row in rows)
-    return _table(("model", "state", "samples", "active", "shadow", "error"), cells)
+    cells = []
+    for row in rows:
+        verdict = row["error"] or row.get("verdict", "")
+        cells.append((row["name"], row["state"], row["samples"], _trial(row["active"]), _trial(row["shadow"]), verdict))
+    return _table(("model", "state", "samples", "active", "shadow", "verdict"), cells)
 
 
 def _signals(signals: dict[str, dict[str, float]]) -> RenderableType:

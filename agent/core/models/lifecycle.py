@@ -92,11 +92,28 @@ class Lifecycle:
             self.active = None
             self.shadow = shadow or Trial(active.model, 2 * spec.trial)
             return Transition("fallback", active.model.version, self._comparison(active))
-        if may_take_over and shadow is not None and len(shadow.rows) >= spec.trial:
-            if all(shadow.beats(column, spec.margin) for column in range(1 if active is not None else 2, 2 + len(spec.rules))):
-                self.active, self.shadow = shadow, None
-                return Transition("takeover", shadow.model.version, self._comparison(shadow))
+        if may_take_over and shadow is not None and len(shadow.rows) >= spec.trial and self._wins(shadow):
+            self.active, self.shadow = shadow, None
+            return Transition("takeover", shadow.model.version, self._comparison(shadow))
         return None
+
+    def verdict(self) -> str:
+        """Describe whether the model or the rules decide, and why."""
+        spec, shadow = self.spec, self.shadow
+        if self.active is not None:
+            return f"the model decides: {self._comparison(self.active)}"
+        if shadow is None:
+            if len(self.samples) < spec.samples_min:
+                return f"collecting samples: {len(self.samples)} of {spec.samples_min}"
+            return "ready to train" if self.wants_training() else "waiting for more varied samples"
+        if len(shadow.rows) < spec.trial:
+            return f"scoring in shadow: {len(shadow.rows)} of {spec.trial} samples"
+        outcome = "the model wins in shadow" if self._wins(shadow) else "the rule stays, as the model has no clear lead"
+        return f"{outcome}: {self._comparison(shadow)}"
+
+    def _wins(self, shadow: Trial) -> bool:
+        competitors = range(1 if self.active is not None else 2, 2 + len(self.spec.rules))
+        return all(shadow.beats(column, self.spec.margin) for column in competitors)
 
     def _comparison(self, trial: Trial) -> str:
         means = trial.means()

@@ -57,3 +57,16 @@ def test_foreign_models_and_bad_samples_are_ignored():
     lifecycle = shadowing(constant(10.0, features=("y",)))
     feed(lifecycle, float("nan"))
     assert lifecycle.shadow is None and not lifecycle.samples
+
+
+def test_the_verdict_names_the_stage_and_the_winner():
+    assert Lifecycle(SPEC).verdict() == "collecting samples: 0 of 20"
+    lifecycle = shadowing(constant(9.0))
+    feed(lifecycle, 5.0, 4)
+    assert lifecycle.verdict() == "scoring in shadow: 4 of 10 samples"
+    feed(lifecycle, 5.0)
+    assert lifecycle.verdict().startswith("the rule stays")
+    feed(lifecycle, 10.0, may_take_over=False)
+    assert lifecycle.verdict().startswith("the model wins in shadow")
+    feed(lifecycle, 10.0)
+    assert lifecycle.verdict() == "the model decides: loss 1 against 25 for the best rule (five) over 20 samples"
