@@ -8,6 +8,7 @@ from msgspec import Meta, Struct
 
 from agent.admin.api import error_response
 from agent.admin.responses import ObjectivesAccepted
+from agent.core.control.health import Milliseconds, Percentage, PerformanceTargets
 from agent.framework.context import AgentContext, DeclaredObjectives
 from agent.proxy.telemetry.counters import LATENCY_BOUNDS_S
 
@@ -20,6 +21,9 @@ class Objectives(Struct, frozen=True, forbid_unknown_fields=True):
     """The percentage of requests that end without a 5xx."""
     latency_ms: Annotated[float, Meta(ge=1)] | None = None
     """For 99% of the requests. It is rounded down to a bound of the latency histogram."""
+    cache_hit_rate: Percentage | None = None
+    replication_lag_ms: Milliseconds | None = None
+    """This and the hit rate are targets in the console, and raise no alerts."""
 
 
 async def on_objectives(agent: AgentContext, request: web.Request) -> web.Response:
@@ -29,5 +33,11 @@ async def on_objectives(agent: AgentContext, request: web.Request) -> web.Respon
         return error_response(f"body: {error}")
     availability = None if declared.availability is None else declared.availability / 100
     latency_s = None if declared.latency_ms is None else max(bound for bound in LATENCY_BOUNDS_S if bound <= declared.latency_ms / 1000)
-    agent.objectives = DeclaredObjectives(availability, latency_s, agent.loop.time() + TTL_S)
+    targets = PerformanceTargets(
+        min_availability=declared.availability,
+        max_latency_ms=declared.latency_ms,
+        target_cache_hit_rate=declared.cache_hit_rate,
+        max_replication_lag_ms=declared.replication_lag_ms,
+    )
+    agent.objectives = DeclaredObjectives(availability, latency_s, agent.loop.time() + TTL_S, targets)
     return web.json_response(ObjectivesAccepted(ttl_s=TTL_S))

@@ -11,6 +11,8 @@ from typing import Final, Protocol
 
 from agent.consensus.interfaces import Job, Proposer
 from agent.consensus.messages import CommandResult, Commands, ForwardedCommand, Outcomes
+from agent.consensus.stats import BOUNDS_S
+from agent.core.histogram import Histogram
 from agent.core.machine.outcome import Outcome, decode_outcome, encode_outcome
 from agent.core.modes.path_choice import PathChoice
 from agent.runtime.compiled import mypyc_attr
@@ -131,6 +133,8 @@ class Forwarder:
         """Retries."""
         self.failed_count: dict[str, int] = {}
         """Commands without an outcome, by reason."""
+        self.latency_s = Histogram(BOUNDS_S)
+        """The time from submission to an outcome or a failure, retries included."""
 
     @property
     def in_flight(self) -> int:
@@ -192,12 +196,14 @@ class Forwarder:
         """Complete a job with an outcome or a failure reason."""
         if self._jobs.pop(job.ticket, None) is not job:
             return  # already abandoned
+        elapsed_s = time.monotonic() - job.submitted_at
+        self.latency_s.add(elapsed_s)
         if reason and job.outcome_unknown:
             reason = "unknown"
         if reason:
             self.failed_count[reason] = self.failed_count.get(reason, 0) + 1
         elif job.tried and self.path_choice is not None:
-            self.path_choice.finished(job.is_fast, time.monotonic() - job.submitted_at)
+            self.path_choice.finished(job.is_fast, elapsed_s)
         job.done(reason, outcome)
 
     def failed(self, job: LocalJob, reason: str) -> None:

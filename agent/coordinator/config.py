@@ -5,6 +5,7 @@ from typing import Annotated, Literal
 from msgspec import Meta, Struct
 
 from agent.coordinator.scaling.config import CoordinatorScaling
+from agent.core.control.health import PerformanceTargets, ServiceObjective
 from agent.core.failure.config import CoordinatorInsights, RecoveryConfig
 from agent.core.security import StreamSecurity
 from agent.core.units import Address, Duration, Positive
@@ -123,5 +124,8 @@ class CoordinatorConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields
     models: CoordinatorModels = CoordinatorModels()
     insights: CoordinatorInsights = CoordinatorInsights()
     recovery: RecoveryConfig = RecoveryConfig()
+    performance_targets: PerformanceTargets = PerformanceTargets()
+    objectives: dict[str, ServiceObjective] = {}
+    """By service. The Helm chart copies its ``monitoring.objectives`` here."""
     agents_max: Positive = 20_000
     """Maximum number of agents. Further agents are rejected."""

@@ -11,6 +11,7 @@ from agent.coordinator.config import CoordinatorConfig
 from agent.coordinator.fleet import Fleet
 from agent.coordinator.store.interfaces import Store, Term, TermOver
 from agent.core.access import Role
+from agent.core.control.health import Finding
 from agent.core.models.lifecycle import Lifecycle
 from agent.core.schema import Schema
 from agent.runtime.log import Logger
@@ -52,6 +53,8 @@ class Context:
     wall: Callable[[], float]
     models: dict[str, Lifecycle] = field(default_factory=dict)
     """Learned models by name. `ModelsPart` trains and publishes every model that a part adds here."""
+    checks: dict[str, Callable[[], Finding | None]] = field(default_factory=dict)
+    """Health checks that parts add for the console, by component. A check returns None while its component is off."""
 
 
 class Part:

@@ -9,6 +9,7 @@ from time import time
 from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple, NotRequired, Protocol, TypedDict, TypeVar, cast
 
 from agent.core.cache.store import CacheStore
+from agent.core.control.health import PerformanceTargets
 from agent.core.routing.cluster import Cluster
 from agent.core.routing.config import Service
 from agent.core.routing.endpoint import EndpointSpec
@@ -56,6 +57,8 @@ class DeclaredObjectives(NamedTuple):
     latency_s: float | None = None
     expires_at: float = 0.0
     """By the event loop's time."""
+    targets: PerformanceTargets | None = None
+    """The whole declaration, for the coordinator."""
 
 
 class PurgeBroadcaster(Protocol):

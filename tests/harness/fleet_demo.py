@@ -54,6 +54,12 @@ def shows(console, selector, *patterns, bound_s=PATIENCE_S):
         raise AssertionError(f"{error}; found {console.text(selector)!r}") from None
 
 
+def component_states(console):
+    """Return the state that the overview shows for each component."""
+    tiles = "[...document.querySelectorAll('#components a')]"
+    return dict(console.evaluate(f"{tiles}.map((tile) => [tile.dataset.key, tile.querySelector('.badge').textContent])"))
+
+
 def wait_for_baseline(console):
     """Wait until the coordinator has analyzed enough calls to payments to know what is normal."""
     seen = set()

@@ -4,7 +4,7 @@ import argparse
 import json
 import sys
 from datetime import datetime
-from typing import Any
+from typing import Any, Final
 from urllib.parse import quote
 
 from rich.console import Group, RenderableType
@@ -15,12 +15,14 @@ from agent.cli import coordinator_client
 from agent.cli.coordinator_client import Coordinator, CoordinatorError
 from agent.core.text import plural
 
+STATE_COLOURS: Final = {"healthy": "green", "degraded": "yellow", "failing": "red", "off": "dim"}
+
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     common = argparse.ArgumentParser(add_help=False)
     coordinator_client.add_arguments(common)
     commands = parser.add_subparsers(dest="command", required=True, metavar="status|agents|show|drain|events|resign")
-    commands.add_parser("status", parents=[common], help="show coordinator replicas; exit 1 if there is no leader")
+    commands.add_parser("status", parents=[common], help="show health, targets and coordinators; exit 1 if there is no leader")
     commands.add_parser("agents", parents=[common], help="list agents that report to the coordinator")
     show = commands.add_parser("show", parents=[common], help="show one agent's latest report")
     drain = commands.add_parser("drain", parents=[common], help="finish in-flight requests and stop the given agents, one at a time")
@@ -41,8 +43,43 @@ def run(args: argparse.Namespace) -> int:
 
 def _status(coordinator: Coordinator, args: argparse.Namespace) -> int:
     found = coordinator.get("/v1/status")
-    text.print_result(args.json, found, lambda: _replicas(found))
+    found["health"] = None
+    if found["leader"]:
+        try:
+            found["health"] = coordinator.get("/v1/overview").get("health")  # absent up to 0.6
+        except CoordinatorError as error:
+            print(f"pilotfish fleet status: health is unknown: {text.plain(str(error))}", file=sys.stderr)
+    text.print_result(args.json, found, lambda: Group(_replicas(found), *_health(found["health"])))
     return 0 if found["leader"] else 1
+
+
+def _health(health: dict[str, Any] | None) -> list[RenderableType]:
+    if health is None:
+        return []
+    components = text.columns("component", "state", "summary", "problems")
+    for one in health["components"]:
+        state = Text(one["state"], style=STATE_COLOURS.get(one["state"], ""))
+        problems = Text("\n".join(map(text.plain, one["problems"])))
+        components.add_row(one["title"], state, one["summary"], problems)
+    missed = [Text(f"missed: {text.plain(one)}", style="red") for one in health["missed_targets"]]
+    verdict = Text(f"the fleet is {health['status']}", style=STATE_COLOURS.get(health["status"], ""))
+    return ["", components, "", _targets(health["scopes"]), "", *missed, verdict]
+
+
+def _targets(scopes: list[dict[str, Any]]) -> RenderableType:
+    fleet = scopes[0]["readings"].values()
+    table = text.columns("", *(one["title"] for one in fleet))
+    table.add_row("target", *(one["target_text"] for one in fleet))
+    for scope in scopes:
+        cells = []
+        for reading in scope["readings"].values():
+            cell = Text(reading["text"], style="red" if reading["met"] is False else "")
+            if scope["kind"] == "service" and reading["target"] is not None:
+                cell.append(f" ({reading['target_text']})")
+            cells.append(cell)
+        label = "fleet" if scope["kind"] == "fleet" else f"{scope['kind']} {scope['name']}"
+        table.add_row(Text(text.plain(label)), *cells)
+    return table
 
 
 def _replicas(found: dict[str, Any]) -> RenderableType:

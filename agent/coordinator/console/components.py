@@ -24,12 +24,16 @@ ROWS_MAX: Final = 100
 _Section = TypeVar("_Section")
 
 
-def _sections(agents: Collection[AgentRecord], name: str, kind: type[_Section]) -> Iterator[_Section]:
-    """Malformed sections are left out."""
+def sections(agents: Collection[AgentRecord], name: str, kind: type[_Section]) -> Iterator[tuple[str, _Section]]:
+    """Yield each live agent's name and report section. Malformed sections are left out."""
     for record in agents:
-        if section := record.sections.get(name):
+        if record.state == "alive" and (section := record.sections.get(name)):
             with suppress(msgspec.ValidationError):
-                yield msgspec.convert(section, kind)
+                yield record.id, msgspec.convert(section, kind)
+
+
+def _sections(agents: Collection[AgentRecord], name: str, kind: type[_Section]) -> Iterator[_Section]:
+    return (section for _, section in sections(agents, name, kind))
 
 
 def components(agents: Collection[AgentRecord]) -> Components:

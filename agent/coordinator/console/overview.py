@@ -1,8 +1,9 @@
 """The response of `GET /v1/overview`. The OpenAPI description is derived from these types."""
 
-from typing import TypedDict
+from typing import Literal, TypedDict
 
 from agent.core.control.components import CachingReport, ConsensusReport, EndpointPrediction, RoomsReport
+from agent.core.control.health import ComponentState
 from agent.core.units import Count
 
 
@@ -46,9 +47,49 @@ class Components(TypedDict):
     rooms: dict[str, RoomsReport]
 
 
+class Reading(TypedDict):
+    title: str
+    service: str
+    """The slowest service, for the latency of the fleet or a region. Otherwise empty."""
+    value: float | None
+    overflow: bool
+    """Whether `value` is null because it exceeds the histogram's last bound."""
+    text: str
+    target: float | None
+    target_text: str
+    met: bool | None
+    """Null without a target or without data."""
+    history: list[float | None]
+    """Oldest first."""
+
+
+class ScopeHealth(TypedDict):
+    kind: Literal["fleet", "region", "service"]
+    name: str
+    readings: dict[str, Reading]
+
+
+class ComponentHealth(TypedDict):
+    name: str
+    title: str
+    panel: str
+    state: ComponentState
+    summary: str
+    problems: list[str]
+
+
+class FleetHealth(TypedDict):
+    status: Literal["healthy", "degraded"]
+    components: list[ComponentHealth]
+    scopes: list[ScopeHealth]
+    """The fleet comes first."""
+    missed_targets: list[str]
+
+
 class Overview(Components):
     at: float
     counts: dict[str, Count]
     regions: dict[str, dict[str, Count]]
     agents: list[AgentRow]
     services: list[ServiceRow]
+    health: FleetHealth

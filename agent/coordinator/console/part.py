@@ -1,5 +1,6 @@
 """Serves the console page and its JSON overview of agents and services."""
 
+import asyncio
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
@@ -8,9 +9,11 @@ import msgspec
 from aiohttp import web
 
 from agent.coordinator.console.components import components
+from agent.coordinator.console.health import HealthMonitor
 from agent.coordinator.console.overview import Overview
-from agent.coordinator.console.stats import Latencies, agent, services
+from agent.coordinator.console.stats import agent, services
 from agent.coordinator.part import Context, Part, Route
+from agent.coordinator.store.interfaces import Term
 from agent.core.schema import Schema, operation, response_schemas
 from agent.runtime.pages import Pages
 
@@ -19,6 +22,10 @@ AGENTS_MAX: Final = 500
 """Maximum agent rows in the overview. Unhealthy agents come first."""
 FRESH_S: Final = 1.0
 """How long the overview is cached, so concurrent viewers share one computation."""
+SAMPLE_S: Final = 2.0
+AGENTS_PER_STEP: Final = 50
+STEP_PAUSE_S: Final = 0.05
+"""Sampling pauses after each step, so its share of the CPU does not grow with the fleet."""
 
 
 class ConsolePart(Part):
@@ -28,14 +35,28 @@ class ConsolePart(Part):
 
     def __init__(self, context: Context, bounds_s: tuple[float, ...]) -> None:
         super().__init__(context)
-        self._latencies = Latencies(bounds_s)
+        self._bounds_s = bounds_s
+        self._monitor = HealthMonitor(context.config, bounds_s)
         self._cached: object = None
         self._cached_at = float("-inf")
+
+    async def lead(self, term: Term) -> None:
+        context = self.context
+        monitor = self._monitor = HealthMonitor(context.config, self._bounds_s)
+        while True:
+            await asyncio.sleep(SAMPLE_S)
+            records = list(context.fleet.agents.values())
+            for count, record in enumerate(records, 1):
+                monitor.traffic.read(record, context.wall())
+                if count % AGENTS_PER_STEP == 0:
+                    await asyncio.sleep(STEP_PAUSE_S)
+            monitor.traffic.advance(context.now())
+            monitor.record_history(records, context.now())
 
     def routes(self) -> Iterable[Route]:
         page = operation("The console", {200: "text/html"})
         file = operation("A file of the console", {200: "text/html,text/css,text/javascript,image/svg+xml"}, path={"name": "file name"})
-        summary = f"Services, consensus groups, cache layers, balancing predictions, rooms, and up to {AGENTS_MAX} agents, unhealthy first"
+        summary = f"Health and targets, services, consensus, caches, balancing, rooms, and up to {AGENTS_MAX} agents, unhealthy first"
         return (
             Route("GET", "/", "anyone", PAGES.index, page, anywhere=True),
             Route("GET", "/ui/{name}", "anyone", PAGES.file, file, anywhere=True),
@@ -68,6 +89,7 @@ class ConsolePart(Part):
             "counts": counts,
             "regions": regions,
             "agents": rows[:AGENTS_MAX],
-            "services": services(records, self._latencies, now),
+            "services": services(records, self._monitor.traffic.fleet),
+            "health": self._monitor.assess(records, self.context.checks),
             **components(records),
         }

@@ -1,50 +1,19 @@
 """Aggregates agent reports into fleet-wide statistics."""
 
-from collections import deque
 from collections.abc import Collection
 from typing import Any, Final
 
 from agent.coordinator.console.overview import AgentRow, ServiceRow
+from agent.coordinator.console.targets import finite
+from agent.coordinator.console.traffic import Counts
 from agent.coordinator.record import AgentRecord
-from agent.core.histogram import quantile_ms
 
-WINDOW_S: Final = 30.0
-"""Approximate window for latency quantiles."""
-INTERVAL_MIN_S: Final = 1.0
 Row = dict[str, Any]
 
 
-class Latencies:
-    """Quantiles over the last 30 s, from cumulative counts that fall only when an agent restarts.
-
-    A sample is taken with each query, so the first queries cover the time since the agents started.
-    `bounds_s` holds the buckets' upper bounds.
-    """
-
-    def __init__(self, bounds_s: tuple[float, ...]) -> None:
-        self._bounds_s = bounds_s
-        self.buckets = len(bounds_s) + 1
-        self._past: dict[str, deque[tuple[float, list[int]]]] = {}
-
-    def quantiles_ms(self, service: str, sums: list[int], now: float) -> tuple[float | None, float | None]:
-        """Return upper bounds for p50 and p99. Each is None without data, or if it lies beyond the last bucket bound."""
-        past = self._past.setdefault(service, deque([(now, [0] * self.buckets)]))
-        while len(past) > 1 and now - past[1][0] >= WINDOW_S:
-            past.popleft()
-        window = [max(new - old, 0) for new, old in zip(sums, past[0][1], strict=True)]
-        if len(past) == 1 or now - past[-1][0] >= INTERVAL_MIN_S:
-            past.append((now, sums))
-        return quantile_ms(self._bounds_s, window, 0.5), quantile_ms(self._bounds_s, window, 0.99)
-
-    def keep(self, services: Collection[str]) -> None:
-        """Drop the history of all other services."""
-        self._past = {name: past for name, past in self._past.items() if name in services}
-
-
-def services(agents: Collection[AgentRecord], latencies: Latencies, now: float) -> list[ServiceRow]:
+def services(agents: Collection[AgentRecord], recent: Counts) -> list[ServiceRow]:
     """Return one row per service reported by a live agent."""
     rows: dict[str, Row] = {}
-    sums: dict[str, list[int]] = {}
     for record in agents:
         if record.state not in ("alive", "suspect"):
             continue
@@ -57,18 +26,13 @@ def services(agents: Collection[AgentRecord], latencies: Latencies, now: float) 
                 row["asked_per_s"] += stats["requests_per_s"]
                 row["answered_per_s"] += stats["requests_per_s"] * stats["hit_ratio"]
             row["short"] += stats.get("endpoints_up", 0) < stats.get("endpoints", 0)
-            latency = stats.get("latency", ())
-            known = sums.setdefault(name, [0] * latencies.buckets)
-            if len(latency) == latencies.buckets:  # other agent versions may use different buckets
-                sums[name] = [old + new for old, new in zip(known, latency, strict=True)]
-    latencies.keep(rows)
-    return [_service(name, row, latencies.quantiles_ms(name, sums[name], now)) for name, row in sorted(rows.items())]
+    return [_service(name, row, recent) for name, row in sorted(rows.items())]
 
 
 _SUMMED: Final = ("requests_per_s", "errors_per_s", "in_flight", "queue")
 
 
-def _service(name: str, row: Row, quantiles: tuple[float | None, float | None]) -> ServiceRow:
+def _service(name: str, row: Row, recent: Counts) -> ServiceRow:
     lookups, hits = row["asked_per_s"], row["answered_per_s"]
     return {
         "name": name,
@@ -79,8 +43,8 @@ def _service(name: str, row: Row, quantiles: tuple[float | None, float | None]) 
         "agents": row["agents"],
         "short": row["short"],
         "hit_ratio": round(hits / lookups, 4) if lookups else None,
-        "p50_ms": quantiles[0],
-        "p99_ms": quantiles[1],
+        "p50_ms": finite(recent.quantile_ms("latency", 0.5, name)),
+        "p99_ms": finite(recent.quantile_ms("latency", 0.99, name)),
     }
 
 

@@ -15,9 +15,11 @@ from agent.coordinator.store.interfaces import StoreError, Term
 from agent.core.anomaly.incidents import Analyzer, Change
 from agent.core.anomaly.observations import Observation
 from agent.core.anomaly.view import Insights, gauges, view
+from agent.core.control.health import Finding
 from agent.core.failure.trend import FAILURE_MODEL
 from agent.core.models.lifecycle import Lifecycle
 from agent.core.schema import Schema, operation, response_schemas
+from agent.core.text import plural
 
 AGENTS_PER_TURN: Final = 200
 AUDIT_PAGE: Final = 200
@@ -30,6 +32,7 @@ class InsightsPart(Part):
     def __init__(self, context: Context) -> None:
         super().__init__(context)
         context.models[FAILURE_MODEL.name] = Lifecycle(FAILURE_MODEL)
+        context.checks["monitoring"] = self._check_health
         self._reset()
 
     def _reset(self) -> None:
@@ -98,6 +101,13 @@ class InsightsPart(Part):
                 changes.append(Change(record.at, service, f"{record.action} of {record.subject} by {record.actor}"))
                 self._audit_position = record.number
             self._analyzer.note(changes)
+
+    def _check_health(self) -> Finding:
+        warnings = []
+        for incident in self._analyzer.open:
+            cause = (incident.causes or incident.symptoms)[0].service
+            warnings.append(f"incident {incident.id}: the likely cause is {cause}")
+        return Finding(plural(len(warnings), "open incident"), warnings)
 
     def routes(self) -> Iterable[Route]:
         described = operation("The service map, incidents, predicted failures and advice", {200: "Insights"})

@@ -22,10 +22,12 @@ from agent.coordinator.scaling.stored_statuses import StoredStatuses
 from agent.coordinator.scaling.webhook import WebhookError
 from agent.coordinator.store import lenient
 from agent.coordinator.store.interfaces import StoreError, StoreUnavailable, Term, TermOver
+from agent.core.control.health import Finding
 from agent.core.models.lifecycle import Lifecycle
 from agent.core.scaling.engine import Decision
 from agent.core.scaling.learned_forecast import MODEL_PREFIX
 from agent.core.schema import Schema
+from agent.core.text import plural
 from agent.runtime.kubernetes import KubernetesError
 
 POLICIES: Final = "policies/scaling/"
@@ -68,6 +70,14 @@ class ScalingPart(Part):
         """Each service's latest evaluation task."""
         self.policy_lock = asyncio.Lock()
         """Serializes policy changes. Otherwise a policy set during a deletion would be deleted too."""
+        context.checks["resource_allocation"] = self._check_health
+
+    def _check_health(self) -> Finding | None:
+        if not self.autoscalers:
+            return None
+        replicas = sum(one.status.replicas for one in self.autoscalers.values())
+        failures = [f"{name}: {one.trouble}" for name, one in self.autoscalers.items() if one.trouble]
+        return Finding(f"{plural(replicas, 'replica')} needed", failures=failures)
 
     async def serve(self) -> None:
         await self.scaler_servers.serve()

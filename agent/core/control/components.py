@@ -20,6 +20,15 @@ class ConsensusReport(Struct, frozen=True, kw_only=True):
     voters: int
 
 
+class CommandsReport(Struct, frozen=True, kw_only=True):
+    """Section `commands`: how the agent's consensus group serves it, whether or not the agent votes."""
+
+    has_leader: bool
+    bounds_ms: tuple[float, ...]
+    latency: tuple[int, ...]
+    """Commands since the agent started, for each of those upper bounds and beyond the last."""
+
+
 class CachingReport(Struct, frozen=True, kw_only=True):
     """Section `caching`: totals since the agent started."""
 

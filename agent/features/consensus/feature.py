@@ -12,7 +12,7 @@ from agent.cluster.identity import WILDCARDS, advertised
 from agent.consensus import member_state
 from agent.consensus.gossip_directory import GossipDirectory
 from agent.consensus.service import Consensus
-from agent.core.control.components import ConsensusReport
+from agent.core.control.components import CommandsReport, ConsensusReport
 from agent.core.host_port import host_and_port
 from agent.core.machine.registry import Registry
 from agent.core.swim.members import place_of
@@ -20,7 +20,7 @@ from agent.core.swim.messages import Place
 from agent.features.api.spec import API
 from agent.features.cluster.spec import CLUSTER
 from agent.features.consensus.global_metrics import global_metrics
-from agent.features.consensus.group_metrics import consensus_metrics
+from agent.features.consensus.group_metrics import consensus_metrics, has_leader
 from agent.features.consensus.spec import CONSENSUS, GLOBAL_STATE, HIERARCHY, STATE
 from agent.features.consensus.state_metrics import state_metrics
 from agent.features.control.spec import CONTROL
@@ -54,6 +54,7 @@ class ConsensusFeature(Feature):
         agent.provide(STATE, self.state)
         if (control := agent.get(CONTROL)) is not None:
             control.report("consensus", self._report)
+            control.report("commands", self._commands_report)
         node = agent.require(CLUSTER)
         if node.config.wan is not None and (global_state := agent.get(GLOBAL_STATE)):
             from agent.features.consensus.retirement import announce_retired_regions
@@ -71,6 +72,12 @@ class ConsensusFeature(Feature):
             regions = self.hierarchy.status()
             found.append(_group_report(regions, "hierarchical", regions["leader_region"], len(replica.members.voters)))
         return found
+
+    def _commands_report(self) -> CommandsReport:
+        status = self.consensus.status()
+        latency = self.consensus.forwarder.latency_s
+        bounds_ms = tuple(1000 * bound for bound in latency.bounds)
+        return CommandsReport(has_leader=has_leader(status), bounds_ms=bounds_ms, latency=tuple(latency.buckets))
 
     async def abort(self) -> None:
         await self.stop()

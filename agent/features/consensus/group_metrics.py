@@ -15,6 +15,10 @@ MODES: Final = ("ordered", "fast", "byzantine")
 ROLES: Final = ("absent", "learner", "voter", "leader", "client")
 
 
+def has_leader(status: Mapping[str, Any]) -> bool:
+    return bool(status["ready"] and (status["state"] != "member" or status["leader"] != 0))
+
+
 def _election_timeout_s(consensus: "Consensus") -> float:
     state = consensus.modes.state
     tuned_s = state.tuning.election_ms / 1000.0 if state is not None else 0.0
@@ -87,7 +91,7 @@ _SERVICE.gauge(
 _STATUS.gauge(
     "pilotfish_consensus_has_leader",
     "1 if this agent knows the leader; a replica must also hear from it",
-    lambda status: float(status["ready"] and (status["state"] != "member" or status["leader"] != 0)),
+    lambda status: float(has_leader(status)),
 )
 _STATUS.gauge(
     "pilotfish_consensus_groups", "Groups with this name; more than 1 is a split that needs repair", lambda status: status["groups_seen"]

@@ -1,4 +1,4 @@
-"""Builds the report section `caching` from the counters of the cache layers that the agent has."""
+"""Builds the report sections `caching` and `cache_layers` from the cache layers that the agent has."""
 
 from collections import Counter
 
@@ -6,6 +6,7 @@ from agent.core.control.components import CachingReport
 from agent.features.objects.spec import OBJECTS
 from agent.features.prefetch.spec import PREFETCHER
 from agent.features.shared_cache.spec import SHARED_CACHE
+from agent.features.tiers.spec import TIERS
 from agent.framework.context import AgentContext
 
 
@@ -26,3 +27,14 @@ def caching_report(agent: AgentContext, lookups: int, hits: int) -> CachingRepor
     for planner in planners:
         prefetches.update(used=planner.stats.used, late=planner.stats.late, wasted=planner.stats.wasted)
     return CachingReport(responses=dict(+responses), objects=dict(+objects), prefetches=dict(+prefetches))
+
+
+def usable_layers(agent: AgentContext) -> dict[str, bool]:
+    """Return whether each configured cache layer works in full."""
+    layers = {}
+    if agent.get(OBJECTS) is not None or any(one.service.cache.enabled for one in agent.path.clusters.values()):
+        layers["l1"] = True
+    for tier in agent.get(TIERS) or ():
+        has_open_breaker = any(node.reads.state or node.writes.state for node in tier.client.node_pool.serving)
+        layers[tier.name] = tier.available and not has_open_breaker
+    return layers

@@ -89,6 +89,6 @@ def make_control(agent: AgentContext, config: "ControlConfig") -> ControlClient:
         usage.correct(report.metrics, posted.metrics if posted.until > monotonic() else {})
         return report
 
-    for section in ("vitals", "services", "replica", "cache", "caching", "config", "state"):
+    for section in ("vitals", "services", "replica", "cache", "caching", "cache_layers", "targets", "config", "state"):
         control.report(section, replica if section == "replica" else getattr(reports, section))
     return control

@@ -5,10 +5,11 @@ from time import monotonic, perf_counter
 from typing import Final
 
 from agent.core.control.components import CachingReport
+from agent.core.control.health import PerformanceTargets
 from agent.core.control.sections import CacheReport, Configuration, ReplicaReport, ServiceReport, State, Vitals
 from agent.core.histogram import quantile_ms
 from agent.core.routing.cluster import Cluster
-from agent.features.control.caching import caching_report
+from agent.features.control.caching import caching_report, usable_layers
 from agent.features.control.spec import CONTROL
 from agent.framework.config import Settings
 from agent.framework.context import AgentContext
@@ -114,6 +115,13 @@ class Reports:
         """Call after `services`."""
         totals = self._before.values()
         return caching_report(self._agent, sum(one.asked for one in totals), sum(one.answered for one in totals))
+
+    def cache_layers(self) -> dict[str, bool]:
+        return usable_layers(self._agent)
+
+    def targets(self) -> PerformanceTargets | None:
+        declared = self._agent.objectives
+        return declared.targets if self._agent.loop.time() < declared.expires_at else None
 
     def config(self) -> Configuration:
         agent = self._agent

@@ -9,11 +9,13 @@ from aiohttp import web
 
 from agent.coordinator.part import Context, Part, Route
 from agent.coordinator.store.interfaces import Term
+from agent.core.control.health import Finding
 from agent.core.schema import (
     Schema,
     operation,
     response_schemas,
 )
+from agent.core.text import plural
 from agent.database.messages import DatabaseStatus
 
 if TYPE_CHECKING:
@@ -32,6 +34,7 @@ class DatabasePart(Part):
         """Called if the coordinator's configuration has a `database` section."""
         self._supervisor = supervisor
         self._attached.set()
+        self.context.checks["partitioning"] = lambda: _check_health(supervisor.status)
 
     async def lead(self, term: Term) -> None:
         # The shards' operator lock, not the term, fences a former leader.
@@ -48,3 +51,11 @@ class DatabasePart(Part):
 
     def components(self) -> dict[str, Schema]:
         return response_schemas(DatabaseStatus)
+
+
+def _check_health(status: DatabaseStatus) -> Finding:
+    failures = [f"shard {shard.name} is down" for shard in status.shards if not shard.up]
+    summary = f"{len(status.shards) - len(failures)} of {plural(len(status.shards), 'shard')} up"
+    if status.partial_transactions:
+        failures.append(f"{plural(status.partial_transactions, 'transaction')} committed on only some shards")
+    return Finding(summary, [status.error] if status.error else [], failures)

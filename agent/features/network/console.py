@@ -1,18 +1,39 @@
 """Gives the coordinator's console the status that gateways report."""
 
 from collections.abc import Iterable
-from contextlib import suppress
 
 import msgspec
 from aiohttp import web
 
-from agent.coordinator.part import Part, Route
+from agent.coordinator.console.components import sections
+from agent.coordinator.part import Context, Part, Route
+from agent.core.control.health import Finding
 from agent.core.schema import TEXT, Schema, array, fields, operation, response_schema
+from agent.core.text import plural
 from agent.network.status import GatewayStatus
 
 
 class NetworkPart(Part):
     name = "network"
+
+    def __init__(self, context: Context) -> None:
+        super().__init__(context)
+        context.checks["network"] = self._check_health
+
+    def _reports(self) -> dict[str, GatewayStatus]:
+        return dict(sections(self.context.fleet.agents.values(), "network", GatewayStatus))
+
+    def _check_health(self) -> Finding | None:
+        gateways = self._reports().values()
+        if not gateways:
+            return None
+        links = [link.up for gateway in gateways for link in gateway.links]
+        problems = {f"{gateway.region}: {one.text}": one.severe for gateway in gateways for one in gateway.problems}
+        return Finding(
+            f"{sum(links)} of {plural(len(links), 'link')} up",
+            warnings=[text for text, is_severe in problems.items() if not is_severe],
+            failures=[text for text, is_severe in problems.items() if is_severe],
+        )
 
     def routes(self) -> Iterable[Route]:
         summary = "Paths, links and traffic classes of the regional gateways"
@@ -22,9 +43,5 @@ class NetworkPart(Part):
         return {"Network": array(fields(agent=TEXT, **response_schema(GatewayStatus)["properties"]))}
 
     async def gateways(self, request: web.Request) -> web.Response:
-        rows = []
-        for record in self.context.fleet.agents.values():
-            if record.state == "alive" and (report := record.sections.get("network")):
-                with suppress(msgspec.ValidationError):
-                    rows.append({"agent": record.id, **msgspec.to_builtins(msgspec.convert(report, GatewayStatus))})
+        rows = [{"agent": agent, **msgspec.to_builtins(report)} for agent, report in self._reports().items()]
         return web.json_response(sorted(rows, key=lambda row: (row["region"], row["agent"])))

@@ -45,14 +45,22 @@ def pages(delay_s: float, cache_control: str) -> web.Application:
     return app
 
 
+def _prompt(message: str) -> Prompt:
+    """Read the message's last line, which is a whole prompt from `tavern`, or a chat client's text."""
+    line = message.rpartition("\n")[2]
+    if line.startswith("{"):
+        return Prompt(**json.loads(line))
+    return Prompt("traveller", [{"role": "user", "content": line}], memories=[], attempt=0)
+
+
 def model_server(first_token_s: float) -> web.Application:
-    """Streams the role-play example's script as chat completions. The last line of the last message is the prompt, from `tavern`."""
+    """Streams the role-play example's script as chat completions."""
 
     async def complete(request: web.Request) -> web.StreamResponse:
         try:
-            prompt = Prompt(**json.loads((await request.json())["messages"][-1]["content"].rpartition("\n")[2]))
+            prompt = _prompt((await request.json())["messages"][-1]["content"])
         except (ValueError, LookupError, TypeError, AttributeError):
-            raise web.HTTPBadRequest(text="this scripted model serves only the demo's tavern") from None
+            raise web.HTTPBadRequest(text="this scripted model expects a last message with text") from None
         await _work(first_token_s)
         response = web.StreamResponse(headers={"Content-Type": "text/event-stream"})
 

@@ -11,10 +11,18 @@ import yaml
 
 from agent.tools.demo.layout import FleetLayout, Member, port_of
 from agent.tools.demo.process import LocalProcess, answers, environment
-from agent.tools.demo.services import CARTS, HEALTH, SHOP, TAVERN, services
+from agent.tools.demo.services import CARTS, HEALTH, MODEL_HOST, SHOP, TAVERN, model_url, services
 
 MEMORY_LIMIT: Final = "128MiB"
 """The limit that the leaking shop's agent predicts against. Nothing enforces it, and the leak stops a little beyond it."""
+TARGETS: Final = {
+    "min_availability": 99.9,
+    "max_latency_ms": 250,
+    "target_cache_hit_rate": 20,
+    "max_replication_lag_ms": 500,
+    "max_consensus_latency_ms": 250,
+}
+"""They allow for a laptop that runs every region, and for a shop whose pages are mostly uncacheable."""
 
 
 def coordinator(fleet: FleetLayout, own: dict[str, str]) -> dict[str, Any]:
@@ -27,6 +35,9 @@ def coordinator(fleet: FleetLayout, own: dict[str, str]) -> dict[str, Any]:
             "anonymous": "admin",
             "agents": {"bind": own["agents"], "security": {"keys": [fleet.key]}},
             "insights": {"interval": "1s"},
+            "performance_targets": TARGETS,
+            # The taverns' ingress includes requests that wait for the model's whole reply.
+            "objectives": {name: {"latency": "30s" if model_url() else "2500ms"} for name in ("llm", "application")},
         },
     }
     if fleet.sharding is not None:
@@ -79,6 +90,9 @@ def agent(fleet: FleetLayout, own: Member, folder: Path) -> dict[str, Any]:
         }
         origins = [f"http://{host}:{port_of(page)}" for host in ("127.0.0.1", "localhost") for page in (own.application, own.ingress)]
         found["rooms"] = {"browser": {"listen": own.browser, "origins": origins, "secrets": [fleet.token_secret]}}
+        if model_url() is None:
+            personas = {"ferryman": {"prompt": "You are a ferryman."}}
+            found["completions"] = {"upstream": f"http://{MODEL_HOST}/v1", "model": "innkeeper-script", "personas": personas}
     else:
         found["application"] = {"endpoints": [own.application], "health": HEALTH, "shards": CARTS}
         found["announce"] = [{"service": SHOP, "address": own.ingress, "health": HEALTH}]

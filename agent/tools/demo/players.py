@@ -15,6 +15,7 @@ from urllib.parse import quote
 import aiohttp
 
 from agent.runtime.http_client import client_session
+from agent.tools.demo.services import model_url
 from pilotfish import AsyncSidecar, SidecarError
 
 NAMES: Final = ("Ada", "Bran", "Cleo", "Dain", "Edda", "Finn")
@@ -47,6 +48,18 @@ async def chat(tavern: Tavern) -> None:
         await tavern.request("POST", f"/api/private/messages/{quote(message['id'], safe='')}/replies", headers)
         await asyncio.sleep(0.7)
     await tavern.request("DELETE", "/api/account", headers)
+
+
+async def ask_ferryman(http: aiohttp.ClientSession, api: str, sidecar: AsyncSidecar) -> None:
+    """Chat through the agent's completions API, as a stock chat client does."""
+    user = f"traveller-{random.getrandbits(32):x}"
+    for _ in range(TURNS):
+        messages = [{"role": "user", "content": random.choice(LINES)}]
+        body = {"model": "ferryman", "user": user, "messages": messages, "stream": True}
+        async with http.post(f"http://{api}/v1/chat/completions", json=body, raise_for_status=True) as response:
+            await response.read()
+        await asyncio.sleep(4.0)
+    await sidecar.documents.erase(user)
 
 
 async def read_lore(tavern: Tavern) -> None:
@@ -101,7 +114,8 @@ async def repeat(activity: Callable[[], Awaitable[None]]) -> None:
 async def play(taverns: list[list[str]]) -> None:
     async with AsyncExitStack() as stack, asyncio.TaskGroup() as tasks:
         for ingress, api in taverns:
-            tavern = Tavern(await stack.enter_async_context(client_session(TIMEOUT)), ingress)
+            http = await stack.enter_async_context(client_session(TIMEOUT))
+            tavern = Tavern(http, ingress)
             sidecar = await stack.enter_async_context(AsyncSidecar(api))
             shared = await stack.enter_async_context(AsyncSidecar(api, scope="global")) if len(taverns) > 1 else sidecar
             for activity in (
@@ -112,6 +126,8 @@ async def play(taverns: list[list[str]]) -> None:
                 partial(count_guests, shared),
             ):
                 tasks.create_task(repeat(activity))
+            if model_url() is None:  # a real model may cost money
+                tasks.create_task(repeat(partial(ask_ferryman, http, api, sidecar)))
 
 
 if __name__ == "__main__":

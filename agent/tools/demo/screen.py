@@ -24,6 +24,7 @@ def screen(fleet: Fleet, command: str) -> str:
         f"{_count(len(plan.members), 'agent')} in {_count(regions, 'region')}, an application beside each, {heads}",
         "",
         f"  console      http://{console}/",
+        f"  health       {command} fleet status{where}",
         f"  role-play    {fleet.roleplay_url}",
         f"  SDK          {first.api}: Sidecar({'' if first.api == '127.0.0.1:15030' else f'{first.api!r}, admin={first.admin!r}'})",
         f"  metrics      http://{first.admin}/metrics",

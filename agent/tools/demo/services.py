@@ -45,7 +45,14 @@ def services(fleet: FleetLayout, own: Member) -> dict[str, Any]:
     models = {"endpoints": [f"{url.scheme}://{url.netloc}"], "model_api": {}} if url else None
     found: dict[str, Any] = {
         # List one instance, so there is an endpoint before discovery.
-        SHOP: {"hosts": ["*"], "endpoints": [_nearest_shop(fleet, own)], "discovered": True, "cache": cache, "retries": retries},
+        SHOP: {
+            "hosts": ["*"],
+            "endpoints": [_nearest_shop(fleet, own)],
+            "discovered": True,
+            "cache": cache,
+            "retries": retries,
+            "balance": {"policy": "ml_optimized"},  # its traffic trains the balancing model within minutes
+        },
         NEXT: {"endpoints": fleet.new_version, "cache": cache, "retries": retries, "health": HEALTH},
         "carts": {"hosts": ["carts"], **({"shards": CARTS} if fleet.shops else {"endpoints": [fleet.lone_shop]})},
         "payments": {"hosts": ["payments"], "endpoints": [fleet.payments]},

@@ -34,12 +34,40 @@ class Fleet(Admin):
 
     async def measure(self) -> Metrics:
         """Raises SidecarError."""
+        metrics, _ = await self.assess()
+        return metrics
+
+    async def assess(self) -> tuple[Metrics, dict[str, Any]]:
+        """Return the fleet's metrics, and the overview's fields on its health. Raises SidecarError."""
         overview = await self.get("/v1/overview", None, self.timeout_s)
-        replicas = await self.get("/v1/replication", None, self.timeout_s)
-        return _metrics(overview, replicas)
+        if "health" not in overview:
+            replicas = await self.get("/v1/replication", None, self.timeout_s)
+            return _legacy_metrics(overview, replicas), {}
+        health = overview["health"]
+        fleet, *others = health["scopes"]
+        return _metrics(fleet["readings"]), {
+            "fleet_status": health["status"],
+            "component_health": {one["name"]: one for one in health["components"]},
+            "regions": {one["name"]: _metrics(one["readings"]) for one in others if one["kind"] == "region"},
+            "missed_targets": health["missed_targets"],
+        }
 
 
-def _metrics(overview: Mapping[str, Any], replicas: Sequence[Mapping[str, Any]]) -> Metrics:
+def _metrics(readings: Mapping[str, Any]) -> Metrics:
+    values = {name: math.inf if one["overflow"] else one["value"] for name, one in readings.items()}
+    availability = values["availability"]
+    return {
+        "global_latency_p99": values["latency_ms"],
+        "system_availability": availability,
+        "failure_rate": None if availability is None else percent(100 - availability, 100),
+        "cache_hit_rate": values["cache_hit_rate"],
+        "replication_lag_ms": values["replication_lag_ms"],
+        "consensus_latency_ms": values["consensus_latency_ms"],
+    }
+
+
+def _legacy_metrics(overview: Mapping[str, Any], replicas: Sequence[Mapping[str, Any]]) -> Metrics:
+    """Derive the metrics for a coordinator up to 0.6, which does not compute them."""
     services = overview["services"]
     requests = sum(service["requests_per_s"] for service in services)
     failures = sum(service["errors_per_s"] for service in services)

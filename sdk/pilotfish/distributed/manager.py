@@ -86,14 +86,14 @@ class DistributedSystemsManager:
             cleanup.callback(lambda: self._portal.run(declaration.stop()))
             self._portal.run(declaration.start())
 
-    def _measure_fleet(self) -> Metrics | None:
+    def _measure_fleet(self) -> tuple[Metrics | None, dict[str, Any]]:
         if self._fleet is None:
-            return None
+            return None, {}
         try:
-            return self._portal.run(self._fleet.measure())
+            return self._portal.run(self._fleet.assess())
         except (SidecarError, LookupError) as error:  # LookupError: an older coordinator
             _log.warning("Pilotfish: the overview covers only the local agent, because the coordinator's API failed: %r", error)
-            return None
+            return None, {}
 
     def get_system_overview(self) -> dict[str, Any]:
         """Return measurements against `performance_targets`. A metric without data is None.
@@ -104,11 +104,16 @@ class DistributedSystemsManager:
             status = self._portal.run(self._admin.get("/status", None, STATUS_TIMEOUT_S))
         except SidecarError:
             status = {}
+        metrics, health = self._measure_fleet()
+        compared = overview(status, bool(status) and not status["draining"], self._config.targets, metrics)
+        if compared["system_status"] == "healthy":
+            compared["system_status"] = health.get("fleet_status", "healthy")
         return {
             "manager_id": self.manager_id,
             "region": self.region,
             "agent": "private" if self.is_private else "sidecar",
-            **overview(status, bool(status) and not status["draining"], self._config.targets, self._measure_fleet()),
+            **compared,
+            **health,
             "unused_config": dict(self.unused_config),
         }
 

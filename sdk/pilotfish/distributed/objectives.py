@@ -11,12 +11,13 @@ from pilotfish.errors import SidecarError
 RENEW_S: Final = 60.0
 """The agent forgets them after five minutes, and when it restarts."""
 TIMEOUT_S: Final = 3.0
+_CONSOLE_ONLY: Final = {"cache_hit_rate": "target_cache_hit_rate", "replication_lag_ms": "max_replication_lag_ms"}
 _log = logging.getLogger("pilotfish.distributed")
 
 
 def objectives_of(targets: Mapping[str, float]) -> dict[str, float]:
     """The body of `POST /objectives`. Of the two targets for availability, the stricter counts."""
-    objectives = {}
+    objectives = {field: targets[name] for field, name in _CONSOLE_ONLY.items() if name in targets}
     if "min_availability" in targets or "max_failure_rate" in targets:
         objectives["availability"] = max(targets.get("min_availability", 0.0), 100 - targets.get("max_failure_rate", 100.0))
     if "max_latency_ms" in targets:
@@ -47,9 +48,19 @@ class ObjectiveDeclaration:
             await asyncio.sleep(RENEW_S)
             await self._declare()
 
-    async def _declare(self) -> None:
+    async def _post(self) -> None:
         try:
             await self._admin.post("/objectives", self._objectives, TIMEOUT_S)
+        except SidecarError as error:
+            if "unknown field" not in error.detail:
+                raise
+            # Agents up to 0.6 accept only the objectives that raise alerts.
+            known = {name: value for name, value in self._objectives.items() if name not in _CONSOLE_ONLY}
+            await self._admin.post("/objectives", known, TIMEOUT_S)
+
+    async def _declare(self) -> None:
+        try:
+            await self._post()
             self._has_warned = False
         except SidecarError as error:
             if not self._has_warned:

@@ -6,9 +6,12 @@ from contextlib import ExitStack
 
 import pytest
 
+from agent.cli.main import main
+from pilotfish.distributed import DistributedSystemsManager
 from tests.harness.agent import AgentProcess
 from tests.harness.coordinator.control import agent
 from tests.harness.coordinator.processes import CoordinatorProcess, ask
+from tests.harness.fleet_demo import component_states
 from tests.harness.process.browser import Browser, chromium
 from tests.harness.proxy.client import RawClient
 from tests.harness.proxy.upstream import Upstream, response
@@ -50,6 +53,7 @@ def test_console_shows_fleet_changes_and_its_button_works(browser: Browser) -> N
         browser.shows("#rollouts", "rolled back")
         two.kill()
         browser.shows("#troubles", "b has not reported")
+        assert component_states(browser)["failure_detection"] == "degraded"
         browser.shows("#events", "dead", "b")
         browser.evaluate("(box => { box.value = 'zzz'; box.dispatchEvent(new Event('input')); })(document.getElementById('wanted'))")
         browser.shows("#agents", "No agents match the filter.")
@@ -57,6 +61,30 @@ def test_console_shows_fleet_changes_and_its_button_works(browser: Browser) -> N
             assert browser.screenshot(width=400, height=800, dark=dark)[:4] == b"\x89PNG"
             assert browser.evaluate("document.documentElement.scrollWidth") <= 400
         browser.open("about:blank")  # before the coordinator stops
+
+
+def test_console_command_and_manager_agree_on_a_missed_target(browser: Browser, capsys) -> None:
+    with ExitStack() as stack:
+        upstream, head = stack.enter_context(Upstream(response("no", status=500))), stack.enter_context(CoordinatorProcess({}))
+        sidecar = stack.enter_context(agent_of("a", head, upstream))
+        client = stack.enter_context(RawClient(sidecar.egress))
+        url = f"http://{head.addresses['coordinator'][0]}"
+        host, port = sidecar.admin
+        config = {"coordinator": url, "sidecar": {"admin": f"{host}:{port}"}, "performance_targets": {"target_cache_hit_rate": 95}}
+        manager = stack.enter_context(DistributedSystemsManager(config))
+        missed = "eu: availability is 0 %, target ≥ 99.9 %"
+
+        browser.open(url)
+        browser.shows("#targets", "≥ 95 %")
+        wait_until(lambda: client.get("/").status >= 500 and missed in browser.text("#troubles"), "the missed target")
+        overview = manager.get_system_overview()
+        assert main(["fleet", "status", "--coordinator", url]) == 0
+
+        assert missed in capsys.readouterr().out
+        assert (overview["system_status"], overview["missed_targets"]) == ("degraded", [missed])
+        assert overview["regions"]["eu"]["failure_rate"] == 100
+        assert overview["component_health"]["caching"]["state"] == component_states(browser)["caching"] == "off"
+        browser.open("about:blank")
 
 
 def test_each_area_has_a_link_and_the_overview_fits_a_screen(browser: Browser) -> None:
@@ -77,7 +105,7 @@ def test_each_area_has_a_link_and_the_overview_fits_a_screen(browser: Browser) -
             assert browser.evaluate("document.documentElement.scrollWidth") <= 400
         assert seen | {"troubles"} == set(browser.evaluate("[...document.querySelectorAll('main > section')].map((one) => one.id)"))
         browser.open(address + "#unknown")
-        wait_until(lambda: visible_panels() == ["summary", "map", "incidents"], "the overview")
+        wait_until(lambda: visible_panels() == ["summary", "components", "targets", "models"], "the overview")
         browser.screenshot(width=1400, height=900)
         assert browser.evaluate("document.documentElement.scrollHeight") <= 900
         browser.open("about:blank")
@@ -115,7 +143,7 @@ def test_ingress_and_host_usage_are_shown_separately(browser: Browser, egress: i
         thread.do(lambda: client.start({}))
         stack.callback(lambda: thread.run(client.stop()))
         browser.open(f"http://{head.addresses['coordinator'][0]}/")
-        wait_until(lambda: browser.text("#summary .tile:nth-child(2) strong") == total, "the request rate of one direction")
+        wait_until(lambda: browser.text("#summary .tile:nth-child(3) strong") == total, "the request rate of one direction")
         cells = browser.evaluate("[...document.querySelectorAll('#agents td')].map((cell) => cell.textContent)")
         assert cells[3:6] == ["12 %", "40.0 MiB", "80 % / 50 %"]
         assert cells[7:9] == [str(egress), "27"]

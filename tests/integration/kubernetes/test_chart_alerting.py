@@ -1,7 +1,9 @@
 """The chart's objectives and alert routing. `telemetry/test_notifications.py` runs them."""
 
 import pytest
+import yaml
 
+from agent.app.settings import parse
 from agent.cli.monitoring.objectives import BOUNDS_S
 from tests.harness.kubernetes.chart import helm, rendered
 
@@ -53,3 +55,13 @@ def test_mail_port_decides_on_starttls(port, starts_tls):
     objects = rendered({"monitoring": {"rules": True, "notify": {"email": email}}}, namespace="mesh")
     (config,) = [one for one in objects if one["kind"] == "AlertmanagerConfig"]
     assert config["spec"]["receivers"][0]["emailConfigs"][0]["requireTLS"] is starts_tls
+
+
+def test_objectives_reach_the_coordinator():
+    objectives = {"model": {"availability": 99.5, "latency": "2.5s", "latencyPercentile": 95}}
+    coordinator = {"enabled": True, "config": {"coordinator": {"performance_targets": {"max_latency_ms": 100}}}}
+    objects = rendered({"coordinator": coordinator, "monitoring": {"rules": True, "objectives": objectives}})
+    [text] = [one["data"]["coordinator.yaml"] for one in objects if "coordinator.yaml" in one.get("data", ())]
+    own = {key: yaml.safe_load(text)["coordinator"][key] for key in ("objectives", "performance_targets")}
+    objective = parse(yaml.safe_dump({"coordinator": own | {"anonymous": "viewer"}}), {}).coordinator.objectives["model"]
+    assert (objective.availability, objective.latency, objective.latency_percentile) == (99.5, 2.5, 95)

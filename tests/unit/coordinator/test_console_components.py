@@ -11,7 +11,7 @@ from agent.core.schema import response_schema
 
 
 def agent(state="alive", region="eu", **sections):
-    return SimpleNamespace(state=state, region=region, sections=sections)
+    return SimpleNamespace(id="a", state=state, region=region, sections=sections)
 
 
 def group(identifier, leader, term, commit):

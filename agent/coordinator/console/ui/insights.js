@@ -75,8 +75,7 @@ export function incidents({ insights }) {
   return [...current.map(card), earlier.length > 0 && h("details", { key: "resolved" }, h("summary", {}, `Earlier incidents: ${earlier.length}`), earlier.map(card))];
 }
 
-export function predictions({ insights, recoveries, models }) {
-  const trial = (one) => (!one ? "–" : `version ${one.version}${one.loss === null ? "" : `: loss ${one.loss.toPrecision(3)}, best rule ${Math.min(...Object.values(one.rules)).toPrecision(3)}`}`);
+export function predictions({ insights, recoveries }) {
   return [h("div", { class: "card" },
     insights.predictions.length
       ? table("Predicted failures", ["agent", "signal", "time left", "evidence", "source"], insights.predictions.map((one) =>
@@ -84,9 +83,19 @@ export function predictions({ insights, recoveries, models }) {
       : note("No failure is predicted. Agents take part if their configuration has ", h("code", {}, "insights: {}"), "."),
     recoveries.length > 0 && table("Recoveries", ["recovery of", "began", "phase", "reason"], recoveries.slice(0, 20).map((one) =>
       row(one.agent, clock(one.started_at), badge(one.phase.replace("_", " "), PHASES[one.phase] ?? "plain"), one.reason || one.evidence))),
-    h("details", { key: "models" }, h("summary", {}, "Learned models"), table("Learned models", ["model", "state", "#samples", "active", "shadow"], models.map((one) =>
-      row(one.name, one.error || one.state, number(count(one.samples)), trial(one.active), trial(one.shadow))))),
   )];
+}
+
+function trial(one) {
+  if (!one) return "–";
+  if (one.loss === null) return `version ${one.version}`;
+  const rule = Math.min(...Object.values(one.rules));
+  return `version ${one.version}: loss ${one.loss.toPrecision(3)}, best rule ${rule.toPrecision(3)}`;
+}
+
+export function models(view) {
+  const rows = view.models.map((one) => row(one.name, one.state, one.error || one.verdict, trial(one.shadow)));
+  return [h("div", { class: "card" }, table("Learned models", ["model", "state", "verdict", "in shadow"], rows))];
 }
 
 export function advice({ insights }) {

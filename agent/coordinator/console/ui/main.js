@@ -4,8 +4,9 @@ import { balancing, caching, consensus, rooms } from "./components.js";
 import { database } from "./database.js";
 import { failure, replace } from "./dom.js";
 import { agents, observe as observe_services, services } from "./fleet.js";
+import { components, targets } from "./health.js";
 import { inference } from "./inference.js";
-import { advice, incidents, map, predictions } from "./insights.js";
+import { advice, incidents, map, models, predictions } from "./insights.js";
 import { Events, audit } from "./log.js";
 import { network } from "./network.js";
 import { rollouts, scaling, shards } from "./plans.js";
@@ -30,10 +31,11 @@ async function look() {
   if (asking || document.hidden) return;
   asking = true;
   try {
-    const [status, overview, replicas, sets, databases, scaled, rolled, log, insights, recoveries, models, gateways, calls, cells] = await Promise.all(
+    const [status, overview, replicas, sets, databases, scaled, rolled, log, insights, recoveries, learned, gateways, calls, cells] = await Promise.all(
       ["/v1/status", "/v1/overview", "/v1/replication", "/v1/shards", "/v1/database", "/v1/scaling", "/v1/rollouts", "/v1/audit?limit=50", "/v1/insights", "/v1/recoveries", "/v1/models", "/v1/network", "/v1/inference", "/v1/cells"].map(ask));
+    if (!overview.health) throw new Error("the leader runs an older version, so open its console");
     const whole = await Promise.all(sets.sets.slice(0, SETS).map((set) => ask(`/v1/shards/${encodeURIComponent(set.name)}`)));
-    view = { ...overview, status, replication: replicas, shards: whole, database: databases, scaling: scaled, rollouts: rolled, audit: log, insights, recoveries, models, network: gateways, inference: calls, cells };
+    view = { ...overview, status, replication: replicas, shards: whole, database: databases, scaling: scaled, rollouts: rolled, audit: log, insights, recoveries, models: learned, network: gateways, inference: calls, cells };
     observe(view);
     observe_services(view);
     events.follow();
@@ -82,7 +84,7 @@ function show() {
   list.className = "card troubles";
   list.append(...found);
   replace(document.querySelector("#troubles > .body"), list);
-  for (const [id, render] of Object.entries({ services, inference, consensus, caching, balancing, rooms, map, incidents, predictions, advice, agents, rollouts, scaling, shards, database, replication, network, audit, events: () => events.render() })) {
+  for (const [id, render] of Object.entries({ components, targets, models, services, inference, consensus, caching, balancing, rooms, map, incidents, predictions, advice, agents, rollouts, scaling, shards, database, replication, network, audit, events: () => events.render() })) {
     replace(document.querySelector(`#${id} > .body`), ...render(view));
   }
 }

@@ -1,7 +1,8 @@
 // Summary tiles and the list of problems.
 
 import { h, sparkline } from "./dom.js";
-import { count, ms, percent, plural } from "./format.js";
+import { bytes, count, percent, plural } from "./format.js";
+import { TONES } from "./health.js";
 import { badge } from "./parts.js";
 
 const KEPT = 60;
@@ -24,21 +25,20 @@ export function observe(view) {
 }
 
 export function summary(view) {
-  const { counts, status } = view;
+  const { counts, status, health } = view;
   const { direction, services, other } = traffic(view);
   const requests = rate(services);
   const errors = services.reduce((sum, row) => sum + row.errors_per_s, 0);
-  const cached = view.services.filter((row) => row.hit_ratio !== null);
-  const asked = rate(cached);
-  const slowest = view.services.filter((row) => row.p99_ms !== null).sort((a, b) => b.p99_ms - a.p99_ms)[0];
+  const running = view.agents.filter((row) => row.state === "alive");
+  const highest = (field) => Math.max(0, ...running.map((row) => row[field] ?? 0));
   const replicas = status.replicas.filter((row) => row.answers).length;
   const silent = counts.suspect + counts.dead;
   return [
+    tile("fleet", health.status, `${plural(health.missed_targets.length, "target")} missed`, TONES[health.status]),
     tile("agents alive", count(counts.alive + counts.draining), `${count(counts.suspect)} suspect, ${count(counts.dead)} dead${counts.draining ? `, ${count(counts.draining)} draining` : ""}`, silent ? "bad" : "good"),
     tile(`${direction} requests/s`, count(requests), other, "plain", rates),
     tile(`${direction} errors`, percent(requests ? errors / requests : null), `${errors.toFixed(1)} per second`, requests && errors / requests > 0.01 ? "bad" : "good"),
-    tile("hit ratio", percent(asked ? cached.reduce((sum, row) => sum + row.requests_per_s * row.hit_ratio, 0) / asked : null), "of cache lookups", "plain"),
-    tile("slowest p99", slowest ? `${ms(slowest.p99_ms)} ms` : "–", slowest ? slowest.name : "no requests", "plain"),
+    tile("highest agent CPU", percent(highest("process_cpu")), `highest memory: ${bytes(highest("process_memory_bytes"))}`, "plain"),
     tile("coordinators", `${replicas} of ${status.replicas.length}`, status.leader ? `leader: ${status.leader}` : "no leader", status.leader && replicas === status.replicas.length ? "good" : "bad"),
   ];
 }
@@ -52,27 +52,16 @@ export function troubles(view) {
   const found = [];
   const note = (tone, word, text) => found.push(h("li", { key: `${word} ${text}` }, badge(word, tone), h("span", {}, text)));
   if (!view.status.store.available) note("bad", "storage", view.status.store.trouble);
-  for (const row of view.insights.incidents) if (row.ended_at === null) note("bad", "incident", `${row.id}: the likely cause is ${(row.causes[0] ?? row.symptoms[0]).service}`);
-  for (const row of view.insights.predictions.slice(0, 3)) note("warn", "prediction", `${row.agent}: ${row.evidence}`);
-  for (const row of view.agents) {
-    if (row.state === "dead" || row.state === "suspect") note(row.state === "dead" ? "bad" : "warn", row.state, `${row.id} has not reported for ${Math.round(row.silent_s)} s`);
-    else if (row.state === "alive" && !row.ready) note("warn", "not ready", `${row.id}: ${row.why}`);
-  }
-  for (const row of view.consensus) if (!row.leader) note("bad", "consensus", `${row.group} has no leader`);
-  for (const row of view.replication) {
-    const lost = row.replicas.filter((peer) => !peer.reachable);
-    if (lost.length) note("bad", "replication", `${row.agent} cannot reach ${lost.map((peer) => peer.name).join(", ")}`);
-  }
+  const { components, missed_targets } = view.health;
+  for (const one of components) for (const text of one.problems) note(TONES[one.state], one.title, text);
+  for (const text of missed_targets) if (!components.some((one) => one.problems.includes(text))) note("warn", "target", text);
   for (const cell of view.cells) if (cell.problem) note("bad", "replication", `cell ${cell.name}: ${cell.problem}`);
-  for (const row of view.network) for (const problem of row.problems.slice(0, 3)) note(problem.severe ? "bad" : "warn", "network", `${row.region}: ${problem.text}`);
   for (const row of view.services) {
     if (row.requests_per_s && row.errors_per_s / row.requests_per_s > 0.01) note("bad", "errors", `${row.name}: ${percent(row.errors_per_s / row.requests_per_s)} of its requests`);
-    if (row.short) note("warn", "endpoints", `${row.name}: unavailable endpoints reported by ${plural(row.short, "agent")}`);
   }
   for (const row of view.rollouts) {
     if (row.phase === "paused") note("warn", "rollout", `${row.service} is paused: ${row.now}`);
     for (const [agent, why] of Object.entries(row.refused).slice(0, 3)) note("warn", "rollout", `${agent}: ${why}`);
   }
-  for (const row of view.scaling) if (row.history.at(-1)?.error) note("bad", "scaling", `${row.service}: ${row.history.at(-1).error}`);
   return found.slice(0, 12);
 }

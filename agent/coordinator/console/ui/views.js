@@ -3,13 +3,13 @@
 const OVERVIEW = "overview";
 const PANELS = {
   traffic: ["services", "caching", "balancing", "inference"],
-  insights: ["map", "incidents", "predictions", "advice"],
+  insights: ["map", "incidents", "predictions", "models", "advice"],
   data: ["consensus", "rooms", "replication", "database"],
   network: ["network"],
   operations: ["rollouts", "scaling", "shards"],
   agents: ["agents"],
   log: ["events", "audit"],
-  [OVERVIEW]: ["summary", "troubles", "map", "incidents"],
+  [OVERVIEW]: ["summary", "components", "troubles", "targets", "models"],
 };
 
 function area_of(fragment) {

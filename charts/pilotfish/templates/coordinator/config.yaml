@@ -32,6 +32,13 @@
 {{- else if (.Values.platform).enabled }}
 {{- $_ := set $own.coordinator "recovery" (dict "mode" "dry_run") }}
 {{- end }}
+{{- $objectives := dict }}
+{{- range $service, $given := .Values.monitoring.objectives }}
+{{- $objective := pick $given "availability" "latency" }}
+{{- with $given.latencyPercentile }}{{ $_ := set $objective "latency_percentile" . }}{{ end }}
+{{- $_ := set $objectives $service $objective }}
+{{- end }}
+{{- with $objectives }}{{ $_ := set $own.coordinator "objectives" . }}{{ end }}
 {{- $scaling := dict }}
 {{- if include "pilotfish.metricsSecret" . }}
 {{- $folder := "/etc/pilotfish/metrics-tls" }}

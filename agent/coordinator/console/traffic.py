@@ -1,0 +1,113 @@
+"""Turns the agents' cumulative counters into recent counts by region."""
+
+from collections import Counter, defaultdict, deque
+from collections.abc import Iterator
+from math import inf
+from typing import Final, NamedTuple
+
+from agent.coordinator.console.components import sections
+from agent.coordinator.record import AgentRecord
+from agent.core.control.components import CachingReport, CommandsReport
+
+WINDOW_S: Final = 30.0
+
+
+class Series(NamedTuple):
+    """Names a counter. A histogram has one for each upper bound."""
+
+    kind: str
+    service: str = ""
+    bound_ms: float = 0.0
+
+
+class Counts:
+    """The counters of one region, or of the fleet, over the window."""
+
+    def __init__(self) -> None:
+        self._kinds: dict[str, dict[str, Counter[float]]] = defaultdict(lambda: defaultdict(Counter))
+
+    def add(self, series: Series, count: int) -> None:
+        self._kinds[series.kind][series.service][series.bound_ms] += count
+
+    @property
+    def services(self) -> list[str]:
+        return list(self._kinds["requests"])
+
+    def total(self, kind: str, service: str | None = None) -> int:
+        """Count for one service, or for all."""
+        found = self._kinds[kind].items()
+        return sum(counts.total() for name, counts in found if service in (None, name))
+
+    def quantile_ms(self, kind: str, share: float, service: str = "") -> float | None:
+        """Return the upper bound of the quantile's bucket, which may be infinite. None without data."""
+        buckets = self._kinds[kind][service]
+        remaining = share * buckets.total()
+        for bound_ms, count in sorted(buckets.items()):
+            remaining -= count
+            if remaining <= 0:
+                return bound_ms
+        return None
+
+
+class _Totals(NamedTuple):
+    instance: int
+    counts: dict[Series, int]
+
+
+class RecentTraffic:
+    """A sliding window. Each agent is compared with its own last report, so restarts distort nothing.
+
+    For each sample, call `read` with every agent, and then `advance`. `bounds_s` holds the latency buckets' upper bounds.
+    """
+
+    def __init__(self, bounds_s: tuple[float, ...]) -> None:
+        self._bounds_ms = (*(round(1000 * bound, 3) for bound in bounds_s), inf)
+        self._previous: dict[str, _Totals] = {}
+        self._current: dict[str, _Totals] = {}
+        self._increases: Counter[tuple[str, Series]] = Counter()
+        self._samples: deque[tuple[float, Counter[tuple[str, Series]]]] = deque()
+        self.fleet = Counts()
+        self.regions: dict[str, Counts] = {}
+
+    def read(self, record: AgentRecord, wall: float) -> None:
+        if "services" not in record.sections:
+            return
+        counts = {series: count for series, count in self._counters(record) if count}
+        self._current[record.id] = _Totals(record.instance, counts)
+        before = self._previous.get(record.id)
+        if before is None or before.instance != record.instance:
+            if wall - record.started_at > WINDOW_S:
+                return  # its totals include traffic from before the window
+            before = _Totals(record.instance, {})
+        for series, count in counts.items():
+            if (increase := count - before.counts.get(series, 0)) > 0:
+                self._increases[record.region, series] += increase
+
+    def advance(self, now: float) -> None:
+        self._samples.append((now, self._increases))
+        self._increases = Counter()
+        self._previous, self._current = self._current, {}
+        while now - self._samples[0][0] >= WINDOW_S:
+            self._samples.popleft()
+        self.fleet = Counts()
+        self.regions = defaultdict(Counts)
+        for _, increases in self._samples:
+            for (region, series), count in increases.items():
+                self.fleet.add(series, count)
+                self.regions[region].add(series, count)
+
+    def _counters(self, record: AgentRecord) -> Iterator[tuple[Series, int]]:
+        for service, stats in record.sections["services"].items():
+            yield Series("requests", service), stats.get("requests", 0)
+            yield Series("errors", service), stats.get("errors", 0)
+            buckets = stats.get("latency", ())
+            if len(buckets) == len(self._bounds_ms):  # other versions may use different buckets
+                for bound_ms, count in zip(self._bounds_ms, buckets, strict=True):
+                    if count:
+                        yield Series("latency", service, bound_ms), count
+        for _, caching in sections([record], "caching", CachingReport):
+            yield Series("lookups"), sum(caching.responses.values()) + sum(caching.objects.values())
+            yield Series("misses"), caching.responses.get("miss", 0) + caching.objects.get("miss", 0)
+        for _, commands in sections([record], "commands", CommandsReport):
+            for bound_ms, count in zip((*commands.bounds_ms, inf), commands.latency, strict=False):
+                yield Series("commands", "", bound_ms), count

@@ -1,0 +1,107 @@
+"""The fleet's measurements, targets and component states, from its agents' reports."""
+
+import json
+
+import jsonschema
+import msgspec
+import pytest
+
+from agent.coordinator.config import CoordinatorConfig
+from agent.coordinator.console.health import HealthMonitor
+from agent.coordinator.console.overview import FleetHealth
+from agent.coordinator.record import AgentRecord
+from agent.core.schema import response_schema
+
+
+def monitor(**config):
+    return HealthMonitor(msgspec.convert(config, CoordinatorConfig), bounds_s=(0.1, 1.0))
+
+
+def agent(region="eu", instance=1, started_at=0.0, **sections):
+    return AgentRecord(f"{region}-1", region, instance=instance, started_at=started_at, sections={"services": {}} | sections)
+
+
+def calls(fast=0, slow=0, endless=0, errors=0):
+    return {"requests": fast + slow + endless, "errors": errors, "latency": [fast, slow, endless]}
+
+
+def documents(lag_ms=5.0, reachable=True):
+    return {"error": "", "lag_ms": lag_ms, "replicas": [{"name": "us-1", "reachable": reachable, "staleness_s": 0.1}]}
+
+
+def commands(has_leader=True, slow=0):
+    return {"has_leader": has_leader, "bounds_ms": [5.0, 50.0], "latency": [10, slow, 0]}
+
+
+def sample(watcher, now, *agents):
+    for record in agents:
+        watcher.traffic.read(record, now)
+    watcher.traffic.advance(now)
+    watcher.record_history(agents, now)
+    return json.loads(json.dumps(watcher.assess(agents, {}), allow_nan=False))
+
+
+def column(health, indicator, field="value"):
+    return {scope["name"]: scope["readings"][indicator][field] for scope in health["scopes"]}
+
+
+def test_a_small_region_cannot_hide_in_the_total():
+    large, small = agent(services={"web": calls(9990)}), agent("us", services={"web": calls(slow=10, errors=1)})
+    health = sample(monitor(), 1, large, small)
+    assert column(health, "availability") == {"fleet": 99.99, "eu": 100, "us": 90}
+    assert column(health, "latency_ms") == {"fleet": 100, "eu": 100, "us": 1000}
+    assert health["missed_targets"] == ["us: availability is 90 %, target ≥ 99.9 %"]
+    assert health["status"] == "degraded"
+    jsonschema.validate(health, response_schema(FleetHealth))
+
+
+def test_only_recent_requests_count_across_restarts():
+    watcher = monitor()
+    sample(watcher, 100, agent(services={"web": calls(1000, errors=900)}))
+    sample(watcher, 110, agent(services={"web": calls(1010, errors=905)}))
+    sample(watcher, 120, agent(instance=2, started_at=115, services={"web": calls(10)}))
+    health = sample(watcher, 145, agent(instance=2, started_at=115, services={"web": calls(20)}))
+    assert column(health, "availability", "history")["eu"] == [None, 50, 75, 100]
+    assert health["status"] == "healthy"
+
+
+def test_latency_beyond_the_histogram_misses_its_target():
+    health = sample(monitor(performance_targets={"max_latency_ms": 100}), 1, agent(services={"web": calls(endless=5)}))
+    assert column(health, "latency_ms", "met") == {"fleet": False, "eu": False}
+    assert health["missed_targets"] == ["eu: p99 latency of web is off the scale, target ≤ 100 ms"]
+
+
+def test_a_slow_service_is_judged_by_its_own_objective():
+    watcher = monitor(performance_targets={"max_latency_ms": 100}, objectives={"llm": {"latency": 1.0, "latency_percentile": 90}})
+    health = sample(watcher, 1, agent(services={"web": calls(10), "llm": calls(slow=95, endless=5)}))
+    assert column(health, "latency_ms") == {"fleet": 100, "eu": 100, "llm": 1000}
+    assert health["status"] == "healthy"
+
+
+def test_the_operator_overrides_the_strictest_declaration():
+    first = agent(targets={"max_latency_ms": 10, "target_cache_hit_rate": 95, "min_availability": 90})
+    second = agent("us", targets={"target_cache_hit_rate": 50})
+    health = sample(monitor(performance_targets={"max_latency_ms": 100}), 1, first, second)
+    assert [one["target"] for one in health["scopes"][0]["readings"].values()] == [99.9, 100, 95, 500, None]
+
+
+@pytest.mark.parametrize(
+    ("sections", "component", "state"),
+    [
+        ({"documents": documents()}, "replication", "healthy"),
+        ({"documents": documents(lag_ms=1000.0)}, "replication", "degraded"),
+        ({"documents": documents(reachable=False)}, "replication", "failing"),
+        ({"commands": commands()}, "consensus", "healthy"),
+        ({"commands": commands(slow=5)}, "consensus", "degraded"),
+        ({"commands": commands(has_leader=False)}, "consensus", "failing"),
+        ({"cache_layers": {"l1": True}}, "caching", "healthy"),
+        ({"cache_layers": {"l1": True, "l2": False}}, "caching", "degraded"),
+        ({"services": {"web": {"endpoints": 2, "endpoints_up": 1}}}, "load_balancing", "degraded"),
+        ({"services": {"web": {"endpoints": 2, "endpoints_up": 0}}}, "load_balancing", "failing"),
+        ({"documents": 7, "commands": "text", "targets": [1]}, "failure_detection", "healthy"),
+    ],
+)
+def test_a_report_decides_only_its_own_component(sections, component, state):
+    health = sample(monitor(performance_targets={"max_consensus_latency_ms": 10}), 1, agent(**sections))
+    in_use = {one["name"]: one["state"] for one in health["components"] if one["state"] != "off"}
+    assert in_use == {"failure_detection": "healthy", component: state}
