@@ -51,7 +51,13 @@ def _bars(axes: Any, results: Results, scenarios: list[str]) -> None:
     for proxy, offset, thick in _places(results):
         rows = [(row, tables.cpu(results, proxy, name)) for row, name in enumerate(scenarios)]
         shown = [(row + offset, value) for row, value in rows if value is not None]
-        bars = axes.barh([at for at, _ in shown], [value for _, value in shown], thick, label=tables.LABELS[proxy], color=COLOURS[proxy])
+        bars = axes.barh(
+            [at for at, _ in shown],
+            [value for _, value in shown],
+            thick,
+            label=tables.LABELS.get(proxy, proxy),
+            color=COLOURS.get(proxy, "gray"),
+        )
         axes.bar_label(bars, fmt="%.1f", padding=2, fontsize=6)
 
 
@@ -62,5 +68,5 @@ def _latencies(axes: Any, results: Results, scenarios: list[str]) -> None:
             if not samples:
                 continue
             low, high = median(sample.p50_us for sample in samples) / 1e3, median(sample.p99_us for sample in samples) / 1e3
-            axes.barh(row + offset, low, thick, color=COLOURS[proxy])
-            axes.plot([low, high], [row + offset] * 2, color=COLOURS[proxy], linewidth=1, marker="|", markersize=4)
+            axes.barh(row + offset, low, thick, color=COLOURS.get(proxy, "gray"))
+            axes.plot([low, high], [row + offset] * 2, color=COLOURS.get(proxy, "gray"), linewidth=1, marker="|", markersize=4)

@@ -18,6 +18,8 @@ from loadtest.harness.processes import PROXY_CORE, Process, free_port, get, unti
 from loadtest.harness.upstream import fill
 
 NAMES = ("agent", "agent-pure", "envoy", "haproxy", "nginx")
+RELEASED = {f"agent-{version}": version for version in builds.RELEASES}
+"""Earlier releases, compiled like this checkout. They are measured only on request."""
 
 
 @dataclass(frozen=True)
@@ -83,10 +85,12 @@ class ProxyEnvironment:
 
 
 def find(name: str, environment: ProxyEnvironment) -> Proxy | SkippedProxy:
-    """Configure a proxy by name without starting it. Raises KeyError if the name is not in `NAMES`."""
+    """Configure a proxy by name without starting it. Raises KeyError if the name is unknown."""
+    if name in RELEASED:
+        return _agent(environment, name, compiled=True)
     makers: dict[str, Callable[[ProxyEnvironment], Proxy | SkippedProxy]] = {
-        "agent": lambda given: _agent(given, compiled=True),
-        "agent-pure": lambda given: _agent(given, compiled=False),
+        "agent": lambda given: _agent(given, name, compiled=True),
+        "agent-pure": lambda given: _agent(given, name, compiled=False),
         "envoy": _envoy,
         "haproxy": _haproxy,
         "nginx": _nginx,
@@ -94,14 +98,14 @@ def find(name: str, environment: ProxyEnvironment) -> Proxy | SkippedProxy:
     return makers[name](environment)
 
 
-def _agent(environment: ProxyEnvironment, *, compiled: bool) -> Proxy | SkippedProxy:
-    name = "agent" if compiled else "agent-pure"
+def _agent(environment: ProxyEnvironment, name: str, *, compiled: bool) -> Proxy | SkippedProxy:
     kind = "compiled" if compiled else "interpreted"
-    if compiled and environment.agent_python:
+    if name == "agent" and environment.agent_python:
         cwd, command = Path(tempfile.gettempdir()), [environment.agent_python, "-m", "agent"]
     else:
+        root = builds.installed_release(RELEASED[name]) if name in RELEASED else builds.ROOT
         try:
-            cwd, command = builds.build(compiled), [sys.executable, "-m", "agent"]
+            cwd, command = builds.build(compiled, root), [sys.executable, "-m", "agent"]
         except RuntimeError as error:
             return SkippedProxy(name, str(error))
     version = builds.version(command, cwd)
