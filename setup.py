@@ -42,7 +42,8 @@ REQUESTS = (
     *(
         f"agent/proxy/{name}.py"
         for name in (
-            "plugins/mirror",
+            "destination",
+            "mirror",
             "upstream/attempt",
             "callers",
             "authorization",

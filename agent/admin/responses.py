@@ -99,6 +99,7 @@ class Status(TypedDict):
     draining: bool
     in_flight: Count
     reload: ReloadStatus
+    ineffective_settings: NotRequired[list[str]]
     exposures: NotRequired[list[str]]
     memory_pressure: NotRequired[MemoryUsage]
     plugins: dict[str, PluginHealth]

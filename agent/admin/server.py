@@ -225,6 +225,8 @@ class AdminServer:
         warnings = (*exposures(agent.settings, agent.specs), *member_exposures(agent.settings))
         if exposed := [f"{path}: {message}" for path, message in warnings]:
             status["exposures"] = exposed
+        if agent.ineffective_settings:
+            status["ineffective_settings"] = agent.ineffective_settings
         if agent.memory.high:
             status["memory_pressure"] = agent.memory.usage()
         defaults = {key: value for spec in agent.specs for key, value in spec.status.items()}

@@ -4,12 +4,14 @@ import asyncio
 import threading
 from collections import deque
 from collections.abc import Sequence
+from functools import partial
 from time import thread_time, time
 from typing import Any
 
 from msgspec.structs import replace
 
 from agent.app.config_env import redact_substitutions
+from agent.app.ineffective import ineffective_settings
 from agent.app.registry import FEATURES
 from agent.app.settings import fingerprint, redacted
 from agent.app.tick_rate import TickRate
@@ -26,6 +28,7 @@ from agent.framework.feature import Feature, FeatureSet
 from agent.framework.spec import FeatureSpec, StopPhase
 from agent.proxy.downstream.listener import Listener
 from agent.proxy.listener_context import EGRESS, INGRESS, KIND_NAMES, TCP, TRANSPARENT, ListenerContext
+from agent.proxy.mirror import send_for_plugin
 from agent.proxy.mux.server import ServerMux
 from agent.proxy.passthrough import Passthrough
 from agent.proxy.telemetry.access_log import AccessLogger
@@ -68,10 +71,8 @@ class Agent(AgentContext):
         self.path.passthrough = Passthrough(self.path, settings.agent.zone)
         self.features.load(settings)
         self.install(settings)
-        if settings.plugins:
-            from agent.proxy.plugins.mirror import Mirrors
-
-            self.plugins.sender = Mirrors(self.path).send
+        self.plugins.sender = partial(send_for_plugin, self.path, None)
+        self.plugins.has_ingress = settings.listen.ingress is not None
         self.plugins.start(self.agent_id)
         own: set[tuple[str, int]] = set()
         for listener in self.listeners:
@@ -130,6 +131,10 @@ class Agent(AgentContext):
         path.store.resize(settings.cache.size, settings.cache.object_bytes_max)
         self._install_services(settings)
         self.settings = settings
+        plugins = [entry.plugin for entry in self.plugins.loaded]
+        self.ineffective_settings = ineffective_settings(settings, plugins, is_complete=True)
+        if self.ineffective_settings:
+            self.log.error("settings match no request", problems=self.ineffective_settings)
         for feature in self.features:
             feature.reconfigure(settings)
         path.records_requests = settings.why.recent > 0 or path.tracer is not None

@@ -8,9 +8,11 @@ from time import time
 from typing import Any
 
 from agent.app.agent import Agent
+from agent.app.config_env import redact_substitutions
 from agent.app.settings import ConfigError, compare, read
 from agent.app.yaml_walk import Problem
 from agent.framework.context import ReloadStatus
+from agent.proxy.plugins.loader import PluginError
 from agent.runtime.log import Logger
 from agent.runtime.ticks import next_tick
 
@@ -80,14 +82,22 @@ class Reloader:
                     raise ConfigError(str(self.path), [Problem("", "is empty; keeping the running configuration (write {} to clear it)")])
                 loaded.log_warnings()
                 changed, refused = compare(agent.settings, settings)
+                rebuilt = agent.plugins.rebuild(agent.settings.plugins, settings.plugins)
+                if rebuilt:
+                    refused.remove("plugins")
+                    changed = sorted({*changed, "plugins"})
                 result = "refused" if refused else "ok" if changed else "unchanged"
                 problems = [f"{path}: changing it needs a restart" for path in refused]
                 if result == "ok":
+                    agent.plugins.swap(rebuilt or {})
                     agent.install(settings)
                     agent.collector.settle()
             except ConfigError as error:
                 result = "invalid"
                 problems = [str(problem) for problem in error.problems]
+            except PluginError as error:
+                result = "invalid"
+                problems = [redact_substitutions(str(error))]
             except Exception as error:  # an internal error must not stop the watcher
                 result = "failed"
                 problems = [f"{type(error).__name__}: {error}"]

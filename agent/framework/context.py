@@ -114,6 +114,8 @@ class AgentContext(ABC):
         self.loop_lag_s = 0.0
         self.loop_lag_max_s = 0.0
         counts = dict.fromkeys(RELOAD_RESULTS, 0)
+        self.ineffective_settings: list[str] = []
+        """A message for each setting that can match no request."""
         self.reload: ReloadStatus = {"generation": 1, "result": "ok", "at": self.started_at, "problems": [], "counts": counts}
         self.tasks: list[asyncio.Task[None]] = []
         """Cancelled when the agent stops."""

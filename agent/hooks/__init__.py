@@ -4,7 +4,7 @@ A plugin subclasses `Plugin` and overrides the hooks it needs; the others cost n
 slow work to `Context.background`. See docs/guides/plugins.md.
 """
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any, ClassVar, Final, Protocol
 from urllib.parse import parse_qsl
 
@@ -13,6 +13,7 @@ from msgspec import Struct
 from agent.core.http import fields as _f
 from agent.core.http.fields import Field
 from agent.core.http.head import RequestHead
+from agent.core.path_patterns import compile_pattern, covers_path, resolved_path
 from agent.core.routing.match import plain_path
 from agent.core.units import Count, Duration, Positive, Share, Size
 
@@ -37,6 +38,7 @@ __all__ = [
     "Size",
     "UpstreamResult",
     "any_path",
+    "resolved_path",
 ]
 
 _FRAMING = _f.CONTENT_LENGTH | _f.TRANSFER_ENCODING | _f.CONNECTION | _f.HOP | _f.TRAILER
@@ -77,6 +79,8 @@ class RequestChanges(Struct, frozen=True):
     """Reject larger bodies with 413; 0 keeps the agent's limit. The smallest limit from any plugin applies."""
     copy_body_bytes: int = -1
     """If 0 or more, pass the complete body to `on_request_body`, provided it has at most this many bytes."""
+    client_headers: Mapping[str, str | None] = {}
+    """Replaces the client's own headers, or removes them with None. Unlike the above, this leaves those that a route sets."""
 
 
 class ResponseChanges(Struct, frozen=True):
@@ -100,6 +104,8 @@ class RequestView(Struct, frozen=True, eq=False):
     route: str
     listener: str = "egress"
     """``egress``, ``ingress`` or ``transparent``."""
+    outbound: bool = False
+    """In request hooks: whether the application behind ``listen.ingress`` makes this call itself."""
 
     @property
     def method(self) -> str:
@@ -119,6 +125,11 @@ class RequestView(Struct, frozen=True, eq=False):
     def path(self) -> str:
         """The raw path, without percent-decoding or dot-segment removal."""
         return self._head.path.decode("latin-1")
+
+    @property
+    def normalized_path(self) -> str:
+        """The path without needless escapes, dot segments and repeated slashes."""
+        return plain_path(self._head.path).decode("latin-1")
 
     @property
     def content_length(self) -> int:
@@ -199,18 +210,35 @@ class Scope(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """A request filter for plugin configurations. Every field that is set must match."""
 
     services: tuple[str, ...] = ()
-    """Services to match; empty matches all."""
+    """Services to match; empty matches all. Inbound requests belong to ``application``."""
     paths: tuple[str, ...] = ()
-    """Paths to match, ``/exact`` or ``/prefix*``; empty matches all. Paths are normalized: ``//a`` and ``/%61`` match ``/a``."""
+    """Paths to match: ``/exact``, ``/prefix*`` or ``/teams/*/billing``; empty matches all. Paths are normalized: ``//a`` and ``/%61``
+    match ``/a``."""
     methods: tuple[str, ...] = ()
-    """Upper-case methods to match; empty matches all."""
+    """Methods to match; empty matches all."""
 
     def matches(self, request: RequestView) -> bool:
-        return (
-            (not self.services or request.service in self.services)
-            and (not self.methods or request.method in self.methods)
-            and (not self.paths or any_path(self.paths, plain_path(request.path.encode("latin-1")).decode("latin-1")))
-        )
+        """Return whether the request matches as it is written."""
+        if not self._selects(request.service, request.method):
+            return False
+        if not self.paths:
+            return True
+        path = request.normalized_path
+        return any(compile_pattern(pattern).fullmatch(path) for pattern in self.paths)
+
+    def covers(self, request: RequestView) -> bool:
+        """Return whether an application may take the request for one that matches. Use this to restrict.
+
+        Frameworks ignore a path's case, escapes or final slash, and answer HEAD with the code for GET.
+        """
+        method = request.method.upper()
+        is_selected = self._selects(request.service, method) or (method == "HEAD" and self._selects(request.service, "GET"))
+        return is_selected and (not self.paths or covers_path(self.paths, request.path))
+
+    def _selects(self, service: str, method: str) -> bool:
+        if self.services and service not in self.services:
+            return False
+        return not self.methods or any(method in (listed, listed.upper()) for listed in self.methods)
 
 
 def any_path(patterns: tuple[str, ...], path: str) -> bool:
@@ -226,8 +254,11 @@ class Context(Protocol):
     def background(self, work: Callable[..., Awaitable[None]], *args: Any) -> bool:
         """Run a coroutine function off the request path. If the plugin's queue is full, counts a drop and returns False."""
 
-    def send(self, service: str, method: str, target: str, headers: Mapping[str, str], body: bytes) -> bool:
-        """Send a fire-and-forget request to a service.
+    def send(self, service: str, method: str, target: str, headers: Mapping[str, str], body: bytes, *, is_copy: bool = False) -> bool:
+        """Send a fire-and-forget request to a service, with that service's header rules and limits.
+
+        In `on_request_body`, `is_copy` sends it on the client's behalf: the service's access rules apply, and it gets no
+        credentials that were meant for another.
 
         Counts a drop and returns False if too many are in flight, the service is unknown or the request is invalid.
         """
@@ -250,10 +281,24 @@ class Plugin:
     """A msgspec struct: the type of the plugin's own configuration. Make it frozen and ``forbid_unknown_fields``."""
     required: ClassVar[bool] = False
     """Forces `required` regardless of the configuration. Set it for access control, or a client could bypass the plugin by slowing it."""
+    reloadable: ClassVar[bool] = False
+    """Whether a reload may replace the plugin with a new instance when its `config` changes."""
 
     def __init__(self, config: Any) -> None:
         """Raise ValueError to reject a well-typed but invalid configuration. Start the message with the field's path."""
         self.config = config
+
+    def named_services(self) -> Mapping[str, str]:
+        """Return the services that the configuration names outside a `Scope`, by field path, for ``pilotfish check``."""
+        return {}
+
+    def ineffective_settings(self) -> Iterable[tuple[str, str]]:
+        """Return the path and remedy of each setting that can match nothing. They fail ``pilotfish check``, but not a start."""
+        return ()
+
+    def owned_headers(self, request: RequestView) -> Iterable[str]:
+        """Return the headers that only this plugin may set. No route, limit or other plugin sees the client's copies."""
+        return ()
 
     def start(self, context: Context) -> None:
         """Called before the first request. Raise an exception to fail start-up."""
@@ -273,6 +318,13 @@ class Plugin:
         Called after `on_request`, unless a plugin already responded or chose a service.
         """
 
+    def on_reroute(self, request: RequestView, original: RequestView) -> Answer | RequestChanges | None:
+        """Called when a split, plugin, mirror, model or fallback takes the request to another service.
+
+        `request` names that service, and `original` is what `on_request` saw. The changes apply at that service, and cannot
+        choose a further one or copy the body.
+        """
+
     def on_response(self, request: RequestView, response: ResponseView) -> ResponseChanges | None:
         """Called before a response is sent to the client, except for responses that the agent generates."""
 
@@ -286,4 +338,4 @@ class Plugin:
         """Called about once a second. `now` is monotonic time in seconds."""
 
 
-HOOKS = ("on_request", "on_request_body", "on_route", "on_response", "on_upstream_result", "on_cache_store", "on_tick")
+HOOKS = ("on_request", "on_request_body", "on_route", "on_reroute", "on_response", "on_upstream_result", "on_cache_store", "on_tick")

@@ -58,7 +58,7 @@ class Recorder:
             self.work.append(work(*args))
         return self.taken
 
-    def send(self, service: str, method: str, target: str, headers: Mapping[str, str], body: bytes) -> bool:
+    def send(self, service: str, method: str, target: str, headers: Mapping[str, str], body: bytes, *, is_copy: bool = False) -> bool:
         if self.taken:
             self.sent.append((service, method, target, dict(headers), body))
         return self.taken

@@ -1,6 +1,9 @@
 """Identifies a request's caller by its address."""
 
+from agent.proxy.datapath import RoutePolicy
+from agent.proxy.destination import Destination, Origin
 from agent.proxy.exchange import Exchange
+from agent.proxy.plugins.changes import Decision
 
 
 def is_local(client: bytes) -> bool:
@@ -15,3 +18,13 @@ def caller_of(exchange: Exchange) -> bytes:
     """
     client = exchange.connection.client
     return exchange.path.agent_id.encode() if is_local(client) else client
+
+
+def first_destination(exchange: Exchange, policy: RoutePolicy, decision: Decision | None = None) -> Destination:
+    """Return the destination that the caller addressed, from which the request can move."""
+    connection = exchange.connection
+    origin = Origin(exchange.path, decision or Decision(exchange.head), connection.client, caller_of(exchange))
+    origin.record = exchange.record
+    if connection.private is not None:
+        origin.pinned_draw = connection.private.split_draw
+    return Destination(origin, policy)

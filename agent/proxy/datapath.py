@@ -17,6 +17,7 @@ from agent.core.http.config import ClientTimeouts, HeaderPolicy, HttpLimits, Why
 from agent.core.http.dates import format_http_date, parse_http_date
 from agent.core.http.fields import REQUEST_ID, TRACEPARENT
 from agent.core.http.head import RequestHead, ResponseHead, parse_request_head
+from agent.core.inference.credentials import Sharing, inherited_edits
 from agent.core.routing import endpoint as outcome
 from agent.core.routing.breaker import CircuitBreaker
 from agent.core.routing.cluster import Cluster
@@ -96,6 +97,7 @@ class RoutePolicy:
         self.shards: ShardUse | None = None
         """The service's role in a shard set, if any."""
         self.hash_on = cluster.service.balance.hash_on if cluster.service.balance.policy in ("ring_hash", "maglev", "ml_optimized") else ""
+        self.reads_prompts: bool = cluster.reads_prompts or any(limiter.counts_tokens for limiter in target.limits)
         self.predictive = cluster if isinstance(cluster, PredictiveCluster) else None
         concurrency = cluster.service.concurrency
         self.priority_header = concurrency.priority_header.lower().encode("latin-1")
@@ -149,6 +151,9 @@ class DataPath:
         self.table = RouteTable({})
         self.clusters: dict[str, Cluster] = {}
         self.policies: dict[tuple[RouteTarget, str, RouteTarget | None], RoutePolicy] = {}
+        self._joined: dict[tuple[RouteTarget, RouteTarget, bool, bool], RouteTarget] = {}
+        self.mirrors_in_flight = 0
+        self.mirror_bytes = 0
         self.shard_uses: dict[str, ShardUse] = {}
         """Shard set roles by service name."""
         self.counters: dict[str, ServiceCounters] = {}
@@ -341,6 +346,17 @@ class DataPath:
             self.policies[key] = policy
         return policy
 
+    def joined_route(self, source: RouteTarget, route: RouteTarget, sharing: Sharing) -> RouteTarget:
+        """Return the route `source` as another service serves it, whose own route is `route`."""
+        if route is source:
+            return source
+        key = (source, route, sharing.drops_inherited, sharing.keeps_unknown)
+        joined = self._joined.get(key)
+        if joined is None:
+            joined = source.served_by(route, inherited_edits(source, route, sharing))
+            self._joined[key] = joined
+        return joined
+
     def make_pool(self, cluster: Cluster, endpoint: Endpoint) -> Pool:
         """Create an endpoint's pool on first use."""
         pool = Pool(self.loop, self.wheel, endpoint.host, endpoint.port, self.pool_limits(cluster))
@@ -366,5 +382,6 @@ class DataPath:
         self.shard_uses = shard_uses
         self.plugins.services = clusters
         self.policies = {}
+        self._joined = {}
         self.hit_for_pass.clear()
         self._forget_old_tables()

@@ -13,6 +13,8 @@ from agent.proxy.authorization import without_identity
 from agent.proxy.body_tap import BodyTap
 from agent.proxy.cache.cache_writer import CacheWriter, cache_writer_for
 from agent.proxy.cache.effects import after_pass, after_response
+from agent.proxy.datapath import RoutePolicy
+from agent.proxy.destination import Destination, take_limits
 from agent.proxy.interfaces import BodyObserver, ExchangeWaiter
 from agent.proxy.listener_context import RequestPlan
 from agent.proxy.reply import Downstream, NullTransport, Reply
@@ -70,21 +72,19 @@ class Exchange(Reply):
         """Records decisions for diagnostics. None if recording is disabled."""
         self.explain_requested = False
         self.body_copy: BodyTap | None = None
-        """Buffers the request body for plugins."""
+        """Buffers the request body for plugins and mirrors."""
         self.next_waiter: ExchangeWaiter | None = None
         """Notified when this exchange ends or, with `at_head`, when its response starts."""
         self.counted = False
         self.upstream = ""
-        self.extra_request_fields: list[Field] = []
         self.rewritten: tuple[bytes, bytes] | None = None
         """The upstream target and authority, if a rule rewrote them."""
-        self.chosen_service = ""
-        """The service that a plugin chose."""
+        self.destination: Destination | None = None
+        """None while neither a plugin nor a move has touched the request."""
         self.held_body: list[bytes] = []
         """Request body chunks received before forwarding started."""
         self.body_bytes = 0
         self.body_bytes_max = 0
-        self.removed_request_fields: frozenset[bytes] = frozenset()
         self.passing = b""
         """The fill key, if hit-for-pass made this request skip the fill."""
         self.fwd = b""
@@ -101,11 +101,52 @@ class Exchange(Reply):
         self.priority = 5
         self.hash_key = -1
 
+    # -- the destination
+
+    def go_to(self, destination: Destination) -> Failure | None:
+        """Address the request to a destination. Returns the refusal of its access rules or limits."""
+        policy, decision = destination.policy, destination.decision
+        self.destination = destination
+        self.head = decision.head
+        self.rewritten = destination.rewritten
+        self.cache_suffix = decision.cache_suffix
+        self.count_for(policy)
+        refusal = destination.refusal or self._limit_body(decision.body_bytes_max)
+        if refusal is not None:
+            return refusal
+        return take_limits(policy.target.limits, self.head, self.connection.client, self.path.now, self.record)
+
+    def count_for(self, policy: RoutePolicy) -> None:
+        """Make this the request's policy, and count the request as in flight there."""
+        if not self.counted:
+            self.counted = True
+            self.path.in_flight += 1
+        elif self.policy is not None:
+            self.policy.counters.in_flight -= 1
+        policy.counters.in_flight += 1
+        self.policy = policy
+        if self.plan.policy is not policy:
+            self.plan = RequestPlan(policy.target, policy)
+        if self.record is not None:
+            self.record.settings = policy.settings
+
     # -- the request's body, from the client
+
+    def _limit_body(self, limit: int) -> Failure | None:
+        is_unchanged = limit == self.body_bytes_max
+        self.body_bytes_max = limit
+        if not limit or (is_unchanged and self.head.grpc):
+            return None
+        size = max(self.head.content_length, self.limited_size(b"".join(self.held_body)))
+        return Failure(413, flags.BODY_TOO_LARGE, f"body of {size} bytes; a plugin allows {limit}") if size > limit else None
+
+    def limited_size(self, piece: bytes) -> int:
+        """Return the size that a body limit applies to, now that this piece has arrived."""
+        return self.body_bytes
 
     def on_request_body(self, piece: bytes) -> None:
         self.body_bytes += len(piece)
-        if self.body_bytes_max and self.body_bytes > self.body_bytes_max:
+        if self.body_bytes_max and self.limited_size(piece) > self.body_bytes_max:
             self.cancel_upstream()
             self.fail(Failure(413, flags.BODY_TOO_LARGE, f"body of more than {self.body_bytes_max} bytes"))
             return
@@ -133,8 +174,12 @@ class Exchange(Reply):
             trailers = without_identity(trailers)
         if not trailers:
             return LAST_CHUNK
-        reserved = {field.name for field in self.extra_request_fields}
-        reserved.update(self.removed_request_fields, self.head.named_by_connection())
+        reserved = set(self.head.named_by_connection())
+        if self.destination is not None:
+            if self.destination.drops_credentials:
+                return LAST_CHUNK
+            decision = self.destination.decision
+            reserved.update(decision.removed, decision.guarded, [field.name for field in decision.fields])
         target = self.plan.target
         if target is not None and target.request_edits is not None:
             reserved.update(target.request_edits.dropped)
@@ -257,7 +302,14 @@ class Exchange(Reply):
         self.finish(keep=False)
 
     def on_failed(self, failure: Failure) -> None:
-        if not self.over:
+        if self.over:
+            return
+        destination = self.destination
+        if destination is not None and destination.answer is not None and failure is destination.refusal:
+            status, fields, body = destination.answer
+            self.detail = failure.detail
+            self.answer(status, fields, body, failure.flag)
+        else:
             self.fail(failure)
 
     # -- tunnels
@@ -406,6 +458,7 @@ class Exchange(Reply):
             self.cache_writer.drop()
         if self.body_copy is not None:
             self.body_copy.release()
+            self.body_copy = None  # breaks the reference cycle
         self._release_held_body()
         path = self.path
         elapsed = path.clock() - self.started

@@ -12,21 +12,22 @@ from agent.core.http import fields as f
 from agent.core.http.errors import BadMessage
 from agent.core.http.forwarding import via_count
 from agent.core.http.head import KEEP_ALIVE_ONLY, RequestHead, read_port
-from agent.core.inference.token_use import may_use_tokens
 from agent.core.routing.deadline import deadline_of
 from agent.core.routing.endpoint import hash_of
-from agent.core.routing.keys import cookie_value
+from agent.core.routing.keys import hash_source
 from agent.core.routing.table import RouteTarget
+from agent.hooks import RequestView
 from agent.proxy import flags
 from agent.proxy.cache.lookup import Lookup, start_forward
-from agent.proxy.callers import caller_of, is_local
+from agent.proxy.callers import caller_of, first_destination, is_local
 from agent.proxy.datapath import RoutePolicy
+from agent.proxy.destination import take_limits
 from agent.proxy.exchange import Exchange
 from agent.proxy.listener_context import EGRESS, INGRESS, KIND_NAMES, ListenerContext, RequestPlan
-from agent.proxy.plugins.changes import BodyCopy
+from agent.proxy.mirror import copy_request
+from agent.proxy.plugins.changes import Decision
 from agent.proxy.plugins.host import RequiredPluginFault
 from agent.proxy.reply import Downstream
-from agent.proxy.route_mirror import MirrorTap
 from agent.proxy.shards.ownership import refuse_unless_owner
 from agent.proxy.sink import Failure
 from agent.proxy.telemetry import counters
@@ -121,9 +122,8 @@ def _plan_toward(listener_context: ListenerContext, head: RequestHead, target: R
             and target.direct is None
             and not target.mirrors
             and cache.prefetch is None
-            and not path.plugins.request_hooks
+            and not path.plugins.sees_requests
             and not path.plugins.response_hooks
-            and not path.plugins.route_hooks
         )
     return plan
 
@@ -174,44 +174,43 @@ def run(exchange: Exchange) -> None:
         return
     if exchange.plan.target is None and _try_await_discovery(exchange):
         return
-    if _run_plugins(exchange):
-        return
+    decision: Decision | None = None
+    if path.plugins.sees_requests:
+        decision = _run_plugins(exchange)
+        if decision is None:
+            return
     target = _route_or_reject(exchange)
     if target is None or _reject_loop(exchange):
         return
-    if target.shares and target.split is not None and not exchange.chosen_service:
-        target = target.shares[target.split.index(_split_draw(exchange, target))]
-        exchange.plan = RequestPlan(target, None)
-    policy = _choose_service(exchange, target)
-    if policy is None:
-        return
-    exchange.policy = policy
-    if exchange.record is not None:
-        exchange.record.settings = policy.settings
-    policy.counters.in_flight += 1
-    path.in_flight += 1
-    exchange.counted = True
-    if _try_configured_answer(exchange, target) or _rate_limited(exchange, target):
-        return
-    if target.mirrors:
-        _mirror(exchange, target)
+    policy = exchange.plan.policy
+    if policy is None or decision is not None or target.mirrors:
+        policy = _move(exchange, policy or path.policy_for(target, target.service), decision)
+        if policy is None:
+            return
+        target = policy.target
+    else:
+        exchange.count_for(policy)
+        if _try_configured_answer(exchange, target) or (len(target.limits) > 0 and _rate_limited(exchange, target)):
+            return
     if not _try_inject_fault(exchange, target, policy):
         dispatch(exchange, target, policy)
 
 
-def _mirror(exchange: Exchange, target: RouteTarget) -> None:
-    path = exchange.path
-    services = [mirror.service for mirror in target.mirrors if path.random_u32() < mirror.share * 4_294_967_296.0]
-    if not services or exchange.head.get(b"upgrade") is not None:
-        return
-    complete = exchange.connection.body_complete
-    tap = MirrorTap(path, exchange.head, target, services, None if complete else exchange.body_copy)
-    for piece in exchange.held_body:
-        tap.keep(piece)
-    if complete:
-        tap.end()
-    else:
-        exchange.body_copy = tap
+def _move(exchange: Exchange, policy: RoutePolicy, decision: Decision | None) -> RoutePolicy | None:
+    """Follow a plugin's choice or a split, and start any copies. Returns None if the request has been answered."""
+    first = first_destination(exchange, policy, decision)
+    chosen: str = first.decision.service
+    destination = first.move_to(chosen, inherits=True) if chosen else first.follow_split()
+    exchange.count_for(destination.policy)
+    if _try_configured_answer(exchange, destination.policy.target):
+        return None
+    refusal = exchange.go_to(destination)
+    if refusal is not None:
+        exchange.on_failed(refusal)
+        return None
+    if first.decision.wants or policy.target.mirrors:
+        copy_request(exchange, first, destination)
+    return destination.policy
 
 
 def dispatch(exchange: Exchange, target: RouteTarget, policy: RoutePolicy) -> None:
@@ -233,7 +232,7 @@ def dispatch(exchange: Exchange, target: RouteTarget, policy: RoutePolicy) -> No
             exchange.hash_key = _hash_key(exchange, policy.hash_on)
         elif refuse_unless_owner(exchange, policy.shards):
             return
-    if target.rewrite is not None:
+    if target.rewrite is not None and exchange.rewritten is None:
         exchange.rewritten = target.rewrite.apply(head.target, head.authority)
     if head.method == b"CONNECT":
         start_forward(exchange, policy, [], strip_conditionals=False)
@@ -305,50 +304,59 @@ def _after_discovery(exchange: Exchange) -> None:
         run(exchange)
 
 
-def _run_plugins(exchange: Exchange) -> bool:
-    """Returns whether the request has been answered."""
-    path = exchange.path
-    plugins = path.plugins
-    if not plugins.request_hooks and not plugins.route_hooks:
-        return False
-    target = exchange.plan.target
-    service = target.service if target is not None else ""
-    route = target.route if target is not None else ""
+def _run_plugins(exchange: Exchange) -> Decision | None:
+    """Returns None if the request has been answered."""
+    plugins = exchange.path.plugins
+    decision = Decision(exchange.head)
     try:
-        decision = plugins.decide(
-            exchange.head, exchange.connection.client, service, route, KIND_NAMES[exchange.listener_context.kind], exchange.record
-        )
+        view = _view_of(exchange)
+        plugins.remove_forged_headers(decision, view)
+        if decision.head is not exchange.head:
+            exchange.head = decision.head
+            _match_again(exchange, decision, view.service)
+            view = _view_of(exchange)
+        plugins.decide(decision, view, exchange.record)
     except RequiredPluginFault as fault:
         exchange.fail(Failure(500, flags.PLUGIN, str(fault)))
-        return True
+        return None
     if decision.answer is not None:
         status, fields, body = decision.answer
         exchange.detail = decision.reason
         exchange.answer(status, fields, body, flags.PLUGIN)
-        return True
-    exchange.head = decision.head
-    exchange.extra_request_fields = decision.fields
-    exchange.removed_request_fields = decision.removed
-    exchange.chosen_service = decision.service
-    exchange.cache_suffix = decision.cache_suffix
-    limit = decision.body_bytes_max
-    exchange.body_bytes_max = limit
-    if limit and (exchange.head.content_length > limit or exchange.body_bytes > limit):
-        size = exchange.head.content_length
-        exchange.fail(Failure(413, flags.BODY_TOO_LARGE, f"body of {max(size, exchange.body_bytes)} bytes; a plugin allows {limit}"))
-        return True
-    if decision.wants:
-        _copy_body(exchange, plugins.copy_of_body(decision))
-    return exchange.over
+        return None
+    if decision.head is not exchange.head:
+        exchange.head = decision.head
+        _match_again(exchange, decision, view.service)
+    return decision
 
 
-def _copy_body(exchange: Exchange, copy: BodyCopy) -> None:
-    for piece in exchange.held_body:
-        copy.add(piece)
-    if exchange.connection.body_complete:
-        copy.end()
-    else:
-        exchange.body_copy = copy
+def _view_of(exchange: Exchange) -> RequestView:
+    context, connection, head = exchange.listener_context, exchange.connection, exchange.head
+    plugins, target = exchange.path.plugins, exchange.plan.target
+    service = target.service if target is not None else ""
+    if target is None and plugins.header_owners and context.table.by_fields and head.method != b"CONNECT":
+        routes = context.table.service_of(head.authority.decode("latin-1"))  # a verified header may yet select a route
+        service = routes.name if routes is not None else ""
+    route = target.route if target is not None else ""
+    is_outbound = plugins.has_ingress and context.kind != INGRESS and _is_from_pod(exchange)
+    return RequestView(head, connection.client.decode("latin-1"), service, route, KIND_NAMES[context.kind], is_outbound)
+
+
+def _is_from_pod(exchange: Exchange) -> bool:
+    original = exchange.connection.original_destination
+    is_intercepted = original is not None and original not in exchange.listener_context.own_addresses
+    return is_intercepted or is_local(exchange.connection.client)
+
+
+def _match_again(exchange: Exchange, decision: Decision, service: str) -> None:
+    """Choose the route and the cache key by the verified headers, instead of the client's copies."""
+    context, plan = exchange.listener_context, exchange.plan
+    routes = context.table.services.get(service)
+    if not decision.owned or routes is None:
+        return
+    if context.table.by_fields or (plan.policy is not None and len(plan.policy.cache.key_headers) > 0):
+        head: RequestHead = decision.routed_head()
+        exchange.plan = _plan_toward(context, head, routes.match(head))
 
 
 def _route_or_reject(exchange: Exchange) -> RouteTarget | None:
@@ -408,31 +416,6 @@ def _reject_loop(exchange: Exchange) -> bool:
     return False
 
 
-def _choose_service(exchange: Exchange, target: RouteTarget) -> RoutePolicy | None:
-    path = exchange.path
-    service = exchange.chosen_service
-    if service:
-        if service not in path.clusters:
-            exchange.fail(Failure(503, flags.PLUGIN, f"a plugin chose the service {service!r}, which is not configured"))
-            return None
-        return path.policy_for(target, service, path.table.destination(target, service, exchange.head))
-    policy = exchange.plan.policy
-    if policy is not None:
-        return policy
-    chosen = target.pick_service(_split_draw(exchange, target))
-    if exchange.record is not None:
-        exchange.record.note("split", chosen)
-    return path.policy_for(target, chosen, path.table.destination(target, chosen, exchange.head))
-
-
-def _split_draw(exchange: Exchange, target: RouteTarget) -> int:
-    drawn = _hash_key(exchange, target.split_on) if target.split_on else -1
-    if drawn < 0 and exchange.connection.private is not None:
-        drawn = exchange.connection.private.split_draw
-    # Use the low 32 bits. Ring hashing uses the high bits, so sharing them would concentrate a split's callers on a few endpoints.
-    return drawn & 0xFFFFFFFF if drawn >= 0 else exchange.path.random_u32()
-
-
 def _try_configured_answer(exchange: Exchange, target: RouteTarget) -> bool:
     if target.redirect is not None:
         status, fields, body = target.redirect_response(exchange.head)
@@ -446,17 +429,10 @@ def _try_configured_answer(exchange: Exchange, target: RouteTarget) -> bool:
 
 
 def _rate_limited(exchange: Exchange, target: RouteTarget) -> bool:
-    for limiter in target.limits:
-        if limiter.counts_tokens and not may_use_tokens(exchange.head):
-            continue
-        key = limiter.key_of(exchange.head, exchange.connection.client)
-        wait_s = limiter.take(key, exchange.path.now)
-        if exchange.record is not None:
-            exchange.record.note("rate limit", limiter.text, wait_s <= 0.0, limiter.level(key))
-        if wait_s > 0.0:
-            exchange.fail(Failure(429, flags.RATE_LIMITED, f"rate limit of {limiter.text} is exceeded", wait_s))
-            return True
-    return False
+    refusal = take_limits(target.limits, exchange.head, exchange.connection.client, exchange.path.now, exchange.record)
+    if refusal is not None:
+        exchange.fail(refusal)
+    return refusal is not None
 
 
 def _try_inject_fault(exchange: Exchange, target: RouteTarget, policy: RoutePolicy) -> bool:
@@ -497,15 +473,5 @@ def _priority(head: RequestHead, policy: RoutePolicy) -> int:
 
 
 def _hash_key(exchange: Exchange, hash_on: str) -> int:
-    kind, _, name = hash_on.partition(":")
-    head = exchange.head
-    value: bytes | None = None
-    if kind == "header":
-        value = head.get(name.lower().encode("latin-1"))
-    elif kind == "cookie":
-        value = cookie_value(head, name.encode("latin-1"))
-    elif kind == "path":
-        value = head.path
-    else:
-        value = caller_of(exchange)
+    value = hash_source(hash_on, exchange.head, caller_of(exchange))
     return hash_of(value) if value else -1

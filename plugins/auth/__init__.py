@@ -5,13 +5,15 @@ The hooks run before the cache lookup, so cached responses are protected too.
 
 import hashlib
 import json
-import posixpath
 import re
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote, unquote
 
-from agent.hooks import REQUEST_RESERVED, Answer, Context, Plugin, RequestChanges, RequestView, Scope, any_path
+from msgspec.structs import replace
+
+from agent.hooks import REQUEST_RESERVED, Answer, Context, Plugin, RequestChanges, RequestView, Scope, any_path, resolved_path
 from plugins.auth.config import Access, AuthConfig
 from plugins.auth.keys import KeyRing
 from plugins.auth.tokens import TokenChecker, TokenError
@@ -19,6 +21,7 @@ from plugins.auth.tokens import TokenChecker, TokenError
 _TOKEN = re.compile(r"[!#$%&'*+\-.^_`|~0-9A-Za-z]+")
 _VISIBLE = "".join(chr(code) for code in range(33, 127) if chr(code) != "%")
 _PARAMETERS = re.compile(r";[^/]*+")
+_WILDCARD = re.compile(r"[*{<]|/:")
 _REGISTERED_PER_TOKEN = frozenset({"exp", "iat", "nbf", "jti"})
 _PROVIDER_PER_TOKEN = frozenset({"nonce", "at_hash", "c_hash", "s_hash", "uti", "aio", "rh", "xms_ftd", "origin_jti", "event_id"})
 """Opaque values that OpenID Connect, Microsoft Entra ID and Amazon Cognito change from token to token."""
@@ -55,14 +58,59 @@ class Auth(Plugin):
     def start(self, context: Context) -> None:
         self._context = context
 
+    def named_services(self) -> dict[str, str]:
+        return {f"services[{index}]": name for index, name in enumerate(self.config.services)}
+
+    def ineffective_settings(self) -> Iterator[tuple[str, str]]:
+        for index, scope in enumerate(self.config.exempt):
+            for method in scope.methods:
+                if method != method.upper():
+                    yield f"exempt[{index}].methods", f"found {method!r}, which exempts nothing; write {method.upper()}"
+            for path in scope.paths:
+                if _WILDCARD.search(path.removesuffix("*")):
+                    yield f"exempt[{index}].paths", f"found {path!r}, which exempts nothing; write /exact or /prefix*"
+        for index, rule in enumerate(self.config.rules):
+            if any(_contains(scope, rule.match) for scope in self.config.exempt):
+                yield f"rules[{index}].match", "found only exempt requests, to which no rule applies; narrow `exempt`"
+
+    def owned_headers(self, request: RequestView) -> frozenset[str]:
+        """An application may pass its user's identity on in its own calls. No other client may."""
+        is_routed = bool(request.service) and not request.outbound
+        return self.own_headers if is_routed or self._protects(request) else frozenset()
+
+    def _protects(self, request: RequestView) -> bool:
+        services = self.config.services
+        is_listed = request.service in services if services else not request.outbound
+        return is_listed or bool(self._rules_of_service(request))
+
+    def _rules_of_service(self, request: RequestView) -> list[Access]:
+        return [rule for rule in self.config.rules if rule.match.services and rule.match.covers(request)]
+
+    def _is_exempt(self, request: RequestView) -> bool:
+        return any(_exempt(scope, request) for scope in self.config.exempt)
+
     def on_request(self, request: RequestView) -> Answer | RequestChanges | None:
-        config = self.config
-        if config.services and request.service not in config.services:
+        if not self._protects(request):
             return None
+        return self._check(request, [], is_exempt=self._is_exempt(request))
+
+    def on_reroute(self, request: RequestView, original: RequestView) -> Answer | RequestChanges | None:
+        """Apply the new service's rules to the client's credentials, for the path before and after any rewrite."""
+        addressed = replace(original, service=request.service)
+        rules = self._rules_of_service(request) + self._rules_of_service(addressed)
+        was_checked = self._protects(original) and not self._is_exempt(original)
+        if not rules and (was_checked or not self._protects(addressed)):
+            return None
+        result = self._check(addressed, rules, is_exempt=self._is_exempt(addressed) or self._is_exempt(request))
+        return None if was_checked and isinstance(result, RequestChanges) else result
+
+    def _check(self, request: RequestView, more_rules: list[Access], *, is_exempt: bool) -> Answer | RequestChanges | None:
+        config = self.config
         # Always strip identity headers that the client supplied, in any spelling: CGI and WSGI map X_User and X-User to one variable.
         removed = [name for name, _ in request.headers() if name.replace("_", "-") in self._plain_names]
-        if any(_exempt(scope, request) for scope in config.exempt):
+        if is_exempt:
             return RequestChanges(remove_headers=tuple(removed)) if removed else None
+        rules = more_rules + [rule for rule in config.rules if rule.match.covers(request)]
         if request.method == "CONNECT" and request.service and (self.own_headers or config.rules):
             return self._refuse(403, "requests in a tunnel to this service cannot be authenticated", "")
         try:
@@ -70,12 +118,10 @@ class Auth(Plugin):
         except TokenError as error:
             return self._refuse(401, str(error), 'error="invalid_token"')
         if caller is None:
-            if not config.optional:
+            if rules or not config.optional:
                 return self._refuse(401, "credentials are needed", "")
-            if not any(_rule_matches(rule, request) for rule in config.rules):
-                return RequestChanges(remove_headers=tuple(removed), cache_key="anonymous" if config.cache == "per-identity" else "")
-            return self._refuse(401, "credentials are needed", "")
-        if not all(_allows(rule, caller) for rule in config.rules if _rule_matches(rule, request)):
+            return RequestChanges(remove_headers=tuple(removed), cache_key="anonymous" if config.cache == "per-identity" else "")
+        if not all(_allows(rule, caller) for rule in rules):
             return self._refuse(403, f"{caller.identity} may not do this", 'error="insufficient_scope"')
         return self._admit(request, caller, removed)
 
@@ -89,30 +135,27 @@ class Auth(Plugin):
                     headers[name] = _as_text(value)
         elif config.api_keys.identity_header:
             headers[config.api_keys.identity_header] = _as_text(caller.identity)
-        if config.strip_credentials:
-            removed += _stripped(config, request, headers)
+        stripped = _stripped(config, request) if config.strip_credentials else {}
         key = _cache_key(caller, self._unkeyed_claims) if config.cache == "per-identity" else ""
-        return RequestChanges(set_headers=headers, remove_headers=tuple(removed), cache_key=key)
+        return RequestChanges(set_headers=headers, remove_headers=tuple(removed), cache_key=key, client_headers=stripped)
 
     def _caller(self, request: RequestView) -> Caller | None:
         """Return the authenticated caller, or None without credentials. Raises TokenError if they are invalid."""
         config = self.config
+        key = _find_credential(request, config.api_keys) if self.ring is not None else None
+        holder = self.ring.holder(key) if self.ring is not None and key is not None else None
         if self.checker is not None:
             token = _find_credential(request, config.jwt)
-            if token is not None:
+            is_api_key = holder is not None and token == key  # both may use the same header
+            if token is not None and not is_api_key:
                 claims = self.checker.claims(token)
                 identity = _claim(claims, config.jwt.identity_claim)
                 if identity is None or identity == "":
                     raise TokenError(f"the token has no {config.jwt.identity_claim}")
                 return Caller(_as_text(identity), claims)
-        if self.ring is not None:
-            key = _find_credential(request, config.api_keys)
-            if key is not None:
-                name = self.ring.holder(key)
-                if name is None:
-                    raise TokenError("the API key is not known")
-                return Caller(name, None)
-        return None
+        if key is not None and holder is None:
+            raise TokenError("the API key is not known")
+        return Caller(holder, None) if holder is not None else None
 
     def _refuse(self, status: int, why: str, error: str) -> Answer:
         challenges = []
@@ -194,50 +237,34 @@ def _find_credential(request: RequestView, locations: Any) -> str | None:
     return request.query(locations.query) if locations.query else None
 
 
-def _stripped(config: AuthConfig, request: RequestView, headers: dict[str, str]) -> list[str]:
-    removed = []
-    cookies = set()
-    for locations in (config.jwt, config.api_keys):
-        if locations is not None:
-            removed += [locations.header] if locations.header else []
-            cookies.add(locations.cookie)
+def _stripped(config: AuthConfig, request: RequestView) -> dict[str, str | None]:
+    """Return the client's headers that hold credentials, each with what remains of it."""
+    places = [place for place in (config.jwt, config.api_keys) if place is not None]
+    headers: dict[str, str | None] = {place.header: None for place in places if place.header}
+    cookies = {place.cookie for place in places if place.cookie}
     line = "; ".join(value for name, value in request.headers() if name == "cookie")
-    if line and cookies - {""}:
+    if line and cookies:
         pairs = [pair.strip() for pair in line.split(";")]
-        kept = "; ".join(pair for pair in pairs if pair.partition("=")[0] not in cookies)
-        if kept:
-            headers["Cookie"] = kept
-        else:
-            removed.append("Cookie")
-    return removed
-
-
-def _paths(request: RequestView) -> tuple[str, str]:
-    """Return the raw path and the path as a lenient server may interpret it.
-
-    The latter is decoded and has no dot segments, repeated slashes or segment parameters (``;…``). Java servers strip those parameters
-    before they resolve dot segments.
-    """
-    path = request.path
-    if "%" not in path and "//" not in path and "/." not in path and "\\" not in path and ";" not in path:
-        return path, path
-    plain = _PARAMETERS.sub("", unquote(path).replace("\\", "/"))
-    resolved = posixpath.normpath(re.sub(r"/+", "/", plain))
-    return path, resolved + "/" if plain.endswith("/") and resolved != "/" else resolved
+        headers["Cookie"] = "; ".join(pair for pair in pairs if pair.partition("=")[0] not in cookies) or None
+    return headers
 
 
 def _exempt(scope: Scope, request: RequestView) -> bool:
-    if not scope.matches(request):
+    """Match an exemption literally. A path that servers may read in different ways is never exempt."""
+    if not scope.matches(request) or (scope.methods and request.method not in scope.methods):
         return False
-    path, resolved = _paths(request)
-    return _PARAMETERS.sub("", path) == resolved or not scope.paths
+    if not scope.paths:
+        return True
+    is_unambiguous = _PARAMETERS.sub("", request.path) == resolved_path(request.path)
+    return is_unambiguous and any_path(scope.paths, request.normalized_path)
 
 
-def _rule_matches(rule: Access, request: RequestView) -> bool:
-    match = rule.match
-    if (match.services and request.service not in match.services) or (match.methods and request.method not in match.methods):
-        return False
-    return not match.paths or any(any_path(match.paths, path) for path in set(_paths(request)))
+def _contains(exempt: Scope, match: Scope) -> bool:
+    """Return whether an exemption includes everything that a rule names."""
+    for wide, narrow in ((exempt.services, match.services), (exempt.methods, match.methods)):
+        if wide and not (narrow and set(narrow) <= set(wide)):
+            return False
+    return not exempt.paths or all(any_path(exempt.paths, path) for path in match.paths or ("/*",))
 
 
 def _allows(rule: Access, caller: Caller) -> bool:

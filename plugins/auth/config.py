@@ -61,7 +61,7 @@ class Access(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """An authorization rule. Authenticated callers that fail it get 403."""
 
     match: Scope = Scope()
-    """Paths are compared decoded and without dot segments."""
+    """Covers every spelling of a path: in any case, decoded, and with or without a final slash. GET covers HEAD."""
     identities: tuple[str, ...] = ()
     """Allowed callers. Empty allows any caller that satisfies ``claims``."""
     claims: dict[str, tuple[str, ...]] = {}
@@ -72,7 +72,8 @@ class AuthConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Configuration of ``auth``."""
 
     services: tuple[str, ...] = ()
-    """Services to protect. Empty protects all requests, including those that match no service."""
+    """Services to protect; inbound requests belong to ``application``. Empty protects all requests, including those that match no
+    service, except the outbound calls of the application behind ``listen.ingress``."""
     exempt: tuple[Scope, ...] = ()
     """Requests that need no credentials (a path with dot segments or encoded slashes is never exempt)."""
     api_keys: ApiKeys | None = None
@@ -82,7 +83,7 @@ class AuthConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     optional: bool = False
     """Allow requests without credentials as anonymous. Invalid credentials are still rejected."""
     strip_credentials: bool = False
-    """Remove the credential header or cookies before forwarding."""
+    """Remove the client's credential header or cookies before forwarding. A key that the service sets stays."""
     cache: Literal["per-identity", "shared"] = "per-identity"
     """Whether callers share stored responses. RFC 9111 section 3.5 holds either way."""
     realm: str = "pilotfish"

@@ -13,7 +13,7 @@ class Limit(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 
     match: Scope = Scope()
     bytes: Size
-    """Maximum body size, at least 1."""
+    """Maximum body size, at least 1. For gRPC, the maximum size of each message."""
 
 
 class BodyLimitConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -27,6 +27,7 @@ class BodyLimit(Plugin):
     """Applies the first matching body size limit."""
 
     Config = BodyLimitConfig
+    reloadable = True
 
     def __init__(self, config: BodyLimitConfig) -> None:
         super().__init__(config)
@@ -37,7 +38,14 @@ class BodyLimit(Plugin):
     def on_request(self, request: RequestView) -> RequestChanges | None:
         if request.content_length == 0:
             return None
+        sizes = []  # another spelling of a path neither escapes a low limit nor gains a high one
         for limit in self.config.limits:
-            if limit.match.matches(request):
-                return RequestChanges(body_bytes_max=limit.bytes)
-        return None
+            if limit.match.covers(request):
+                sizes.append(limit.bytes)
+                if limit.match.matches(request):
+                    break
+        return RequestChanges(body_bytes_max=min(sizes)) if sizes else None
+
+    def on_reroute(self, request: RequestView, original: RequestView) -> RequestChanges | None:
+        is_named = any(limit.match.services and limit.match.covers(request) for limit in self.config.limits)
+        return self.on_request(request) if is_named else None

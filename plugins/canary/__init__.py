@@ -46,6 +46,7 @@ class CanaryRelease(Plugin):
     """Routes selected requests to a canary service."""
 
     Config = CanaryConfig
+    reloadable = True
 
     def __init__(self, config: CanaryConfig) -> None:
         super().__init__(config)
@@ -54,6 +55,9 @@ class CanaryRelease(Plugin):
             if not ((kind == "client" and not colon) or (kind in ("header", "cookie") and name)):
                 raise ValueError(f"canaries[{index}].sticky: found {canary.sticky!r}, expected client, header:NAME or cookie:NAME")
         self._context: Context | None = None
+
+    def named_services(self) -> dict[str, str]:
+        return {f"canaries[{index}].to": canary.to for index, canary in enumerate(self.config.canaries)}
 
     def start(self, context: Context) -> None:
         self._context = context

@@ -7,6 +7,7 @@ other headers or need per-request values.
 import re
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from agent.hooks import REQUEST_RESERVED, RESPONSE_RESERVED, Plugin, RequestChanges, RequestView, ResponseChanges, ResponseView, Scope
 
@@ -49,6 +50,7 @@ class HeaderRules(Plugin):
     """Applies header rules to requests and responses."""
 
     Config = HeaderRulesConfig
+    reloadable = True
 
     def __init__(self, config: HeaderRulesConfig) -> None:
         super().__init__(config)
@@ -61,6 +63,15 @@ class HeaderRules(Plugin):
     def on_request(self, request: RequestView) -> RequestChanges | None:
         found = [rule.request for rule in self.on_requests if _applies(rule, request)]
         return RequestChanges(*_merged(found, request)) if found else None
+
+    def on_reroute(self, request: RequestView, original: RequestView) -> RequestChanges | None:
+        # A rule for both services has run already, and must not read its own result.
+        unchanged = replace(original, service=request.service)
+        rules = [rule for rule in self.on_requests if rule.match.services]
+        has_run = any(_applies(rule, original) and _applies(rule, unchanged) for rule in rules)
+        seen = unchanged if has_run else request
+        found = [rule.request for rule in rules if _applies(rule, seen)]
+        return RequestChanges(*_merged(found, seen)) if found else None
 
     def on_response(self, request: RequestView, response: ResponseView) -> ResponseChanges | None:
         found = [

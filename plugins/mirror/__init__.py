@@ -39,6 +39,7 @@ class Mirroring(Plugin):
     """Sends copies of selected requests to a mirror service."""
 
     Config = MirrorConfig
+    reloadable = True
 
     def __init__(self, config: MirrorConfig) -> None:
         super().__init__(config)
@@ -47,6 +48,9 @@ class Mirroring(Plugin):
                 raise ValueError(f"mirrors[{index}].to: found {mirror.to!r}, which is itself a mirrored service")
         self._context: Context | None = None
         self._number = 0
+
+    def named_services(self) -> dict[str, str]:
+        return {f"mirrors[{index}].to": mirror.to for index, mirror in enumerate(self.config.mirrors)}
 
     def start(self, context: Context) -> None:
         self._context = context
@@ -80,7 +84,7 @@ class Mirroring(Plugin):
         context = self._context
         if context is not None:
             headers[self.config.mark.lower()] = context.agent_id
-            sent = context.send(mirror.to, request.method, request.target, headers, body)
+            sent = context.send(mirror.to, request.method, request.target, headers, body, is_copy=True)
             self._count("sent" if sent else "dropped")
 
     def _mirror_of(self, request: RequestView) -> Mirror | None:

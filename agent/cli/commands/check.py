@@ -24,19 +24,23 @@ def run(args: argparse.Namespace) -> int:
             print(f"{error.source}: {problem}", file=sys.stderr)
         print(f"{len(error.problems)} problem(s)", file=sys.stderr)
         return 2
+    from agent.app.ineffective import ineffective_settings
     from agent.proxy.plugins.loader import PluginError, build_plugin
 
     for warning in loaded.warnings:
         print(f"{path}: warning: {warning}", file=sys.stderr)
     settings = loaded.settings
-    failed = False
+    plugins = []
+    problems = []
     for index, plugin in enumerate(settings.plugins):
         try:
-            build_plugin(plugin, f"plugins[{index}]")
+            plugins.append(build_plugin(plugin, f"plugins[{index}]"))
         except PluginError as error:
-            print(f"{path}: {redact_substitutions(str(error))}", file=sys.stderr)
-            failed = True
-    if failed:
+            problems.append(redact_substitutions(str(error)))
+    problems = problems or ineffective_settings(settings, plugins)
+    for message in problems:
+        print(f"{path}: {message}", file=sys.stderr)
+    if problems:
         return 2
     print(f"{path}: good; {len(settings.services)} service(s), egress {settings.listen.egress}, admin {settings.listen.admin}")
     return 0

@@ -61,6 +61,8 @@ def _file(found: Found) -> Iterator[Finding]:
         yield Finding(
             grave=True, what=f"the configuration file cannot be used: {problem}", do=f"`pilotfish check --config {found['file']['path']}`"
         )
+    for problem in found.get("/status", {}).get("ineffective_settings", ()):
+        yield Finding(grave=True, what=f"a setting matches no request: {problem}", do="correct it, and confirm with `pilotfish check`")
     reload = found.get("/status", {}).get("reload", {})
     if reload.get("result") not in (None, "ok", "unchanged"):
         text = "; ".join(reload["problems"]) or reload["result"]

@@ -29,6 +29,18 @@ class HeaderEdits:
         edited.extend((field.name, field.value) for field in self.set_fields + self.add_fields)
         return edited
 
+    def written(self) -> list[Field]:
+        """Return the fields that these edits set or add."""
+        return self.set_fields + self.add_fields
+
+    def only(self, kept: list[Field]) -> "HeaderEdits":
+        """Return edits that remove as much as these, but write only the fields in `kept`."""
+        fewer = HeaderEdits({}, {}, ())
+        fewer.set_fields = [field for field in self.set_fields if field in kept]
+        fewer.add_fields = [field for field in self.add_fields if field in kept]
+        fewer.dropped = self.dropped
+        return fewer
+
     def then(self, later: "HeaderEdits | None") -> "HeaderEdits":
         """Return edits equivalent to applying these and then `later`."""
         if later is None:

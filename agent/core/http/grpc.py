@@ -2,6 +2,9 @@
 
 from typing import Final
 
+PREFIX_BYTES: Final = 5
+"""A message starts with a flag and its length."""
+
 OK: Final = 0
 CANCELLED: Final = 1
 UNKNOWN: Final = 2
@@ -73,3 +76,24 @@ def status_of_failure(status: int) -> int:
 def status_of_reset(error_code: int) -> int:
     """The code that clients report for a RST_STREAM."""
     return _BY_RESET.get(error_code, INTERNAL)
+
+
+class MessageSizes:
+    """Reads the length prefixes of a stream's messages."""
+
+    def __init__(self) -> None:
+        self._prefix = b""
+        self._unread = 0
+
+    def largest_in(self, piece: bytes) -> int:
+        """Return the size of the largest message whose prefix ends in the stream's next piece."""
+        data = self._prefix + piece
+        at = self._unread
+        largest = 0
+        while at + PREFIX_BYTES <= len(data):
+            size = int.from_bytes(data[at + 1 : at + PREFIX_BYTES], "big")
+            largest = max(largest, size)
+            at += PREFIX_BYTES + size
+        self._prefix = data[at:]
+        self._unread = max(at - len(data), 0)
+        return largest

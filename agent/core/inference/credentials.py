@@ -5,8 +5,9 @@ that are known to hold none. One that was meant for this provider loses only the
 """
 
 import re
-from typing import Final
+from typing import Final, NamedTuple
 
+from agent.core.http.edits import HeaderEdits
 from agent.core.http.fields import Field, make_field
 from agent.core.http.head import ResponseHead, parse_response_head
 from agent.core.routing.cluster import Cluster
@@ -17,7 +18,7 @@ _NEUTRAL_HEADER: Final = re.compile(
     rb"|user-agent|origin|cache-control|pragma|last-event-id|(?:x-)?idempotency-key"
     rb"|via|forwarded|x-forwarded-(?:for|proto|host|port)|x-(?:client-)?request-id"
     rb"|traceparent|tracestate|b3|x-b3-[a-z]+"
-    rb"|x-request-timeout-ms|x-priority|x-pilotfish-(?:why|complexity|request-type)"
+    rb"|x-request-timeout-ms|x-priority|x-pilotfish-(?:why|mirror|complexity|request-type)"
     rb"|openai-beta|anthropic-(?:version|beta|dangerous-direct-browser-access)|x-stainless-[a-z-]+"
     rb"|x-goog-api-client|upgrade|sec-websocket-(?:key|version|extensions)"
 )
@@ -31,6 +32,22 @@ _CREDENTIAL: Final = re.compile(
     rb"|organi[sz]ation|project|account|tenant|workspace|subscription|billing|bill-to"
     rb"|\A(?:x-amz-|x-goog-|cf-access-|sig\Z|code\Z)"
 )
+_SECRET: Final = re.compile(
+    rb"auth(?!or\b)|(?<!cache-)(?<!idempotency-)(?<!routing-)key|token|secret|cookie|credential|passw|signature|jwt"
+)
+"""The credentials that prove something. The others, such as a tenant, only select an account."""
+
+
+class Sharing(NamedTuple):
+    """The credentials that a service loses when it serves another service's route."""
+
+    drops_inherited: bool = False
+    """Those in that route's header rules."""
+    drops_client: bool = False
+    keeps_unknown: bool = True
+
+
+_EVERYTHING: Final = Sharing()
 
 
 def _is_credential(name: bytes) -> bool:
@@ -85,6 +102,56 @@ def may_receive_credentials(destination: Cluster, route: RouteTarget, intended: 
     return intended is None or _provider(intended) == _provider(destination)
 
 
+def sharing_of(source: RouteTarget, owner: Cluster, route: RouteTarget, destination: Cluster, intended: Cluster | None) -> Sharing:
+    """Decide what `destination`, whose own route is `route`, gets when it serves `owner`'s route `source`.
+
+    Two versions of an application share everything, unless the second has other keys. Its users
+    must stay signed in even then. Between model APIs, the rules of a fallback apply.
+    """
+    config = destination.service.model_api
+    is_model = config is not None or owner.service.model_api is not None
+    if route is source or (not is_model and route.request_edits is None):
+        return _EVERYTHING
+    own = _secrets(route)
+    has_other_keys = bool(own) and own != _secrets(source)
+    is_foreign = intended is not None and _provider(intended) != _provider(destination)
+    if not is_model:
+        return Sharing(has_other_keys, has_other_keys and is_foreign)
+    mode = config.client_credentials if config is not None else "auto"
+    if mode == "pass":
+        return Sharing(has_other_keys)
+    leaves_owner = bool(owner.endpoints or owner.service.endpoints) and _provider(owner) != _provider(destination)
+    drops_client = mode == "drop" or has_other_keys or is_foreign
+    return Sharing(has_other_keys or leaves_owner, drops_client, keeps_unknown=intended is None)
+
+
+def inherited_edits(source: RouteTarget, route: RouteTarget, sharing: Sharing) -> HeaderEdits | None:
+    """Return the header rules of `source` that still apply at the service of `route`."""
+    edits = source.request_edits
+    if edits is None or not sharing.drops_inherited:
+        return edits
+    kept = fields_without_credentials(edits.written(), sharing.keeps_unknown)
+    rules = source.scope.route.request_headers
+    if rules is not None and source.sole_destination == route.service and not _secrets(route):
+        names = {name.lower().encode("latin-1") for name in (*rules.set, *rules.add)}
+        kept += [field for field in edits.written() if field.name in names]  # they can be for no other
+    return edits.only(kept)
+
+
+def is_secret(name: bytes) -> bool:
+    return _SECRET.search(name) is not None
+
+
+def _secrets(route: RouteTarget) -> dict[bytes, bytes]:
+    fields = route.request_edits.written() if route.request_edits is not None else []
+    return {field.name: field.value for field in fields if is_secret(field.name)}
+
+
+def secret_names(route: RouteTarget) -> frozenset[bytes]:
+    """Return the headers in which a route sends its own keys."""
+    return frozenset(_secrets(route))
+
+
 def intended_among(router: Cluster, destinations: list[tuple[Cluster, RouteTarget]]) -> Cluster:
     """The service that a client's credentials are for, if its request names no model. That is the router's if several providers qualify."""
     takers = [cluster for cluster, route in destinations if may_receive_credentials(cluster, route, None)]
@@ -93,7 +160,7 @@ def intended_among(router: Cluster, destinations: list[tuple[Cluster, RouteTarge
 
 def _has_own_credentials(route: RouteTarget) -> bool:
     edits = route.request_edits
-    return edits is not None and any(_is_credential(field.name) for field in (*edits.set_fields, *edits.add_fields))
+    return edits is not None and any(_is_credential(field.name) for field in edits.written())
 
 
 def _provider(cluster: Cluster) -> frozenset[str]:

@@ -35,8 +35,11 @@ REMOTE_LOAD: Final = 0.5
 OWNER_DISCOUNT: Final = 0.8
 PACE_TOKENS_MIN: Final = 8
 SILENT_AFTER: Final = 2
-"""A server is taken to be frozen once this many calls in a row have ended without output, each after `SILENT_WAIT_S` or more."""
+"""A server is taken to be frozen once this many calls in a row have ended after `SILENT_WAIT_S` or more without output."""
 SILENT_WAIT_S: Final = 1.0
+GAP_FACTOR: Final = 2.0
+"""Within a stream, the silence must also last this many times as long as the pauses of healthy replies."""
+GAP_DECAY: Final = 0.9
 SILENT_PAUSE_S: Final = 5.0
 SILENT_PAUSE_MAX_S: Final = 60.0
 """It then gets one call after each pause, which grows with their number."""
@@ -56,6 +59,8 @@ class Server:
         self._is_full = False
         self.unanswered = 0
         self._unanswered_at = 0.0
+        self.stalls_in_streams = False
+        """The latest such call had begun its output, so a first token is no sign of recovery."""
 
     def record_unanswered(self, now: float) -> None:
         self.unanswered += 1
@@ -104,6 +109,8 @@ class Placer:
         self.first_tokens, self.paces, self.durations = Signal(0.15), Signal(0.1), Signal(0.5)
         self._servers: dict[str, Server] = {}
         self._fit_at = 0.0
+        self.gap_s = 0.0
+        """The recent peak of the pauses within healthy streams."""
         self.has_unanswered = False
         """Some server's latest call has ended without output."""
 
@@ -153,6 +160,10 @@ class Placement:
         self._address = ""
         self._alone = False
         self._new = self._assumed = self._started = self._first_token_at = 0.0
+        self._output_at = 0.0
+        self._gap_s = 0.0
+        self.has_slow_reader = False
+        """The client has held the stream up, so its pauses say nothing about the server."""
         self.request = self._classify(prompt.size - self._match.shared_size)
 
     @property
@@ -228,7 +239,9 @@ class Placement:
     def first_token(self, now: float) -> None:
         placer, prefill = self._placer, self._placer.prefill
         server = placer.server(self._address)
-        server.unanswered = 0
+        self._output_at = now
+        if not server.stalls_in_streams:
+            server.unanswered = 0
         if server.prefilling.pop(self, None) is None:
             return
         self._first_token_at, elapsed_s = now, max(now - self._started, 1e-4)
@@ -237,20 +250,33 @@ class Placement:
             placer.first_tokens.add(self._address, max(0.1, min(10.0, ratio)))
         prefill.learn(self._new, self._assumed, elapsed_s / server.slowness)
 
+    def progress(self, now: float) -> None:
+        """Record further output."""
+        self._gap_s = max(self._gap_s, now - self._output_at)
+        self._output_at = now
+
     def _patience_s(self) -> float:
         """How long a healthy server may take to produce output. A response that is not streamed has none before its end."""
+        if self._first_token_at:
+            return max(SILENT_WAIT_S, GAP_FACTOR * max(self._gap_s, self._placer.gap_s))
         return SILENT_WAIT_S if self._prompt.stream else max(SILENT_WAIT_S, self._placer.request_s.value)
 
     def finish(self, now: float, completed: bool, tokens: int) -> None:
         placer = self._placer
         server = placer.server(self._address)
         server.prefilling.pop(self, None)
-        if not completed:
-            if not self._first_token_at and now - self._started >= self._patience_s():
-                server.record_unanswered(now)
-                placer.has_unanswered = True
+        is_silent = now - (self._output_at or self._started) >= self._patience_s()
+        if not completed and is_silent and not self.has_slow_reader:
+            server.record_unanswered(now)
+            server.stalls_in_streams = self._output_at > 0.0
+            placer.has_unanswered = True
             return
-        server.unanswered = 0
+        if not self.has_slow_reader:
+            placer.gap_s = max(self._gap_s, GAP_DECAY * placer.gap_s)
+        if completed or tokens >= PACE_TOKENS_MIN:  # a user may stop a healthy reply
+            server.unanswered = 0
+        if not completed:
+            return
         placer.request_s.add(now - self._started)
         elapsed_s = now - (self._first_token_at or self._started)
         if tokens >= PACE_TOKENS_MIN:

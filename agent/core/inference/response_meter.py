@@ -1,6 +1,6 @@
 """Finds the first token, the token counts and errors in a model's response, without keeping it.
 
-Most events of a stream are only counted. The patterns that select the others match JSON keys, which generated text cannot imitate because
+Of most events, only the text is measured. The patterns that select the others match JSON keys, which generated text cannot imitate because
 its quotes are escaped.
 """
 
@@ -8,7 +8,10 @@ import re
 import zlib
 from typing import Final
 
+from agent.core.http.head import ResponseHead
+from agent.core.inference import event_stream
 from agent.core.inference.content_size import AUDIO_BYTES_PER_TOKEN, TEXT_KEYS, content_of
+from agent.core.inference.generated_text import GeneratedText
 from agent.core.inference.json_outline import JsonOutline
 from agent.core.inference.text_size import BYTES_PER_TOKEN
 from agent.core.inference.usage import NESTED_KEYS, Document, ReportedUsage, blames_request, error_of, is_bare_error, member
@@ -19,12 +22,9 @@ INFLATED_BYTES_MAX: Final = 16 * 1024 * 1024
 INFLATION_MAX: Final = 64
 _TEXT_KEY: Final = rb'"(?:' + TEXT_KEYS + rb')": ?"'
 _TOKEN: Final = re.compile(_TEXT_KEY + rb'[^"]|"tool_calls": ?\[ ?\{|"tool_use"|"(?:functionCall|inlineData|executableCode)": ?\{')
-_LONG_TEXT: Final = re.compile(_TEXT_KEY + rb'((?:[^"\\]|\\.){32,}+)')
-"""Longer than one token."""
 _FINISH: Final = re.compile(rb'\[DONE\]|"(?:finish_reason|stop_reason|finishReason|blockReason)": ?"|"message_stop"')
-_NO_TOKEN: Final = re.compile(rb'data: ?\[DONE\]\r?\n|"delta": ?\{(?:"content": ?"")?\}')
-"""The events that close an OpenAI-style stream."""
 _ERROR_EVENT: Final = re.compile(rb"event: ?(?:error|response\.failed)\s*")
+_JSON_LINES: Final = (b"application/x-ndjson", b"application/jsonl", b"application/stream+json")
 EVENT_KEYS: Final = NESTED_KEYS | {b"item", b"content_block"}
 
 
@@ -42,29 +42,30 @@ def _shows_work(event: Document) -> bool:
 
 def _may_report(lines: bytes) -> bool:
     """Whether these lines could hold usage or an error."""
-    has_usage = b'_tokens"' in lines or b'TokenCount"' in lines or b'"timings"' in lines
+    has_usage = b'_tokens"' in lines or b'Tokens"' in lines or b'TokenCount"' in lines or b'"timings"' in lines
     return has_usage or b"error" in lines or b"response.failed" in lines
 
 
-def _long_text_tokens(lines: bytes) -> int:
-    """The tokens of events that carry several. An event that repeats the finished text, or holds audio, adds none."""
-    if _LONG_TEXT.search(lines) is None:
-        return 0
-    new_text = [line for line in lines.split(b"\n") if b'.done"' not in line and b'audio.delta"' not in line]
-    return sum(len(text) for line in new_text for text in _LONG_TEXT.findall(line)) // BYTES_PER_TOKEN
-
-
-def _token_events(lines: bytes) -> int:
-    events = lines.count(b"\ndata:") + (1 if lines.startswith(b"data:") else 0)
-    if b"DONE]" in lines or b"{}" in lines or b'""}' in lines:
-        events -= len(_NO_TOKEN.findall(lines))
-    return max(events, 0) + _long_text_tokens(lines)
+def _tokens_without_text(line: bytes, cut_bytes: int) -> float:
+    """Estimate an event of an unknown API. It may be plain text, audio, or a token that is not recognizable."""
+    data = line.removeprefix(b"data:").removeprefix(b" ")
+    tokens = sum(content_of(data, len(data) + cut_bytes))
+    return max(tokens, 1.0) if data.startswith(b"{") else tokens
 
 
 class ResponseMeter:
-    def __init__(self, streaming: bool, encoding: bytes, *, is_series: bool = False) -> None:
-        """`streaming` means server-sent events. `is_series` means that any other body may hold several JSON objects."""
+    def __init__(self, streaming: bool, encoding: bytes, *, is_series: bool = False, content_type: bytes = b"") -> None:
+        """`streaming` means a stream of events. `is_series` means that any other body may hold several JSON objects."""
         self.streaming = streaming
+        self._frames = event_stream.EventStreamReader() if content_type.startswith(event_stream.CONTENT_TYPE) else None
+        self.is_sse = streaming and self._frames is None
+        self._is_json_lines = content_type.startswith(_JSON_LINES)
+        is_series = is_series or self._is_json_lines
+        self.events = 0
+        """Grows whenever the response makes progress. Keep-alives do not count."""
+        self._text = GeneratedText()
+        self._cut_bytes = 0
+        """How much of the unfinished line was not kept."""
         self.has_token = False
         self._shows_work = False
         self.failed = False
@@ -83,13 +84,13 @@ class ResponseMeter:
         """The server generates that response whether or not the client stays connected."""
         self._inflater = zlib.decompressobj(wbits=47) if encoding in (b"gzip", b"deflate") else None
         self._readable = self._inflater is not None or encoding in (b"", b"identity")
-        self._bytes = self._events = 0
+        self._bytes = 0
         self._start = b""
         """The first `LINE_BYTES_MAX` of a body that is no stream."""
         self._audio_tokens = 0.0
         """Of a socket's messages."""
         self._unknown_tokens = 0.0
-        """Of the events before the first known token."""
+        """Of the events without text before the first known token."""
         self._usage = ReportedUsage()
         self._in_error_event = False
         """An `event:` line has announced an error, whose data says who is to blame."""
@@ -107,6 +108,13 @@ class ResponseMeter:
         if self._inflater is not None and self._readable:
             piece = self._inflate(piece, self._inflater)
         self._bytes += len(piece)
+        if self._frames is not None and self._readable:
+            try:
+                piece = self._frames.lines_of(piece)
+            except ValueError:
+                self._readable = False
+        if not self._readable or not self.streaming:
+            self.events += 1
         if not self._readable:
             self.has_token = True
         elif self.streaming:
@@ -117,7 +125,7 @@ class ResponseMeter:
 
     def end(self) -> None:
         """The response is complete. Its last line may lack a line break."""
-        if self._line:
+        if self._line and self.streaming:
             self._feed_stream(b"\n")
 
     def read_message(self, start: bytes, event: Document, size: int) -> None:
@@ -125,12 +133,10 @@ class ResponseMeter:
         self._bytes += size
         content = content_of(start, size)
         self._audio_tokens += content.audio
-        self._unknown_tokens += content.text if content.audio else max(content.text, 1.0)
         if event:
-            events = self._events
-            self._read_line(b"data: " + start.replace(b"\n", b""), event)
-            if content.audio:
-                self._events = events
+            self._read_line(b"data: " + start.replace(b"\n", b""), event, size - len(start), has_audio=content.audio > 0)
+        else:
+            self._unknown_tokens += content.text
 
     def _inflate(self, piece: bytes, inflater: "zlib._Decompress") -> bytes:
         try:
@@ -141,7 +147,18 @@ class ResponseMeter:
             self._readable = False
         return piece
 
+    def _feed_json_lines(self, piece: bytes) -> None:
+        *lines, rest = (self._line + piece).split(b"\n")
+        for line in lines:
+            kept = line[:LINE_BYTES_MAX]
+            self._text.read(kept, self._cut_bytes + len(line) - len(kept))
+            self._cut_bytes = 0
+        self._line = rest[:LINE_BYTES_MAX]
+        self._cut_bytes += len(rest) - len(self._line)
+
     def _feed_body(self, piece: bytes) -> None:
+        if self._is_json_lines:
+            self._feed_json_lines(piece)
         if len(self._start) < LINE_BYTES_MAX:
             self._start += piece[: LINE_BYTES_MAX - len(self._start)]
         outline = self._outline
@@ -162,9 +179,10 @@ class ResponseMeter:
         if outline is not None:
             rest_of_line, line_break, piece = piece.partition(b"\n")
             outline.feed(rest_of_line)
+            self._cut_bytes += len(rest_of_line)
             if not line_break:
                 return
-            self._read_line(self._line, outline.document or {})
+            self._read_line(self._line, outline.document or {}, self._cut_bytes)
             self._line, self._outline = b"", None
         data = self._line + piece
         end = data.rfind(b"\n") + 1
@@ -173,11 +191,14 @@ class ResponseMeter:
         if len(self._line) > LINE_BYTES_MAX:
             self._outline = JsonOutline(EVENT_KEYS)
             self._outline.feed(self._line)
+            self._cut_bytes = len(self._line) - LINE_BYTES_MAX
             self._line = self._line[:LINE_BYTES_MAX]
 
     def _read_lines(self, lines: bytes) -> None:
         if self.has_token and not self._in_error_event and not _may_report(lines):
-            self._events += _token_events(lines)
+            for line in lines.split(b"\n"):
+                if line.startswith(b"data:"):
+                    self._read_text(line, 0)
             return
         for line in lines.split(b"\n"):
             if not line.startswith((b"data:", b"error:")):
@@ -186,12 +207,10 @@ class ResponseMeter:
                 outline = JsonOutline(EVENT_KEYS)
                 outline.feed(line)
                 self._read_line(line, outline.document or {})
-                if not self.has_token:
-                    self._unknown_tokens += max(sum(content_of(line, len(line))), 1.0)
             else:
                 self._read_line(line, {})
 
-    def _read_line(self, line: bytes, event: Document) -> None:
+    def _read_line(self, line: bytes, event: Document, cut_bytes: int = 0, *, has_audio: bool = False) -> None:
         """`event` is the outline of the line's JSON, or empty if that is of no interest."""
         if event:
             self._read_response(event)
@@ -203,13 +222,19 @@ class ResponseMeter:
             self.rejected = self.rejected or blames_request(error or event)
         elif member(event, "response"):  # repeats the request's instructions and tools, which are not tokens
             self.finished = self.finished or event.get("type") in ("response.completed", "response.incomplete", "response.done")
-        elif self.has_token:
-            self._events += _token_events(line + b"\n")
-        elif _TOKEN.search(line):
-            self.has_token = True
-            self._events = 1 + _long_text_tokens(line)
-        elif _FINISH.search(line):
-            self.finished = True
+        else:
+            has_text = has_audio or self._read_text(line, cut_bytes)
+            self.has_token = self.has_token or _TOKEN.search(line) is not None
+            if not self.has_token:
+                self.finished = self.finished or _FINISH.search(line) is not None
+                if not has_text:
+                    self._unknown_tokens += _tokens_without_text(line, cut_bytes)
+
+    def _read_text(self, line: bytes, cut_bytes: int) -> bool:
+        has_text = self._text.read(line, cut_bytes)
+        if has_text or b'"ping"' not in line:
+            self.events += 1
+        return has_text
 
     def _read_response(self, document: Document) -> None:
         self._usage.read(document)
@@ -243,7 +268,7 @@ class ResponseMeter:
         """Like `estimated_output_tokens`, but a stream without a known token counts by the text of all its events."""
         if self.has_token or not self.streaming:
             return self.estimated_output_tokens()
-        return round(self._unknown_tokens + self._audio_tokens)
+        return round(self._unknown_tokens) + self.estimated_output_tokens()
 
     @property
     def is_generating(self) -> bool:
@@ -273,9 +298,17 @@ class ResponseMeter:
         return self._usage.cached
 
     def estimated_output_tokens(self) -> int:
-        """A stream has about one event per token, unless its events hold long texts."""
+        """Estimate the output from the text and audio that have passed."""
         if not self._readable:
             return self._bytes // BYTES_PER_TOKEN
-        if self.streaming:
-            return self._events + round(self._audio_tokens)
+        if self.streaming or self._text.tokens:
+            return self._text.tokens + round(self._audio_tokens)
         return round(sum(content_of(self._start, self._bytes)))
+
+
+def meter_for(head: ResponseHead, *, is_series: bool = False) -> ResponseMeter:
+    """Return a meter for the response's content type and encoding."""
+    content_type = (head.get(b"content-type") or b"").lower()
+    encoding = (head.get(b"content-encoding") or b"").lower()
+    streaming = content_type.startswith((b"text/event-stream", event_stream.CONTENT_TYPE))
+    return ResponseMeter(streaming, encoding, is_series=is_series, content_type=content_type)

@@ -12,7 +12,9 @@ ENVELOPES: Final = ("response", "message", "x_groq", "interaction")
 """Members of a stream event that hold the response so far: in the Responses API, Anthropic's, Groq's and Gemini's Interactions."""
 _DETAILS: Final = ("prompt_tokens_details", "input_tokens_details", "input_token_details", "billed_units")
 """Objects in `usage` with further counts. The last is Cohere's."""
-NESTED_KEYS: Final = frozenset(key.encode() for key in (*ENVELOPES, *_DETAILS, "usage", "usageMetadata", "iterations", "timings", "error"))
+_BEDROCK_METRICS: Final = "amazon-bedrock-invocationMetrics"
+_REPORTS: Final = ("usage", "usageMetadata", "iterations", "timings", "meta_info", _BEDROCK_METRICS, "error")
+NESTED_KEYS: Final = frozenset(key.encode() for key in (*ENVELOPES, *_DETAILS, *_REPORTS))
 """The objects and arrays that this module looks into."""
 TOKENS_MAX: Final = 1_000_000_000
 AUDIO_TOKENS_PER_S: Final = 10
@@ -105,6 +107,9 @@ class ReportedUsage:
 
     def read(self, document: Document) -> None:
         self._counts.update(_counts(member(document, "timings")))  # llama.cpp
+        self._counts.update(_counts(member(document, "meta_info")))  # SGLang
+        if metrics := _counts(member(document, _BEDROCK_METRICS)):
+            self._counts.update(_from_bedrock({name.replace("TokenCount", "Tokens"): count for name, count in metrics.items()}))
         if "usageMetadata" in document:
             self._counts.update(_from_gemini(_counts(member(document, "usageMetadata"))))
         if "eval_count" in document:  # Ollama

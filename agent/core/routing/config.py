@@ -415,8 +415,8 @@ class ModelApi(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     model: str = ""
     """Replaces the ``model`` of requests that arrive through another service's ``models`` or ``fallback``."""
     client_credentials: Literal["auto", "pass", "drop"] = "auto"
-    """Whether such requests keep the client's keys, cookies and custom headers. ``auto`` drops them if this service sets credentials of
-    its own, or has other TLS hosts than the service that the client addressed."""
+    """Whether requests that arrive through another service keep the client's keys, cookies and custom headers. ``auto`` drops them if
+    this service sets credentials of its own, or has other TLS hosts than the service that the client addressed."""
     body_bytes_max: Size = 32 * 1024 * 1024
     """Larger requests get no affinity or fallback, and are routed by model only if their first 64 KiB name it."""
     metrics_path: Annotated[str, Meta(pattern=r"^(/[!-~]*)?$")] = "/metrics"

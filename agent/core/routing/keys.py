@@ -26,6 +26,16 @@ def cookie_value(head: RequestHead, name: bytes) -> bytes | None:
     return None
 
 
+def hash_source(hash_on: str, head: RequestHead, caller: bytes) -> bytes | None:
+    """Return the part of a request that `hash_on` or `split_on` names."""
+    kind, _, name = hash_on.partition(":")
+    if kind == "header":
+        return head.get(name.lower().encode("latin-1"))
+    if kind == "cookie":
+        return cookie_value(head, name.encode("latin-1"))
+    return head.path if kind == "path" else caller
+
+
 def query_value(target: bytes, name: bytes) -> bytes | None:
     """The value of the first query parameter of that name."""
     for pair in target.partition(b"?")[2].split(b"&"):

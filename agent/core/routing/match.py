@@ -5,6 +5,7 @@ from typing import Any, Final
 from urllib.parse import unquote_to_bytes
 
 from agent.core.http.head import RequestHead
+from agent.core.path_patterns import covers_path, spellings
 from agent.core.routing.config import Match
 
 
@@ -57,6 +58,9 @@ class Matcher:
         self.prefix = prefix
         self._prefix_slash = prefix if prefix.endswith(b"/") else prefix + b"/"
         self._regex: Any = re.compile(config.regex.encode("latin-1")) if config.regex else None
+        self._lenient_regex: Any = re.compile(config.regex.encode("latin-1"), re.IGNORECASE) if config.regex else None
+        self._written = config.path or config.prefix
+        self._pattern = config.prefix.rstrip("/") + "/*" if config.prefix else config.path
         self._methods = frozenset(name.encode("latin-1") for method in config.methods for name in (method, method.upper()))
         self._query = [(name.encode(), value.encode()) for name, value in config.query.items()]
         self._headers: list[tuple[bytes, bytes, Any]] = []
@@ -74,6 +78,26 @@ class Matcher:
             return f"path does not begin with {self.prefix.decode('latin-1')}"
         if self._regex is not None and self._regex.fullmatch(path) is None:
             return f"path does not match {self._regex.pattern.decode('latin-1')}"
+        return self._field_failure(head)
+
+    def covers(self, head: RequestHead, path: bytes) -> bool:
+        """Return whether an application may take the request, with that raw path, for one that matches."""
+        if self._methods and head.method not in self._methods:
+            return False
+        if self._pattern and not covers_path((self._pattern,), path.decode("latin-1")):
+            return False
+        if self._lenient_regex is not None:
+            forms = [form.encode() for form in spellings(path.decode("latin-1"))]
+            if not any(self._lenient_regex.fullmatch(form) or self._lenient_regex.fullmatch(form[:-1]) for form in forms):
+                return False
+        return not self._field_failure(head)
+
+    def is_respelled_by(self, other: Match) -> bool:
+        """Return whether another route names a spelling of this one's path, to tell the two apart."""
+        written = other.path or other.prefix
+        return written not in ("", self._written) and covers_path((self._written,), written)
+
+    def _field_failure(self, head: RequestHead) -> str:
         if self.hosts:
             authority = head.authority.decode("latin-1")
             host = host_of(authority)

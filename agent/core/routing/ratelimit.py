@@ -5,6 +5,7 @@ from typing import Final, NamedTuple
 
 from agent.core.http.head import RequestHead
 from agent.core.http.parse_cache import digest_if_long
+from agent.core.path_patterns import resolved_path
 from agent.core.routing.config import RateLimit
 
 HELD: Final = -1.0
@@ -25,6 +26,7 @@ class Limiter:
     """The buckets of one `RateLimit`."""
 
     def __init__(self, config: RateLimit) -> None:
+        self.config = config
         amount = config.tokens or config.requests
         self.counts_tokens = config.tokens > 0
         """Whether a model call must `charge` its input and output tokens."""
@@ -45,6 +47,15 @@ class Limiter:
         """By key, the model calls that wait for held tokens, oldest first."""
         self.refused = 0
 
+    def inherit(self, old: "Limiter") -> None:
+        """Take over the buckets of a limit that a reload has changed. Used tokens stay used."""
+        self._buckets = old._buckets
+        self._held = old._held
+        self.waiting = old.waiting
+        for bucket in self._buckets.values():
+            debt = min(bucket[0], 0.0)
+            bucket[0] = max(bucket[0] + self.burst - old.burst, debt)
+
     def key_of(self, head: RequestHead, client: bytes) -> bytes:
         """Which bucket a request draws from. Requests without the header share one."""
         if not self._kind:
@@ -52,7 +63,8 @@ class Limiter:
         if self._kind == "header":
             return digest_if_long(head.get(self._header) or b"")
         if self._kind == "path":
-            return digest_if_long(head.path)
+            path = resolved_path(head.path.decode("latin-1")).lower().rstrip("/")
+            return digest_if_long(path.encode() or b"/")
         return client
 
     def take(self, key: bytes, now: float) -> float:
@@ -113,3 +125,22 @@ class Limiter:
 
     def __len__(self) -> int:
         return len(self._buckets)
+
+
+def limiters_for(configs: tuple[RateLimit, ...], before: list[Limiter]) -> list[Limiter]:
+    """Build limiters. Each continues the most similar one in `before` that counts the same thing."""
+    unchanged = {old.config: old for old in before if old.config in configs}
+    changed = [old for old in before if old.config not in configs]
+    limiters: list[Limiter] = []
+    for config in configs:
+        if config in unchanged:
+            limiters.append(unchanged.pop(config))
+            continue
+        limiter = Limiter(config)
+        alike = [old for old in changed if old.counts_tokens == limiter.counts_tokens and old.config.key == config.key]
+        alike = [old for old in alike if old.config.per == config.per] or alike
+        if alike:
+            changed.remove(alike[0])
+            limiter.inherit(alike[0])
+        limiters.append(limiter)
+    return limiters

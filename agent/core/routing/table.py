@@ -19,7 +19,7 @@ from agent.core.routing.effective import EffectiveSettings, Scope
 from agent.core.routing.fault import FaultRule
 from agent.core.routing.match import Matcher, host_of, plain_path
 from agent.core.routing.model_validation import model_conflicts
-from agent.core.routing.ratelimit import Limiter
+from agent.core.routing.ratelimit import Limiter, limiters_for
 from agent.core.routing.rewrite import Rewriter, redirect_location
 from agent.core.routing.shift import takes_requests
 from agent.core.routing.text_validation import text_conflicts
@@ -75,6 +75,9 @@ class RouteTarget:
         self.mirrors: tuple[RouteMirror, ...] = route.mirror if route is not None else ()
         self.shares: list[RouteTarget] = []
         """One target for each entry of a split whose entries differ in more than their service."""
+        self.share: Split | None = None
+        """The entry of a split that this target stands for."""
+        self.sole_destination = route.split[0].service if route is not None and len(route.split) == 1 else ""
         self._redirect_prefix: Rewriter | None = None
         if route is None:
             return
@@ -99,7 +102,42 @@ class RouteTarget:
                 share = RouteTarget(name, route_name, service, alone, self.limits)
                 share.request_edits = _both(share.request_edits, _edits(part.request_headers))
                 share.response_edits = _both(share.response_edits, _edits(part.response_headers))
+                share.share = part
+                share.sole_destination = self.sole_destination
                 self.shares.append(share)
+
+    def denies(self) -> bool:
+        """Return whether the route refuses every request."""
+        return self.direct is not None and self.direct[0] in (401, 403)
+
+    def with_limits(self, more: list[Limiter]) -> "RouteTarget":
+        """Return a copy of this route that also has these limiters."""
+        added = [limiter for limiter in more if limiter not in self.limits]
+        copy = RouteTarget(self.service, self.route, self.scope.service, self.scope.route, self.limits, added)
+        copy.key_space = self.key_space
+        copy.request_edits = self.request_edits
+        copy.response_edits = self.response_edits
+        copy.share = self.share
+        copy.sole_destination = self.sole_destination
+        copy.shares = [share.with_limits(more) for share in self.shares]
+        return copy
+
+    def served_by(self, route: "RouteTarget", inherited: HeaderEdits | None) -> "RouteTarget":
+        """Return this route with the limits and header rules of another service's route added.
+
+        `inherited` replaces this route's request rules. Those of a split's entry come last.
+        """
+        joined = self.with_limits(route.limits)
+        request, response = route.request_edits, route.response_edits
+        if route.service not in route.destinations:  # that route's rules are for yet other services
+            request = _edits(route.scope.service.request_headers)
+            response = _edits(route.scope.service.response_headers)
+        if self.share is not None and self.share.service == route.service:
+            request = _overlaid(request, _edits(self.share.request_headers))
+            response = _overlaid(response, _edits(self.share.response_headers))
+        joined.request_edits = _overlaid(inherited, request)
+        joined.response_edits = _overlaid(self.response_edits, response)
+        return joined
 
     def settings_toward(self, destination: "RouteTarget") -> EffectiveSettings:
         """This route's settings, completed by those of the route that serves the request."""
@@ -128,51 +166,77 @@ def _both(first: HeaderEdits | None, second: HeaderEdits | None) -> HeaderEdits 
     return first.then(second) if first is not None else second
 
 
+def _overlaid(first: HeaderEdits | None, second: HeaderEdits | None) -> HeaderEdits | None:
+    """Combine two services' rules, so that a header which both add is sent once."""
+    if first is None or second is None:
+        return first or second
+    repeated = {field.line for field in second.written()}
+    return first.only([field for field in first.written() if field.line not in repeated]).then(second)
+
+
 class ServiceRoutes:
     """A service's routes in order, ending with the service's default route.
 
-    Unchanged rate limits keep their buckets from `before`, so that rollout steps do not refill them.
+    Rate limits keep their buckets from `before`, so that reloads and rollout steps do not refill them.
     """
 
     def __init__(self, name: str, service: Service, before: "ServiceRoutes | None" = None) -> None:
         self.name = name
         self.service = service
-        same = before is not None and before.service.rate_limits == service.rate_limits
-        limits = before.default.limits if before is not None and same else [Limiter(limit) for limit in service.rate_limits]
+        limits = limiters_for(service.rate_limits, before.default.limits if before is not None else [])
         self.default: RouteTarget = RouteTarget(name, name, service, None, limits)
         self.routes_only = bool(service.routes) and not service.endpoints and not service.discovered and service.shards is None
         self.routes: list[tuple[Matcher, RouteTarget]] = []
         for index, route in enumerate(service.routes):
-            own = before.own_limits(index, route) if before is not None else None
-            if own is None:
-                own = [Limiter(limit) for limit in route.rate_limits]
+            own = limiters_for(route.rate_limits, before.own_limits(index, route) if before is not None else [])
             target = RouteTarget(name, route.name or f"{name}#{index}", service, route, limits, own)
             if route.match.headers or route.match.query:
                 target.key_space = f"#{index}"
             for number, share in enumerate(target.shares):
                 share.key_space = f"#{index}.{number}"  # its header rules may change the response
             self.routes.append((Matcher(route.match), target))
+        self._restricts = any(target.denies() or len(target.limits) > len(limits) for _, target in self.routes)
+        self._limited: dict[tuple[RouteTarget, RouteTarget], RouteTarget] = {}
 
     def targets(self) -> list[RouteTarget]:
         return [self.default, *[one for _, target in self.routes for one in (target, *target.shares)]]
 
-    def own_limits(self, index: int, route: Route) -> list[Limiter] | None:
-        """Return the limiters of the route at `index` if its match and rate limits equal those of `route`."""
-        routes = self.service.routes
-        if index >= len(routes) or (routes[index].match, routes[index].rate_limits) != (route.match, route.rate_limits):
-            return None
-        return self.routes[index][1].limits[len(self.service.rate_limits) :]
+    def own_limits(self, index: int, route: Route) -> list[Limiter]:
+        """Return the limiters of the route with the same match, which is usually at `index`."""
+        if route.rate_limits:
+            for _, target in self.routes[index : index + 1] + self.routes:
+                if target.scope.route.match == route.match:
+                    return target.limits[len(self.service.rate_limits) :]
+        return []
 
     def match(self, head: RequestHead) -> RouteTarget | None:
         """Return the matching route, or None if there is none and the service has no endpoints of its own."""
-        if self.routes:
-            path = plain_path(head.path)
-            for matcher, target in self.routes:
-                if not matcher.failure(head, path):
-                    return target
-            if self.routes_only:
-                return None
-        return self.default
+        return self.match_path(head, head.path) if self.routes else self.default
+
+    def match_path(self, head: RequestHead, sent: bytes) -> RouteTarget | None:
+        """Match the request as if its path were `sent`."""
+        path = plain_path(sent)
+        found = None if self.routes_only else self.default
+        for matcher, target in self.routes:
+            if not matcher.failure(head, path):
+                found = target
+                break
+        return self._restricted(found, head, sent) if self._restricts and found is not None else found
+
+    def _restricted(self, found: RouteTarget, head: RequestHead, path: bytes) -> RouteTarget:
+        """Apply the limits or refusal of an earlier route that the request misses only by its spelling."""
+        for matcher, target in self.routes:
+            if target is found:
+                break
+            restricts = target.denies() or len(target.limits) > len(self.default.limits)
+            if not restricts or not matcher.covers(head, path) or matcher.is_respelled_by(found.scope.route.match):
+                continue
+            if target.denies():
+                return target
+            if (found, target) not in self._limited:
+                self._limited[found, target] = found.with_limits(target.limits)
+            return self._limited[found, target]
+        return found
 
 
 class RouteTable:
@@ -223,10 +287,7 @@ class RouteTable:
             return target
         if routes.routes:
             sent = head.path if target.rewrite is None else target.rewrite.apply(head.target, head.authority)[0].partition(b"?")[0]
-            path = plain_path(sent)
-            for matcher, candidate in routes.routes:
-                if not matcher.failure(head, path):
-                    return candidate
+            return routes.match_path(head, sent) or routes.default
         return routes.default
 
     def _claim(self, pattern: str, routes: ServiceRoutes) -> None:

@@ -218,7 +218,7 @@ def _note_miss(exchange: Exchange, reason: str, section: str) -> None:
 
 def start_forward(exchange: Exchange, policy: RoutePolicy, extra: list[Field], *, strip_conditionals: bool) -> None:
     """Forward the request without a fill, streaming the response directly to the client."""
-    if policy.cluster.reads_prompts:
+    if policy.reads_prompts:
         from agent.proxy.inference.start import start_model_call
 
         if start_model_call(exchange, policy):

@@ -96,6 +96,28 @@ class StreamExchange(Exchange):
         self.stream = stream
         stream.is_grpc = head.grpc
         self.upstream_reset = -1
+        self._message_sizes: grpc.MessageSizes | None = None
+
+    def limited_size(self, piece: bytes) -> int:
+        """A gRPC stream may last for days, so a body limit applies to each of its messages."""
+        if not self.head.grpc:
+            return self.body_bytes
+        if self._message_sizes is None:
+            self._message_sizes = grpc.MessageSizes()
+        return self._message_sizes.largest_in(piece)
+
+    def answer(self, status: int, fields: list[tuple[bytes, bytes]], body: bytes, flag: str = "") -> None:
+        """Send a local response. A gRPC client gets a plugin's refusal as a status with its reason."""
+        headers = [(name.lower(), value) for name, value in fields if not name.lower().startswith(b"content-")]
+        has_status = any(name == b"grpc-status" for name, _ in headers)
+        if not self.head.grpc or not flag or status < 400 or has_status or self.explain_requested:
+            super().answer(status, fields, body, flag)
+            return
+        self.flag = flag
+        self._end_call(Failure(status, flag, self.detail or body[:256].decode("utf-8", "replace")))
+        if self.stream.held is not None:
+            self.stream.held.extend(headers)
+        self.finish(keep=True)
 
     def _write_pending(self) -> None:
         if len(self.pending) > 0 and not self.explain_requested:

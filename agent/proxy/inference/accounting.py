@@ -8,7 +8,7 @@ from agent.core.http.head import ResponseHead
 from agent.core.inference import gemini
 from agent.core.inference.prompt import Prompt
 from agent.core.inference.request_body import is_form
-from agent.core.inference.response_meter import ResponseMeter
+from agent.core.inference.response_meter import ResponseMeter, meter_for
 from agent.core.inference.service import model_service
 from agent.core.inference.stats import OTHER, Labels, ServiceStats, Usage, model_label
 from agent.core.inference.text_size import BYTES_PER_TOKEN, MEDIA_BYTES, TextSize, escape_overhead
@@ -165,11 +165,9 @@ class Accounting:
 
     def begin_response(self, head: ResponseHead) -> ResponseMeter:
         content_type = (head.get(b"content-type") or b"").lower()
-        streaming = content_type.startswith(b"text/event-stream")
         self._media_response = content_type.startswith(_BINARY_TYPES) or b"/images/" in self._exchange.head.path
         self._audio_response = content_type.startswith(_AUDIO_TYPES) and b"/images/" not in self._exchange.head.path
-        is_series = self.labels.operation == gemini.GENERATE or content_type.startswith(b"application/x-ndjson")
-        meter = self.meter = ResponseMeter(streaming, (head.get(b"content-encoding") or b"").lower(), is_series=is_series)
+        meter = self.meter = meter_for(head, is_series=self.labels.operation == gemini.GENERATE)
         return meter
 
     def begin_stream(self) -> None:

@@ -4,28 +4,14 @@ from collections.abc import Callable
 from urllib.parse import quote_from_bytes
 
 from agent.core.http import fields as f
-from agent.core.http.fields import Field
 from agent.core.http.head import RequestHead
 from agent.core.inference import gemini
-from agent.core.inference.credentials import fields_without_credentials, target_without_credentials
 from agent.core.inference.prompt import response_action_of
 from agent.core.inference.request_body import inflate, with_model
-from agent.core.routing.table import RouteTarget
 from agent.proxy.datapath import RoutePolicy
 from agent.proxy.exchange import Exchange
 from agent.proxy.inference.request import ModelRequest
 from agent.proxy.upstream.wire import upstream_wire
-
-
-def drop_credentials(exchange: Exchange, target: RouteTarget, plugin_fields: list[Field], keeps_unknown: bool) -> None:
-    head = exchange.head
-    exchange.head = head.with_fields(fields_without_credentials(head.fields, keeps_unknown))
-    exchange.extra_request_fields = fields_without_credentials(plugin_fields, keeps_unknown)
-    bare = target_without_credentials(head.target, keeps_unknown)
-    if target.rewrite is None:
-        exchange.rewritten = (bare, head.authority)
-    else:
-        exchange.rewritten = target.rewrite.apply(bare, head.authority)
 
 
 def ask_for_readable_response(exchange: Exchange) -> None:

@@ -5,24 +5,23 @@ from functools import partial
 from typing import Final
 
 from agent.core.http import fields as f
-from agent.core.http.body import LAST_CHUNK
 from agent.core.http.fields import Field
 from agent.core.http.head import ResponseHead, parse_response_head
 from agent.core.inference.call_phases import Phase, advance
-from agent.core.inference.credentials import response_without_cookies
+from agent.core.inference.credentials import intended_among, response_without_cookies
 from agent.core.inference.owner_search import only_routes, services_behind
 from agent.core.inference.service import model_service, service_for
 from agent.core.inference.stats import OTHER, Labels
 from agent.core.routing.config import ModelApi
 from agent.core.routing.table import RouteTarget
 from agent.proxy import flags
+from agent.proxy.callers import first_destination
 from agent.proxy.datapath import RoutePolicy
 from agent.proxy.exchange import Exchange
-from agent.proxy.inference.accounting import error_type
+from agent.proxy.inference.accounting import error_type, has_token_limit
 from agent.proxy.inference.adapted_request import ask_for_model, ask_for_plain_response, ask_for_readable_response, retrieval_of
 from agent.proxy.inference.body_inspection import inspect_body
 from agent.proxy.inference.call_accounting import CallAccounting
-from agent.proxy.inference.destination import Destination
 from agent.proxy.inference.error_response import ErrorResponse, is_retryable
 from agent.proxy.inference.fallback import FailedAttempt, FallbackChain
 from agent.proxy.inference.forward import ModelForward
@@ -65,12 +64,12 @@ class ModelCall(ResponseSink):
         self._phase: Phase = Phase.READING_REQUEST
         self._exchange = exchange
         self._request = request
-        self._destination = Destination(exchange, policy)
+        self._destination = exchange.destination or first_destination(exchange, policy)
         self._chain = FallbackChain(
             exchange, policy.cluster, repeatable=request.is_repeatable, is_embedding=labels.operation == "embeddings"
         )
         self._held = HeldResponse(exchange, self._commit, is_gemini=request.gemini_model != "")
-        is_measured = config is not None and not request.is_retrieval
+        is_measured = (config is not None or has_token_limit(policy.target)) and not request.is_retrieval
         self._accounting = CallAccounting(exchange, labels, policy.cluster, is_measured=is_measured)
         self._has_waited = False
         """Whether a token limit kept the call waiting, so that the exchange may hold more of the body."""
@@ -152,10 +151,18 @@ class ModelCall(ResponseSink):
         if self._config.models:
             chain.searched = services_behind(first, self._exchange.path.clusters)
         if chain.searched and only_routes(first):
-            self._destination.choose_credential_owner(chain.searched, self._config, stored_id)
+            self._choose_credential_owner()
             self._send_to(chain.known_owner(first, stored_id) or chain.searched[0].name, body, complete)
         elif not self._try_known_owner(body, complete):
             self._send(body, complete)
+
+    def _choose_credential_owner(self) -> None:
+        """Keep a search for a stored response from offering the client's key to whichever provider comes first."""
+        services, names = self._exchange.path.table.services, self._config.models.values()
+        routed = [cluster for cluster in self._chain.searched if cluster.name in names and cluster.name in services]
+        owners = [cluster for cluster in routed if cluster.state_owners().address_of(self._request.stored_id)]
+        destinations = [(cluster, services[cluster.name].default) for cluster in owners or routed]
+        self._destination.credentials_for = intended_among(self._policy.cluster, destinations)
 
     def _reserve_tokens(self, target: RouteTarget, body: bytes, proceed: Callable[[], None], *, may_fall_back: bool) -> None:
         """Call `proceed` if the target's token limits admit the call. Meanwhile, the exchange holds any further body."""
@@ -233,18 +240,30 @@ class ModelCall(ResponseSink):
     def _send_to(self, name: str, body: bytes, complete: bool) -> None:
         self._set_sent_model(self._chain.client_model)
         self._chain.tried.append(name)
-        refusal = self._destination.move_to(name)
-        if refusal is not None:
+        self._destination = self._destination.move_to(name, inherits=False)
+        refusal = self._exchange.go_to(self._destination)
+        if refusal is not None and refusal.flag not in (flags.RATE_LIMITED, flags.NO_ROUTE):
+            self._on_denied(refusal)
+        elif refusal is not None:
             if refusal.status == 429:
                 self._accounting.attribute_to(self._policy.cluster)
             self.on_failed(refusal)
         elif self._request.is_retrieval:
             self._adapt_and_send(body, complete)
         else:
-            self._reserve_tokens(self._destination.target, body, partial(self._adapt_and_send, body, complete), may_fall_back=True)
+            self._reserve_tokens(self._policy.target, body, partial(self._adapt_and_send, body, complete), may_fall_back=True)
+
+    def _on_denied(self, refusal: Failure) -> None:
+        """Pass over a fallback or a searched service that is not for this client. A model's own service refuses the call."""
+        chain, earlier = self._chain, self._chain.failed
+        if earlier is not None and earlier.is_retryable:
+            chain.report_refusal(earlier.policy.cluster, self._policy.cluster.name, refusal.status)
+        if earlier is None:
+            self._refuse(refusal, may_fall_back=len(chain.searched) > 0)
+        elif not self._try_next_service(refusal, may_have_run=False):
+            self._report_first_failure()
 
     def _adapt_and_send(self, body: bytes, complete: bool) -> None:
-        self._destination.filter_credentials()
         if self._chain.failed is None:
             if not self._try_known_owner(body, complete):
                 self._rename_and_send(body, complete)
@@ -287,7 +306,7 @@ class ModelCall(ResponseSink):
         self._rename_and_send(chain.body.data, complete=True)
 
     def last_request_chunk(self) -> bytes:
-        return LAST_CHUNK if self._destination.drops_credentials else self._exchange.last_request_chunk()
+        return self._exchange.last_request_chunk()
 
     def on_request_writable(self) -> None:
         self._exchange.on_request_writable()
@@ -296,13 +315,13 @@ class ModelCall(ResponseSink):
 
     def _try_next_service(self, failure: Failure, *, may_have_run: bool, response: ErrorResponse | None = None) -> bool:
         """Abandon the attempt and send the request to the next service. Returns False, and keeps the attempt, if there is none."""
-        exchange, chain, cluster = self._exchange, self._chain, self._policy.cluster
+        chain, cluster = self._chain, self._policy.cluster
         name = chain.next_service(cluster, may_have_run=may_have_run and not self._is_probing())
         if not name:
             return False
         upstream = self._forward.upstream if self._forward is not None else ""
         retryable = is_retryable(failure.status)
-        chain.remember(FailedAttempt(failure, response, exchange.plan, self._policy, upstream, chain.sent_model, retryable))
+        chain.remember(FailedAttempt(failure, response, self._destination, upstream, chain.sent_model, retryable))
         if not self._request.stored_id:  # that one may only be looking for its owner
             model_service(cluster).stats.fallbacks[name] += 1
         self._note("fallback", name, failure.detail)
@@ -343,7 +362,9 @@ class ModelCall(ResponseSink):
         assert failed is not None
         self._chain.rule_out()
         self._discard_attempt()
-        self._destination.switch_to(failed.plan, failed.policy)
+        self._destination = failed.destination
+        exchange.destination = failed.destination
+        exchange.count_for(failed.policy)
         self._set_sent_model(failed.model)
         if self._accounting.is_measured:
             self._accounting.attribute_to(failed.policy.cluster)
@@ -408,7 +429,7 @@ class ModelCall(ResponseSink):
 
     def _begin_response(self, head: ResponseHead) -> None:
         self._error = error_type(head.status)
-        streaming = 200 <= head.status < 300 and self._accounting.begin_response(head).streaming
+        streaming = 200 <= head.status < 300 and self._accounting.begin_response(head).is_sse
         if self._request.is_retrieval or (self._request.prompt is not None and self._request.prompt.background):
             self._chain.rule_out()  # the client needs the id at once, to cancel or resume the job
         if self._held.head_sent and not (streaming and is_plain(head)):

@@ -35,7 +35,10 @@ class CallAccounting(Accounting):
 
     def measure(self, meter: ResponseMeter, forward: ModelForward, piece: bytes) -> None:
         had_token, had_id = meter.has_token, bool(meter.response_id)
+        events = meter.events
         meter.feed(piece)
+        if had_token and meter.events > events:
+            forward.progress()
         if meter.response_id and not had_id:
             forward.cluster.state_owners().remember(meter.response_id.encode(), forward.upstream)
         if meter.has_token and not had_token:

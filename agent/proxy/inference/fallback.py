@@ -6,10 +6,10 @@ from agent.core.inference.prompt import Prompt
 from agent.core.inference.service import model_service
 from agent.core.routing.cluster import Cluster
 from agent.proxy.datapath import RoutePolicy
+from agent.proxy.destination import Destination
 from agent.proxy.exchange import Exchange
 from agent.proxy.inference.body_copy import BodyCopy
 from agent.proxy.inference.error_response import UNAUTHORIZED_STATUSES, ErrorResponse, is_retryable
-from agent.proxy.listener_context import RequestPlan
 from agent.proxy.sink import Failure
 
 FOREIGN_STATUSES: Final = (401, 403, 405)
@@ -20,17 +20,22 @@ class FailedAttempt(NamedTuple):
 
     failure: Failure
     response: ErrorResponse | None
-    plan: RequestPlan
-    policy: RoutePolicy
+    destination: Destination
     upstream: str
     model: str
     is_retryable: bool
+
+    @property
+    def policy(self) -> RoutePolicy:
+        return self.destination.policy
 
     @property
     def rank(self) -> int:
         """How much it explains. A searched service that refuses the client, or the method, says least."""
         if self.is_retryable:
             return 2
+        if self.destination.refusal is not None:
+            return 0
         return 0 if self.response is not None and self.response.head.status in FOREIGN_STATUSES else 1
 
 
@@ -118,7 +123,7 @@ class FallbackChain:
                 self._report_skipped(earlier.policy.cluster, cluster.name, "stored_state")
             return True
         if earlier is not None and (earlier.is_retryable or status in UNAUTHORIZED_STATUSES):
-            self._report_refusal(earlier.policy.cluster, cluster.name, status)
+            self.report_refusal(earlier.policy.cluster, cluster.name, status)
             return True
         return False
 
@@ -148,7 +153,7 @@ class FallbackChain:
         if reason == "memory":
             cluster.note(exchange.path.now, "fallback skipped: no room in http.responses_bytes_max", fallback=name)
 
-    def _report_refusal(self, cluster: Cluster, name: str, status: int) -> None:
+    def report_refusal(self, cluster: Cluster, name: str, status: int) -> None:
         """The client never sees this status, which often means a wrong key or model in the configuration."""
         self._report_skipped(cluster, name, "refused")
         cluster.note(self._exchange.path.now, "fallback refused a request", fallback=name, status=status)

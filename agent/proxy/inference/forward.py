@@ -206,6 +206,16 @@ class ModelForward(StickyForward):
         if self._placement is not None:
             self._placement.first_token(now)
 
+    def progress(self) -> None:
+        """Report further output after the first token."""
+        if self._placement is not None:
+            self._placement.progress(self.path.clock())
+
+    def pause(self) -> None:
+        if self._placement is not None:
+            self._placement.has_slow_reader = True
+        super().pause()
+
     def blame_endpoint(self) -> None:
         """Count the response as a failure, although its status was not one."""
         winner = self.winner

@@ -10,11 +10,11 @@ from agent.core.inference.service import EXPECTED_OUTPUT_MIN, model_service, ser
 from agent.core.inference.socket_events import Message, Role, labels_of, model_in_query, with_model_in_query
 from agent.core.inference.websocket_frames import POLICY_VIOLATION, MessageReader, close_frame, text_frame
 from agent.core.routing.table import RouteTarget
+from agent.proxy.callers import first_destination
 from agent.proxy.datapath import RoutePolicy
 from agent.proxy.exchange import Exchange
 from agent.proxy.inference.accounting import UNREAD_TOKENS_MIN, Accounting, has_token_limit
 from agent.proxy.inference.adapted_request import rename_model_in_target
-from agent.proxy.inference.destination import Destination
 from agent.proxy.inference.forward import ModelForward
 from agent.proxy.sink import Failure, ResponseSink
 from agent.proxy.upstream.wire import upstream_wire
@@ -45,7 +45,7 @@ class ModelSocket(ResponseSink):
 
     def __init__(self, exchange: Exchange, policy: RoutePolicy) -> None:
         self._exchange = exchange
-        self._destination = Destination(exchange, policy)
+        self._destination = exchange.destination or first_destination(exchange, policy)
         self._labels = labels_of(exchange.head.target)
         self._limited: list[RouteTarget] = []
         self._client_head = exchange.head
@@ -74,14 +74,14 @@ class ModelSocket(ResponseSink):
 
     def _route(self) -> Failure | None:
         destination = self._destination
-        targets = [destination.target]
+        targets = [destination.policy.target]
         name = _routed_service(self._exchange.head, destination.policy)
         if name:
-            refusal = destination.move_to(name)
+            destination = self._destination = destination.move_to(name, inherits=False)
+            refusal = self._exchange.go_to(destination)
             if refusal is not None:
                 return refusal
-            targets.append(destination.target)
-            destination.filter_credentials()
+            targets.append(destination.policy.target)
             config = destination.policy.cluster.service.model_api
             if config is not None and config.model:
                 rename_model_in_target(self._exchange, config.model, with_model_in_query)
@@ -91,7 +91,6 @@ class ModelSocket(ResponseSink):
 
     def on_response(self, head: ResponseHead) -> None:
         self._exchange.on_response(response_without_cookies(head) if self._destination.drops_credentials else head)
-        self._exchange.head = self._client_head  # a limit's key may be a credential that the server did not get
 
     def on_body(self, piece: bytes) -> None:
         if not self._exchange.tunnel or not self._limited:

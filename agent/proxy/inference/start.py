@@ -40,7 +40,7 @@ def start_model_call(exchange: Exchange, policy: RoutePolicy) -> bool:
     if (head.grpc or head.upgrade) and not is_limited:
         return False
     names = operation_of(head.path)
-    if config is None:
+    if config is None and not is_limited:
         has_affinity = names[0] != "embeddings" if names is not None else response_action_of(head.path) != b""
         if not has_affinity or exchange.hash_key >= 0:  # an explicit key keeps its endpoint on every path
             return False

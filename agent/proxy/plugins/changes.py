@@ -1,12 +1,13 @@
 """Validates and merges the changes that plugins make to a request."""
 
 from collections.abc import Iterable, Mapping
-from typing import Final, Protocol
+from typing import Final
 
 from agent.core.http.fields import Field, make_field
 from agent.core.http.head import RequestHead
+from agent.core.inference.credentials import is_secret
 from agent.hooks import REQUEST_RESERVED, RESPONSE_RESERVED, Answer, RequestChanges, RequestView
-from agent.proxy.body_tap import BodyTap
+from agent.proxy.authorization import header_spelling
 from agent.proxy.plugins.record import LoadedPlugin
 
 _REQUEST_RESERVED: Final = frozenset(name.encode("ascii") for name in REQUEST_RESERVED)
@@ -64,8 +65,6 @@ def changed_head(head: RequestHead, fields: list[Field], removed: frozenset[byte
 class Decision:
     """The combined result of all plugins for one request."""
 
-    __slots__ = ("answer", "body_bytes_max", "cache_suffix", "fields", "head", "reason", "removed", "service", "view", "wants")
-
     def __init__(self, head: RequestHead) -> None:
         self.head = head
         """The request head with the changes so far."""
@@ -80,6 +79,54 @@ class Decision:
         self.wants: list[tuple[LoadedPlugin, int]] = []
         """Plugins that requested the body, each with its size limit."""
         self.view: RequestView | None = None
+        self.first_views: dict[LoadedPlugin, RequestView] = {}
+        """The request as each plugin saw it, with any credentials that have been removed since."""
+        self.owned: frozenset[bytes] = frozenset()
+        """The headers that only a plugin may set."""
+        self.guarded: frozenset[bytes] = frozenset()
+        """Further names that a trailer must not supply."""
+        self.set_for_service: frozenset[bytes] = frozenset()
+        """The headers that plugins have set for the service that the request last moved to."""
+        self.is_edited = False
+        self.client_head = head
+
+    def copy(self) -> "Decision":
+        other = Decision.__new__(Decision)
+        vars(other).update(vars(self))
+        return other
+
+    def for_copy(self, head: RequestHead) -> "Decision":
+        """Return the decision for a mirrored request, whose head already has the changes."""
+        other = Decision(head)
+        other.first_views = self.first_views
+        other.owned = self.owned
+        other.fields = [field for field in self.fields if head.get(field.name) == field.value]
+        other.is_edited = self.is_edited
+        return other
+
+    def with_only_keys(self, own: frozenset[bytes]) -> "Decision":
+        """Return a copy for a service that sets these keys, without those that plugins set for another."""
+        kept = self.owned | self.set_for_service
+        foreign = frozenset([field.name for field in self.fields if is_secret(field.name)]) - kept
+        other = self.copy()
+        other.fields = [field for field in self.fields if field.name not in foreign]
+        other.removed = (self.removed | foreign) - own
+        return other
+
+    def routed_head(self) -> RequestHead:
+        """Return the head that selects a route: the client's, with the verified headers."""
+        verified = [field for field in self.fields if field.name in self.owned]
+        return changed_head(self.client_head, verified, frozenset()) if verified else self.client_head
+
+    def take_ownership(self, owned: frozenset[bytes]) -> None:
+        """Remove the client's copies of these headers, in any spelling."""
+        self.owned |= owned
+        spelled = {header_spelling(name) for name in owned}
+        forged = frozenset([field.name for field in self.head.fields if header_spelling(field.name) in spelled])
+        self.guarded |= owned | forged
+        if forged:
+            self.head = changed_head(self.head, [], forged)
+            self.client_head = self.head
 
     def take_answer(self, answer: Answer) -> None:
         """Record a plugin's response. Raises ValueError or TypeError if it is invalid."""
@@ -96,7 +143,9 @@ class Decision:
         """Merge a plugin's changes and return whether headers changed. On ValueError or TypeError, nothing is applied."""
         fields = request_fields(changes.set_headers)
         removed = names(changes.remove_headers)
-        if reserved := removed & _REQUEST_RESERVED & _FRAMING:
+        client_fields = request_fields({name: value for name, value in changes.client_headers.items() if value is not None})
+        client_names = names(changes.client_headers)
+        if reserved := (removed | client_names) & _REQUEST_RESERVED & _FRAMING:
             raise ValueError(f"header {sorted(reserved)[0].decode()} can only be removed by the agent")
         if changes.service and changes.service not in services:
             raise ValueError(f"chose the service {changes.service!r}, which is not configured")
@@ -107,70 +156,16 @@ class Decision:
         if limit > 0 and (self.body_bytes_max == 0 or limit < self.body_bytes_max):
             self.body_bytes_max = limit
         if wanted >= 0:
-            self.wants.append((entry, wanted))
-        if not fields and not removed:
+            self.wants = [*self.wants, (entry, wanted)]
+        if not fields and not removed and not client_names:
             return False
-        self.head = changed_head(self.head, fields, removed)
-        replaced = removed | {field.name for field in fields}
+        self.is_edited = True
+        self.guarded |= client_names
+        self.head = changed_head(self.head, client_fields + fields, removed | client_names)
+        replaced = removed | client_names | {field.name for field in fields}
         self.fields = [field for field in self.fields if field.name not in replaced] + fields
         self.removed |= removed
         return True
 
 
 _FRAMING: Final = frozenset({b"host", b"connection", b"proxy-connection", b"content-length", b"transfer-encoding", b"upgrade", b"te"})
-
-
-COPIES_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Limit on all in-flight body copies together, because per-request limits do not bound the total."""
-
-
-class BodyReceiver(Protocol):
-    """Delivers complete request bodies to plugins, and holds the total size of all copies."""
-
-    copied: int
-
-    def request_body(self, entry: LoadedPlugin, view: RequestView, body: bytes | None, /) -> None: ...
-
-
-class BodyCopy(BodyTap):
-    """Buffers a streaming request body for plugins, up to the largest requested limit and within the shared budget."""
-
-    __slots__ = ("_held", "_host", "_most", "_no_room", "_pieces", "_size", "_view", "_wants")
-
-    def __init__(self, host: BodyReceiver, view: RequestView, wants: list[tuple[LoadedPlugin, int]]) -> None:
-        self._host = host
-        self._view = view
-        self._wants = wants
-        self._most = max(limit for _, limit in wants)
-        self._pieces: list[bytes] = []
-        self._size = 0
-        self._held = 0
-        """Bytes charged to `PluginHost.copied`."""
-        self._no_room = False
-
-    def release(self) -> None:
-        """Release the buffered body."""
-        self._host.copied -= self._held
-        self._held = 0
-        self._pieces = []
-
-    def add(self, piece: bytes) -> None:
-        self._size += len(piece)
-        if self._size > self._most or self._no_room:
-            self.release()
-        elif self._host.copied + len(piece) > COPIES_BYTES_MAX:
-            self._no_room = True
-            self.release()
-        else:
-            self._pieces.append(piece)
-            self._held += len(piece)
-            self._host.copied += len(piece)
-
-    def end(self) -> None:
-        """Deliver the complete body to the plugins."""
-        body = b"".join(self._pieces)
-        self.release()
-        for entry, limit in self._wants:
-            if self._no_room and self._size <= limit:
-                entry.count("bodies_without_room", 1)
-            self._host.request_body(entry, self._view, body if self._size <= limit and not self._no_room else None)

@@ -10,12 +10,13 @@ from time import perf_counter
 from traceback import extract_tb
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from agent.core.http.fields import Field
-from agent.core.http.head import RequestHead
 from agent.core.routing import endpoint as outcome
-from agent.hooks import HOOKS, Answer, CacheStoreView, RequestChanges, RequestView, ResponseChanges, ResponseView, UpstreamResult
+from agent.hooks import HOOKS, Answer, CacheStoreView, Plugin, RequestChanges, RequestView, ResponseChanges, ResponseView, UpstreamResult
 from agent.proxy.config import PluginConfig
-from agent.proxy.plugins.changes import BodyCopy, Decision, names, response_fields
+from agent.proxy.plugins.changes import Decision, names, response_fields
 from agent.proxy.plugins.cpu_wait import cpu_wait_s
 from agent.proxy.plugins.loader import PluginError, build_plugin
 from agent.proxy.plugins.record import Backlog, LoadedPlugin
@@ -46,6 +47,13 @@ class PluginHost:
         self.upstream_hooks: tuple[LoadedPlugin, ...] = ()
         self.store_hooks: tuple[LoadedPlugin, ...] = ()
         self.tick_hooks: tuple[LoadedPlugin, ...] = ()
+        self.reroute_hooks: tuple[LoadedPlugin, ...] = ()
+        self.header_owners: tuple[LoadedPlugin, ...] = ()
+        self.sees_requests = False
+        self.has_ingress = False
+        """Whether the agent is a sidecar, so that local callers are its own application."""
+        self.copy_sender: Sender | None = None
+        """Sends copies of the request whose body the plugins are receiving."""
         self.watch: Watchdog | None = None
         self.copied = 0
         """Total bytes of in-flight request bodies buffered for plugins."""
@@ -81,6 +89,29 @@ class PluginHost:
         self.upstream_hooks = tuple(entry for entry in live if entry.overrides("on_upstream_result"))
         self.store_hooks = tuple(entry for entry in live if entry.overrides("on_cache_store"))
         self.tick_hooks = tuple(entry for entry in live if entry.overrides("on_tick"))
+        self.reroute_hooks = tuple(entry for entry in live if entry.overrides("on_reroute"))
+        self.header_owners = tuple(entry for entry in live if entry.overrides("owned_headers"))
+        self.sees_requests = bool(self.request_hooks or self.route_hooks or self.reroute_hooks or self.header_owners)
+
+    def rebuild(self, old: tuple[PluginConfig, ...], new: tuple[PluginConfig, ...]) -> dict[LoadedPlugin, Plugin] | None:
+        """Build the plugins whose `config` has changed, or return None if that needs a restart. Raises `PluginError`."""
+        if [replace(one, config={}) for one in old] != [replace(one, config={}) for one in new]:
+            return None
+        changed = [index for index in range(len(new)) if old[index] != new[index]]
+        if not all(self.loaded[index].plugin.reloadable for index in changed):
+            return None
+        return {self.loaded[index]: build_plugin(new[index], f"plugins[{index}]") for index in changed}
+
+    def swap(self, rebuilt: dict[LoadedPlugin, Plugin]) -> None:
+        """Start the results of `rebuild`, and stop the plugins that they replace."""
+        for entry, plugin in rebuilt.items():
+            plugin.start(PluginContext(self, entry))
+        for entry, plugin in rebuilt.items():
+            self._isolated(entry, entry.plugin.stop)
+            entry.plugin = plugin
+            entry.enabled = True
+            entry.strikes = 0
+        self._sort()
 
     # -- lifecycle
 
@@ -116,7 +147,7 @@ class PluginHost:
     def enqueue(self, entry: LoadedPlugin, work: Callable[..., Awaitable[None]], args: tuple[Any, ...]) -> bool:
         """Queue background work. Returns False and counts a drop if the queue is full or the plugin is disabled."""
         if entry.backlog is None:
-            entry.backlog = Backlog(entry, self.fault)
+            entry.backlog = Backlog(entry, self.fault, self.report)
         if entry.enabled and entry.backlog.put(work, args):
             return True
         entry.background_dropped += 1
@@ -155,13 +186,17 @@ class PluginHost:
         if entry.required:
             raise RequiredPluginFault(f"required plugin {entry.name} failed in {hook}") from error
 
-    def fault(self, entry: LoadedPlugin, detail: str) -> None:
-        """Count a fault, log it if the count is a power of two, and disable the plugin at its fault limit."""
+    def report(self, entry: LoadedPlugin, detail: str) -> None:
+        """Count a fault that does no harm to requests, and log it if the count is a power of two."""
         entry.faults += 1
-        entry.strikes += 1
         entry.last_fault = detail
         if entry.faults & (entry.faults - 1) == 0:
             self._log("plugin fault", plugin=entry.name, faults=entry.faults, fault=detail)
+
+    def fault(self, entry: LoadedPlugin, detail: str) -> None:
+        """Report a fault, and disable the plugin at its fault limit."""
+        self.report(entry, detail)
+        entry.strikes += 1
         if entry.strikes >= entry.faults_max and entry.enabled and not entry.required:
             entry.enabled = False
             self._sort()
@@ -169,31 +204,62 @@ class PluginHost:
 
     # -- hooks, as the data path calls them
 
-    def decide(self, head: RequestHead, client: bytes, service: str, route: str, listener: str, record: RequestRecord | None) -> Decision:
-        """Run the `on_request` and `on_route` hooks. Raises `RequiredPluginFault`."""
-        decision = Decision(head)
-        sender = client.decode("latin-1")
-        view = RequestView(head, sender, service, route, listener)
-        for entry in self.request_hooks:
-            result = self.call(entry, entry.plugin.on_request, view)
-            if result is None:
-                continue
+    def remove_forged_headers(self, decision: Decision, view: RequestView) -> None:
+        """Remove the client's copies of the headers that plugins own. Raises `RequiredPluginFault`."""
+        for entry in self.header_owners:
             try:
-                if isinstance(result, Answer):
-                    decision.take_answer(result)
-                    _note(record, entry, f"answered {result.status}: {result.reason}")
-                    return decision
-                if not isinstance(result, RequestChanges):
-                    raise TypeError(f"returned {type(result).__name__}, expected Answer, RequestChanges or None")
-                _note(record, entry, "changed the request")
-                if decision.take_changes(entry, result, self.services):
-                    view = RequestView(decision.head, sender, service, route, listener)
-            except Exception as error:
-                self._refuse(entry, "on_request", error)
+                decision.take_ownership(names(entry.plugin.owned_headers(view)))
+            except BaseException as error:
+                self._refuse(entry, "owned_headers", error)
+
+    def decide(self, decision: Decision, view: RequestView, record: RequestRecord | None) -> None:
+        """Run the `on_request` and `on_route` hooks. Raises `RequiredPluginFault`."""
+        decision.first_views = dict.fromkeys(self.reroute_hooks, view)
+        for entry in self.request_hooks:
+            decision.first_views[entry] = view
+            result = self.call(entry, entry.plugin.on_request, view)
+            if result is not None and self._merge(decision, entry, "on_request", result, record):
+                view = replace(view, _head=decision.head)
+            if decision.answer is not None:
+                return
         if self.route_hooks and not decision.service:
             decision.service = self._route(view, record)
         decision.view = view
+
+    def reroute(self, before: Decision, service: str, target: bytes, record: RequestRecord | None) -> Decision:
+        """Run the `on_reroute` hooks for a service that gets the request with this target. Raises `RequiredPluginFault`."""
+        if not self.reroute_hooks:
+            return before
+        decision = before.copy()
+        decision.set_for_service = frozenset()
+        for entry in self.reroute_hooks:
+            original = before.first_views.get(entry)
+            if original is None:  # a reload has enabled the plugin since
+                continue
+            head = decision.head.with_fields(decision.head.fields)
+            head.target = target
+            view = replace(original, _head=head, service=service, route="")
+            result = self.call(entry, entry.plugin.on_reroute, view, original)
+            is_edited = result is not None and self._merge(decision, entry, "on_reroute", result, record)
+            if is_edited and isinstance(result, RequestChanges):
+                decision.set_for_service |= names(result.set_headers)
+            if decision.answer is not None:
+                break
         return decision
+
+    def _merge(self, decision: Decision, entry: LoadedPlugin, hook: str, result: object, record: RequestRecord | None) -> bool:
+        """Add a hook's result to the decision, and return whether headers changed."""
+        try:
+            if isinstance(result, RequestChanges):
+                _note(record, entry, "changed the request")
+                return decision.take_changes(entry, result, self.services)
+            if not isinstance(result, Answer):
+                raise TypeError(f"returned {type(result).__name__}, expected Answer, RequestChanges or None")
+            decision.take_answer(result)
+            _note(record, entry, f"answered {result.status}: {result.reason}")
+        except Exception as error:
+            self._refuse(entry, hook, error)
+        return False
 
     def _route(self, view: RequestView, record: RequestRecord | None) -> str:
         for entry in self.route_hooks:
@@ -203,17 +269,22 @@ class PluginHost:
             if isinstance(service, str) and service in self.services:
                 _note(record, entry, f"chose {service}")
                 return service
-            self._refuse(entry, "on_route", ValueError(f"named {service!r}, which is not a configured service"))
+            error = ValueError(f"named {service!r}, which is not a configured service")
+            if entry.required or not isinstance(service, str):
+                self._refuse(entry, "on_route", error)
+            else:  # a reload or discovery may yet add it
+                self.report(entry, f"on_route: {error!r}")
         return ""
 
-    def copy_of_body(self, decision: Decision) -> BodyCopy:
-        """Create the buffer for a request body that plugins requested."""
-        assert decision.view is not None
-        return BodyCopy(self, decision.view, decision.wants)
-
-    def request_body(self, entry: LoadedPlugin, view: RequestView, body: bytes | None) -> None:
-        if entry.enabled:
-            self._isolated(entry, entry.plugin.on_request_body, view, body)
+    def request_body(self, decision: Decision, body: bytes | None, size: int, copy_sender: Sender) -> None:
+        """Deliver a complete body to the plugins that asked for it. It is None if it was not kept."""
+        self.copy_sender = copy_sender
+        for entry, limit in decision.wants:
+            if body is None and size <= limit:
+                entry.count("bodies_without_room", 1)
+            if entry.enabled:
+                self._isolated(entry, entry.plugin.on_request_body, decision.view, body if size <= limit else None)
+        self.copy_sender = None
 
     def on_response(self, view: RequestView, fields: list[Field], status: int, cached: bool) -> tuple[list[Field], frozenset[bytes]]:
         """Return the response headers to set and the names to remove, which include those set. Raises `RequiredPluginFault`."""
@@ -305,8 +376,8 @@ class PluginContext:
     def background(self, work: Callable[..., Awaitable[None]], *args: Any) -> bool:
         return self._host.enqueue(self._entry, work, args)
 
-    def send(self, service: str, method: str, target: str, headers: Mapping[str, str], body: bytes) -> bool:
-        sender = self._host.sender
+    def send(self, service: str, method: str, target: str, headers: Mapping[str, str], body: bytes, *, is_copy: bool = False) -> bool:
+        sender = self._host.copy_sender if is_copy else self._host.sender
         if sender is not None and sender(service, method, target, headers, body):
             return True
         self._entry.count("send_refused", 1)

@@ -67,6 +67,9 @@ class LoadedPlugin:
         self.events[event] = self.events.get(event, 0) + amount
 
 
+Reporter = Callable[[LoadedPlugin, str], None]
+
+
 class StepTimer:
     """Wraps an awaitable and measures its longest run between suspensions."""
 
@@ -95,7 +98,9 @@ class StepTimer:
 class Backlog:
     """A plugin's background jobs: at most `BACKGROUND_MAX` queued and `WORKERS` running. Created on first use."""
 
-    def __init__(self, entry: LoadedPlugin, fault: Callable[[LoadedPlugin, str], None]) -> None:
+    def __init__(self, entry: LoadedPlugin, fault: Reporter, failure: Reporter | None = None) -> None:
+        """`fault` receives a job that blocks requests, and `failure` one that only fails."""
+        self._failure = failure or fault
         self._entry = entry
         self._fault = fault
         self._waiting: deque[tuple[Callable[..., Awaitable[None]], tuple[Any, ...]]] = deque()
@@ -133,7 +138,7 @@ class Backlog:
                 task = asyncio.current_task()
                 if task is not None and task.cancelling():
                     raise
-                self._fault(self._entry, f"background work failed: {error!r}")
+                self._failure(self._entry, f"background work failed: {error!r}")
             if steps is not None and steps.longest_s > HELD_UP_S:
                 self._entry.slow += 1
                 name = getattr(work, "__name__", "background work")

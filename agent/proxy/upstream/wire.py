@@ -1,5 +1,7 @@
 """Serializes the upstream request head from a memoized prefix and per-request headers."""
 
+from typing import Final
+
 from agent.core.http import fields as f
 from agent.core.http.fields import Field
 from agent.core.http.forwarding import request_prefix
@@ -7,6 +9,9 @@ from agent.core.http.trace import has_trace
 from agent.core.routing.deadline import deadline_lines
 from agent.proxy.datapath import RoutePolicy
 from agent.proxy.exchange import Exchange
+
+_NO_FIELDS: Final[list[Field]] = []
+_NO_NAMES: Final[frozenset[bytes]] = frozenset()
 
 
 def upstream_wire(exchange: Exchange, policy: RoutePolicy, extra: list[Field], strip_conditionals: bool) -> bytes:
@@ -20,9 +25,9 @@ def upstream_wire(exchange: Exchange, policy: RoutePolicy, extra: list[Field], s
         return b""
     path = exchange.path
     plan = exchange.plan
-    special = (
-        strip_conditionals or bool(exchange.extra_request_fields) or bool(exchange.removed_request_fields) or exchange.rewritten is not None
-    )
+    destination = exchange.destination
+    is_edited = destination is not None and destination.decision.is_edited
+    special = strip_conditionals or is_edited or exchange.rewritten is not None
     if special or policy.host:
         prefix = _prefix(exchange, strip_conditionals=strip_conditionals, host=policy.host)
     elif head.prefix and head.prefix_client == exchange.connection.client and head.memo is plan:
@@ -60,16 +65,17 @@ def _prefix(exchange: Exchange, *, strip_conditionals: bool, host: bytes = b"") 
     if authority == exchange.head.authority:
         authority = host or exchange.head.host or authority
     peer = exchange.connection.peer
+    destination = exchange.destination
     return request_prefix(
-        exchange.head,
+        exchange.head if destination is None else destination.sent_head(exchange.head),
         exchange.path.headers,
         rewritten[0] if rewritten is not None else exchange.head.target,
         authority if authority else _connected_to(exchange),
         exchange.connection.client,
         edits,
-        exchange.extra_request_fields,
+        _NO_FIELDS if destination is None else destination.plugin_fields(),
         strip_conditionals=strip_conditionals,
-        removed=exchange.removed_request_fields,
+        removed=_NO_NAMES if destination is None else destination.decision.removed,
         https=peer is not None and peer.https,
     )
 

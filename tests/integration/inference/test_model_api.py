@@ -308,7 +308,7 @@ def test_a_client_that_leaves_is_still_charged(rig):
         next(started.iter_raw())
     labels = {"gen_ai_request_model": "left", "gen_ai_token_type": "output", "source": "estimated"}
     try:
-        assert wait_until(lambda: agent.metric("pilotfish_model_tokens_total", **labels), "the call to end") == 5
+        assert wait_until(lambda: agent.metric("pilotfish_model_tokens_total", **labels), "the call to end") == 2  # five characters
     finally:
         release.set()
 

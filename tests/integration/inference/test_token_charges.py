@@ -1,6 +1,9 @@
 """One table of calls, each of which a token limit must charge within a factor of two of what it used."""
 
+import base64
 import json
+import struct
+import zlib
 from typing import NamedTuple
 
 import pytest
@@ -40,6 +43,47 @@ def events(*values):
     return STREAM_HEAD + chunk(b"".join(b"data: %s\n\n" % json.dumps(value).encode() for value in values))
 
 
+def frames(*values, kind=b"event"):
+    """A binary event stream of Bedrock."""
+    headers = b"\x0d:message-type\x07" + struct.pack(">H", len(kind)) + kind
+    stream = []
+    for value in values:
+        payload = json.dumps({**value, "p": "abcdefghijklmnopqrstuvwxyzABCDEF"}).encode()
+        prelude = struct.pack(">II", 16 + len(headers) + len(payload), len(headers))
+        frame = prelude + struct.pack(">I", zlib.crc32(prelude)) + headers + payload
+        stream.append(frame + struct.pack(">I", zlib.crc32(frame)))
+    return whole(b"application/vnd.amazon.eventstream", b"".join(stream))
+
+
+def wrapped(value):
+    return {"bytes": base64.b64encode(json.dumps(value).encode()).decode()}
+
+
+def streams():
+    """The same 420 tokens, divided and repeated in many ways."""
+    text = " The keeper nods, and pours one more ale." * 41
+    words = [text[at : at + 4] for at in range(0, len(text), 4)]
+    growing = [{"text": text[:end]} for end in range(4, len(text), 4)]
+    series = {
+        f"{size} characters to an event": [{"choices": [{"delta": {"content": text[at : at + size]}}]} for at in range(0, len(text), size)]
+        for size in (1, 4, 12, 28, 40)
+    }
+    series |= {
+        "escaped Russian": [{"choices": [{"delta": {"content": "Трактирщик кивает. " * 5}}]}] * 10,
+        "growing text": growing,
+        "two growing choices": [{**event, "index": index} for event in growing[:210] for index in (0, 1)],
+        "KoboldCpp": [{"token": word, "finish_reason": None} for word in words],
+        "Cohere": [{"type": "content-delta", "delta": {"message": {"content": {"text": word}}}} for word in words],
+        "two keys and a summary": [*({"reasoning": word, "reasoning_content": word} for word in words), {"text": text}],
+    }
+    replies = {name: events(*values) + END for name, values in series.items()} | {
+        "growing lines": whole(b"application/x-ndjson", "".join(json.dumps(event) + "\n" for event in growing).encode()),
+        "ConverseStream without usage": frames(*({"delta": {"text": word}} for word in words)),
+        "InvokeModel without usage": frames(*(wrapped({"generation": word}) for word in words)),
+    }
+    return {name: Call("/generate", reply, PROMPT_TOKENS + 420) for name, reply in replies.items()}
+
+
 def calls_of(tokens):
     used, text = PROMPT_TOKENS + tokens, WORD * tokens
     native = {"index": 0, "content": WORD, "tokens": [2229], "stop": False, "id_slot": -1, "tokens_predicted": 10, "tokens_evaluated": 4}
@@ -70,6 +114,9 @@ def calls_of(tokens):
 
 
 CALLS = {f"{name}, {tokens}": call for tokens in (20, 3_000) for name, call in calls_of(tokens).items()} | {
+    **streams(),
+    "long growing text": Call("/generate", events(*({"text": WORD * n} for n in range(500, 20_001, 500))) + END, 20_000),
+    "Bedrock's exception": Call("/model/m/converse-stream", frames({"message": "Too many requests"}, kind=b"exception"), 1, LONG_PROMPT),
     "error with status 200": Call("/v1/chat/completions", document({"error": {"code": 502}, "user_id": "u"}), 1, LONG_PROMPT),
     "error line": Call("/api/chat", whole(b"application/x-ndjson", ERROR_LINE), 1, LONG_PROMPT),
     "error event": Call("/v1/messages", events(OVERLOADED) + END, 1, LONG_PROMPT),
@@ -100,6 +147,19 @@ def charged(rig, call, escapes=False):
 def test_a_call_is_charged_about_what_it_used(rig, name):
     call = CALLS[name]
     assert call.used / 2 <= charged(rig, call) <= call.used * 2
+
+
+@pytest.mark.parametrize(
+    "reply",
+    [
+        frames({"delta": {"text": WORD}}, {"usage": {"inputTokens": 120, "outputTokens": 2_000}}),
+        frames(wrapped({"generation": WORD, "amazon-bedrock-invocationMetrics": {"inputTokenCount": 120, "outputTokenCount": 2_000}})),
+        events({"text": WORD, "meta_info": {"prompt_tokens": 120, "completion_tokens": 2_000}}) + END,
+    ],
+    ids=["ConverseStream", "InvokeModel", "SGLang"],
+)
+def test_reported_usage_is_charged_exactly(rig, reply):
+    assert charged(rig, Call("/generate", reply, 0)) == 2_120
 
 
 @pytest.mark.parametrize("path", ["/v1/completions", "/completion"])

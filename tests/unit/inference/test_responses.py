@@ -49,8 +49,8 @@ def test_the_first_token_and_usage_are_found_however_the_stream_is_split(name, s
 
 
 @pytest.mark.parametrize("size", [3, 10_000])
-def test_without_usage_events_are_counted(size):
-    meter, data = ResponseMeter(True, b""), ROLE + token("\ndata: x") * 30 + STOP + b"data: [DONE]\n\n"
+def test_without_usage_the_text_is_counted(size):
+    meter, data = ResponseMeter(True, b""), ROLE + token("\ndata:x") * 15 + STOP + b"data: [DONE]\n\n"
     for at in range(0, len(data), size):
         meter.feed(data[at : at + size])
     assert (meter.output_tokens, meter.estimated_output_tokens()) == (None, 30)
@@ -163,4 +163,4 @@ def test_the_last_usage_of_a_series_counts(series, size):
 
 def test_without_usage_long_events_count_by_their_text():
     repeated = events({"type": "response.output_text.done", "text": "word" * 200})
-    assert metered(token("word" * 100) * 2 + repeated, True, 50).estimated_output_tokens() == 203
+    assert metered(token("word" * 100) * 2 + repeated, True, 50).estimated_output_tokens() == 200

@@ -266,9 +266,9 @@ def test_cache_keys_keep_callers_apart_and_survive_a_renewed_token() -> None:
 def test_credentials_can_be_kept_from_the_upstream() -> None:
     config = {"jwt": {**HS, "cookie": "session"}, "strip_credentials": True}
     changes = admitted(auth(config).on_request(view("/", f"Cookie: a=b; session={token()}", "Cookie: c=d")))
-    assert changes.set_headers == {"Cookie": "a=b; c=d"} and "Authorization" in changes.remove_headers
+    assert changes.client_headers == {"Cookie": "a=b; c=d", "Authorization": None}
     changes = admitted(auth(config).on_request(view("/", f"Cookie: session={token()}")))
-    assert set(changes.remove_headers) == {"Authorization", "Cookie"}
+    assert changes.client_headers == {"Authorization": None, "Cookie": None}
 
 
 def test_services_and_optional() -> None:

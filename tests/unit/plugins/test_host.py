@@ -15,6 +15,7 @@ from agent.app.agent import Agent
 from agent.core.http.head import parse_response_head
 from agent.framework.config import Settings
 from agent.hooks import CacheStoreView, Plugin, RequestView, ResponseView, UpstreamResult
+from agent.proxy.plugins.changes import Decision
 from agent.proxy.plugins.host import PluginHost
 from agent.proxy.plugins.record import BACKGROUND_MAX, EVENTS_MAX, SUCCESSES_PER_STRIKE, WORKERS, Backlog, LoadedPlugin
 from agent.runtime.log import Logger
@@ -164,7 +165,8 @@ def test_only_overridden_hooks_are_registered_and_none_once_switched_off() -> No
 
 
 def ask(host: PluginHost, bad: bool) -> None:
-    host.decide(view("/", *(["X-Bad: 1"] if bad else []))._head, b"127.0.0.1", "web", "", "egress", None)
+    request = view("/", *(["X-Bad: 1"] if bad else []))
+    host.decide(Decision(request._head), request, None)
 
 
 def test_only_frequent_faults_disable_a_plugin() -> None:
@@ -309,5 +311,21 @@ def test_stop_cancels_unfinished_work() -> None:
         await asyncio.sleep(0)
         await backlog.finish(0.0)
         assert len(asyncio.all_tasks()) == 1 and entry.background_dropped == 3
+
+    run(main())
+
+
+def test_failing_background_work_never_disables_a_plugin() -> None:
+    async def fail() -> None:
+        raise ConnectionError
+
+    async def main() -> None:
+        host = PluginHost(lambda *_, **__: None)
+        entry = LoadedPlugin("p", Half(None), False, 1.0, 10)
+        for _ in range(20):
+            assert host.enqueue(entry, fail, ())
+        assert entry.backlog is not None
+        await entry.backlog.finish(60.0)
+        assert entry.enabled and entry.faults >= 20
 
     run(main())

@@ -1,0 +1,212 @@
+"""Sends mirror requests of plugins and routes through normal forwarding and discards the responses."""
+
+from collections.abc import Mapping
+from functools import partial
+from typing import Any, Final
+
+from agent.core.http.errors import BadMessage
+from agent.core.http.fields import Field, make_field
+from agent.core.http.forwarding import request_prefix
+from agent.core.http.grpc import is_grpc
+from agent.core.http.head import RequestHead, ResponseHead, parse_request_head
+from agent.core.inference.text_size import BYTES_PER_TOKEN, text_size
+from agent.core.inference.token_use import may_use_tokens
+from agent.core.routing.ratelimit import NO_HOLD, Limiter
+from agent.proxy import flags
+from agent.proxy.body_tap import BodyTap
+from agent.proxy.datapath import DataPath
+from agent.proxy.destination import Destination, Origin, take_limits
+from agent.proxy.exchange import Exchange
+from agent.proxy.plugins.changes import Decision
+from agent.proxy.sink import Failure, ResponseSink
+from agent.proxy.upstream.forward import Forward
+from agent.proxy.upstream.private_pools import PrivatePools, authenticates_connection
+
+MIRRORS_MAX: Final = 256
+"""Maximum mirror requests in flight."""
+MIRROR_BYTES_MAX: Final = 16_777_216
+"""Maximum total body bytes of mirror requests in flight."""
+DEADLINE_S: Final = 60.0
+"""Applies unless `timeouts.request` is set: no client waits for these requests, so none would ever cancel them."""
+PRIORITY: Final = 9
+"""The lowest priority, so mirror requests are shed first."""
+ROUTE_BODY_BYTES_MAX: Final = 1_048_576
+_NOT_COPIED: Final = frozenset(
+    {b"connection", b"content-length", b"transfer-encoding", b"upgrade", b"expect", b"te", b"http2-settings", b"host"}
+)
+
+
+def copy_request(exchange: Exchange, first: Destination, served: Destination) -> None:
+    """Pass an admitted request to its route's mirrors, and its body to the plugins that want it."""
+    path = exchange.path
+    services = [one.service for one in first.policy.target.mirrors if path.random_u32() < one.share * 4_294_967_296.0]
+    if exchange.head.get(b"upgrade") is not None:
+        services = []
+    limits: list[int] = [limit for _, limit in first.decision.wants]
+    if services:
+        limits.append(ROUTE_BODY_BYTES_MAX)
+    if not limits:
+        return
+    source = Destination(first.origin, first.policy)
+    source.credentials_for = served.credentials_for or first.policy.cluster
+    deliver: Any = partial(_deliver, exchange, source, services)
+    if served.policy.reads_prompts:  # the service that the body's model selects may yet refuse it
+        deliver = partial(path.loop.call_soon, deliver)
+    tap = BodyTap(path.plugins, max(limits), deliver)
+    for piece in exchange.held_body:
+        tap.add(piece)
+    if exchange.connection.body_complete:
+        tap.end()
+    else:
+        exchange.body_copy = tap
+
+
+def _deliver(exchange: Exchange, source: Destination, services: list[str], body: bytes | None, size: int) -> None:
+    if exchange.flag in (flags.RATE_LIMITED, flags.PLUGIN, flags.DENIED, flags.BODY_TOO_LARGE):
+        return
+    exchange.path.plugins.request_body(source.decision, body, size, partial(send_for_plugin, exchange.path, source))
+    if body is None or size > ROUTE_BODY_BYTES_MAX:
+        return
+    head: RequestHead = source.decision.head
+    copy = _head_of(head.method, head.target, head.authority, head.fields, body)
+    if copy is not None:
+        for service in services:
+            _send(_fork(source, copy).move_to(service, inherits=True), source.policy.target.limits, body)
+
+
+def send_for_plugin(
+    path: DataPath, source: Destination | None, service: str, method: str, target: str, headers: Mapping[str, str], body: bytes
+) -> bool:
+    """Start a plugin's own request, or its copy of the request at `source`. Returns False if it is not sent."""
+    routes = path.table.services.get(service)
+    try:
+        fields = [make_field(name.encode("latin-1"), value.encode("latin-1")) for name, value in headers.items()]
+        hosts = [field.value for field in fields if field.name == b"host"]
+        host = hosts[0] if hosts else service.encode("latin-1")
+        head = _head_of(method.encode("latin-1"), target.encode("latin-1"), host, fields, body)
+    except (BadMessage, UnicodeEncodeError):
+        return False
+    if routes is None or head is None:
+        return False
+    if source is not None:
+        return _send(_fork(source, head).move_to(service, inherits=False), [], body)
+    origin = Origin(path, Decision(head), b"", b"")
+    return _send(Destination(origin, path.policy_for(routes.default, service)), [], body)
+
+
+def _head_of(method: bytes, target: bytes, host: bytes, fields: list[Field], body: bytes) -> RequestHead | None:
+    """Build the head of a request with a complete body. Returns None if it is invalid."""
+    lines = [b"%b %b HTTP/1.1" % (method, target), b"Host: " + host]
+    if b"\r" in lines[0] or method == b"CONNECT":
+        return None
+    lines.extend([field.line for field in fields if field.name not in _NOT_COPIED])
+    if body:
+        lines.append(b"Content-Length: %d" % len(body))
+    try:
+        return parse_request_head(b"\r\n".join(lines) + b"\r\n\r\n")
+    except BadMessage:
+        return None
+
+
+def _fork(source: Destination, head: RequestHead) -> Destination:
+    """Return the place from which a copy with this head moves to its mirror."""
+    original = source.origin
+    origin = Origin(original.path, source.decision.for_copy(head), original.client, original.caller)
+    fork = Destination(origin, source.policy)
+    fork.credentials_for = source.credentials_for
+    return fork
+
+
+def _send(destination: Destination, paid: list[Limiter], body: bytes) -> bool:
+    """Start a request if its destination admits it. The original has already passed the limits in `paid`."""
+    path, policy, client = destination.origin.path, destination.policy, destination.origin.client
+    head: RequestHead = destination.decision.head
+    if path.mirrors_in_flight >= MIRRORS_MAX or path.mirror_bytes + len(body) > MIRROR_BYTES_MAX:
+        return False
+    if destination.refusal is not None or 0 < destination.decision.body_bytes_max < len(body):
+        return False
+    limits = [limiter for limiter in policy.target.limits if limiter not in paid]
+    if take_limits(limits, head, client, path.clock(), None) is not None:
+        return False
+    target, authority = destination.rewritten or (head.target, head.authority)
+    sent, extra = destination.sent_head(head), destination.plugin_fields()
+    edits, removed = policy.target.request_edits, destination.decision.removed
+    wire = request_prefix(
+        sent, path.headers, target, policy.host or authority, b"", edits, extra, strip_conditionals=False, removed=removed
+    )
+    if is_grpc(head.get(b"content-type") or b""):
+        head.http2 = head.grpc = True
+        wire += b"TE: trailers\r\n"
+    buckets = [(limiter, limiter.key_of(head, client)) for limiter in limits if limiter.counts_tokens and may_use_tokens(head)]
+    forward = Forward(path, policy, policy.cluster, MirrorRequest(path, body, buckets), head, wire + b"\r\n")
+    forward.priority = PRIORITY
+    if authenticates_connection(head):
+        forward.private = PrivatePools(0)
+        forward.private.close()  # no other request may follow on its connection
+    if not policy.request_s:
+        forward.deadline = path.now + DEADLINE_S
+    if body:
+        forward.write_body(body)
+    forward.body_done = True
+    forward.start()
+    return True
+
+
+class MirrorRequest(ResponseSink):
+    """A sink that discards the response, and charges its tokens to `buckets`."""
+
+    def __init__(self, path: DataPath, body: bytes, buckets: list[tuple[Limiter, bytes]]) -> None:
+        self._path = path
+        self._size = len(body)
+        self._buckets = buckets
+        self._prompt_tokens: int = text_size(body) // BYTES_PER_TOKEN if buckets else 0
+        self._meter: Any = None
+        path.mirrors_in_flight += 1
+        path.mirror_bytes += len(body)
+
+    def _over(self) -> None:
+        path, meter = self._path, self._meter
+        path.mirrors_in_flight -= 1
+        path.mirror_bytes -= self._size
+        if meter is None:
+            return
+        tokens: int = meter.input_tokens or self._prompt_tokens
+        tokens += meter.output_tokens or meter.estimated_tokens_of_any_api()
+        for limiter, key in self._buckets:
+            limiter.charge(key, tokens - 1, path.clock())  # its admission took one
+            if limiter.shared and path.shared_limits is not None:
+                path.shared_limits.charge(limiter, key, tokens, NO_HOLD)
+
+    def on_informational(self, head: ResponseHead) -> None:
+        """Dropped."""
+
+    def on_response(self, head: ResponseHead) -> None:
+        if self._buckets and head.status < 300:
+            from agent.core.inference.response_meter import meter_for
+
+            self._meter = meter_for(head)
+
+    def on_body(self, piece: bytes) -> None:
+        if self._meter is not None:
+            self._meter.feed(piece)
+
+    def on_flush(self) -> None:
+        """Nothing is buffered."""
+
+    def on_end(self, trailers: list[Field]) -> None:
+        self._over()
+
+    def on_abort(self, failure: Failure) -> None:
+        self._over()
+
+    def on_failed(self, failure: Failure) -> None:
+        self._over()
+
+    def on_request_writable(self) -> None:
+        """The whole body was already passed to `Forward`."""
+
+    def on_connected(self) -> None:
+        """Never a tunnel."""
+
+    def on_upstream_eof(self) -> None:
+        """Never a tunnel."""
