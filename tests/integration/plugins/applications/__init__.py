@@ -1,0 +1,1 @@
+"""Small applications in real frameworks, for a sidecar to protect."""
