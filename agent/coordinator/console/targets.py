@@ -108,7 +108,10 @@ def _format(value: float | None, unit: str) -> str:
         return "no data"
     if value == inf:
         return "off the scale"
-    decimals = 3 if (unit == "%" and value > 99) or value < 1 else 1
+    if value >= 10_000:
+        return f"{value / 1000:.0f} s"
+    shows_nines = unit == "%" and value > 99
+    decimals = 3 if shows_nines or value < 1 else 1
     return f"{round(value, decimals):g} {unit}"
 
 

@@ -104,7 +104,7 @@ def test_a_fault_marks_its_components_and_raises_its_alerts(screen, console, pro
     wait_until(lambda: not marked(console) and not alerts & prometheus.firing(), "health", PATIENCE_S, 1)
     started = time.monotonic()
     with injected(screen, fault):
-        wait_until(lambda: marked(console) == components, f"only {components} marked", PATIENCE_S, 1)
+        wait_until(lambda: marked(console) == components, f"only {components} to be marked", PATIENCE_S, 1)
         print(f"{fault}: marked after {time.monotonic() - started:.0f} s")
         wait_until(lambda: alerts <= prometheus.firing(), f"{alerts}", ALERT_S, 2)
         print(f"{fault}: {prometheus.firing()} after {time.monotonic() - started:.0f} s")
