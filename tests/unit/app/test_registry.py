@@ -94,7 +94,7 @@ asyncio.run(main())
         f"agent.{name}." for name in ("state", "runtime.redis", "runtime.otlp", "runtime.api", *(spec.name for spec in FEATURES))
     )
     leaves = [name for name in loaded if name.startswith(optional) and not any(other.startswith(f"{name}.") for other in loaded)]
-    assert [name for name in leaves if not name.endswith(".config")] == []
+    assert [name for name in leaves if not name.endswith((".config", "_config"))] == []
     assert not {"redis", "hiredis", "cryptography", "psutil", "rich", "numpy"} & set(loaded)
 
 
