@@ -3,6 +3,8 @@
 import asyncio
 from typing import TYPE_CHECKING
 
+from agent.chat.characters.reach import Reaches
+from agent.chat.completions_config import CompletionsConfig
 from agent.chat.config import ChatConfig
 from agent.chat.handlers.conversations import ConversationApi
 from agent.chat.handlers.personas import PersonaApi
@@ -38,6 +40,7 @@ class ChatOwner:
         broadcasts: Broadcasts,
         routes: RouteCaller,
         embedder: "Embedder | None",
+        completions: CompletionsConfig | None = None,
     ) -> None:
         service = store.service
         requests = ChatRequests(service, store.status, store.consistency, store.forwarder, config)
@@ -58,12 +61,14 @@ class ChatOwner:
         TokenSource(store.forwarder, self._replies)
         token_batches.serve_batches(store.forwarder, self._replies)
         conversations = ConversationApi(requests, scanner, self._replies)
+        reaches = Reaches(completions, routes)
+        service.change_listeners.append(reaches.on_commit)
         self.handlers: dict[str, object] = {
             "personas": PersonaApi(requests, Memories(requests, scanner), recall, Relationships(requests, scanner)),
-            "context": ContextApi(requests, searches, recall),
+            "context": ContextApi(requests, searches, recall, reaches.find),
             "conversations": conversations,
             "replies": ReplyApi(requests, self._replies),
-            "turns": TurnApi(requests, conversations, self._replies, routes),
+            "turns": TurnApi(requests, conversations, self._replies, routes, reaches.find),
             "chats": UserChatApi(requests, scanner, searches),
         }
         """The objects that `endpoints` names."""

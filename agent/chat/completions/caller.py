@@ -6,6 +6,7 @@ from urllib.parse import unquote
 
 from agent.chat.completions.request import CompletionRequest
 from agent.chat.personas import stories
+from agent.chat.transcripts.wording import line_key
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError, bad
 from agent.runtime.api.user_grant import VerifiedToken
@@ -28,6 +29,8 @@ class Caller(NamedTuple):
     story: str
     keeps_history: bool
     """Open WebUI names only chats that it stores."""
+    device: int = 0
+    """A checksum of the User-Agent header, without its version numbers."""
 
     @property
     def display_name(self) -> str:
@@ -79,7 +82,8 @@ def identify(call: Call, token: VerifiedToken | None, request: CompletionRequest
         raise bad("user", user, f"at most {USER_LENGTH_MAX} printable characters, without a slash, other than the persona's name")
     story = _story(call, request)
     keeps_history = bool(_header(call, b"x-openwebui-chat-id"))
-    return Caller(user, token, _named_conversation(call, user, story), _wants_storage(call), story, keeps_history)
+    program = (call.plan.sender.head.get(b"user-agent") or b"").decode("latin-1")
+    return Caller(user, token, _named_conversation(call, user, story), _wants_storage(call), story, keeps_history, line_key(program))
 
 
 def _story(call: Call, request: CompletionRequest) -> str:

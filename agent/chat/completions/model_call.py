@@ -22,6 +22,8 @@ from agent.runtime.local_request import LocalRequest
 USER_FIELDS: Final = ("user", "safety_identifier")
 CUT_SHORT_SHARE: Final = 0.9
 """A reply that ends for its length before this share of `max_tokens` has run out of context."""
+STEP_SHARE: Final = 0.35
+"""Making room may drop this much more of the context than it must."""
 _INVALID: Final = (400, 413, 422)
 _ERROR_FIRST: Final = re.compile(rb'\s*(?:event: ?error\s|error:|(?:data:)?\s*\{\s*"error"\s*:\s*["{])')
 _USER_FIELD: Final = re.compile(rb"""["'`](?:user|safety_identifier)\\?["'`]|: (?:user|safety_identifier)\b""")
@@ -62,7 +64,7 @@ def _room_within(turn: Turn, limit_bytes: int, wanted_bytes: int) -> int:
     """The size that the block may have. A persona that makes room drops old turns for it."""
     if turn.character.makes_room:
         turn.dropped = 0
-        turn.dropped = prompt.droppable(turn.request, _own_bytes(turn) + wanted_bytes - limit_bytes)
+        turn.dropped = prompt.droppable(turn.request, _own_bytes(turn) + wanted_bytes - limit_bytes, int(STEP_SHARE * limit_bytes))
     return max(min(wanted_bytes, limit_bytes - _own_bytes(turn)), 0)
 
 

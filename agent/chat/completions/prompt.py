@@ -8,6 +8,7 @@ import re
 import time
 from collections import defaultdict, deque
 from typing import Any, Final, NamedTuple
+from zlib import crc32
 
 from agent.chat.completions.block_tags import without_block_tags
 from agent.chat.completions.request import CompletionRequest
@@ -97,23 +98,28 @@ def render(quotes: list[Quote]) -> str:
     return _opening() + "".join(section.heading + "".join(lines) for section, lines in sections.items()) + _CLOSING
 
 
-def droppable(request: CompletionRequest, wanted_bytes: int) -> int:
+def droppable(request: CompletionRequest, wanted_bytes: int, step_bytes: int = 0) -> int:
     """How many of the first messages to leave out, apart from the system messages among them, to gain this much room.
 
     The rest starts with the same role as the chat did, since some chat templates need that, and never with a tool's result.
+    Within a further `step_bytes`, the message with the lowest checksum becomes the first. The prompt
+    then starts alike for many turns, as the server's cache needs, even if the client drops turns too.
     """
     places = [place for place, message in enumerate(request.messages) if message["role"] not in INSTRUCTION_ROLES]
     if not places or wanted_bytes <= 0:
         return 0
     first_role = request.messages[places[0]]["role"]
     gained = dropped = 0
+    starts: list[int] = []
     for place in places[: max(len(places) - KEPT_MESSAGES_MIN + 1, 0)]:
         if gained and request.messages[place]["role"] == first_role in (USER, ASSISTANT):
+            if starts and gained > wanted_bytes + step_bytes:
+                break
             dropped = place
             if gained >= wanted_bytes:
-                break
+                starts.append(place)
         gained += text_bytes(request.messages[place])
-    return dropped
+    return min(starts, key=lambda place: crc32(repr(request.messages[place : place + 2]).encode()), default=dropped)
 
 
 def text_bytes(message: dict[str, Any]) -> int:

@@ -9,7 +9,7 @@ from agent.chat.completions.caller import Caller
 from agent.chat.completions.recorder import Recorder
 from agent.chat.completions.request import CompletionRequest
 from agent.chat.personas.context_model import Context
-from agent.chat.transcripts.messages import GENERATED_BY
+from agent.chat.transcripts.messages import GENERATED_BY, NOTES
 from agent.chat.turns.begin import PATIENCE_SHARE, begin
 from agent.chat.turns.calls import PersonaCalls
 from agent.chat.turns.model import TurnRequest, TurnStart
@@ -84,7 +84,7 @@ class Turn:
             story=self.caller.story,
             remember=self.character.remembers,
             bytes=self.budget_bytes,
-            metadata={GENERATED_BY: self.character.model},
+            metadata={GENERATED_BY: self.character.model, NOTES: {"device": self.caller.device}},
             store=_STORE[self.caller.wants_storage],
             dry_run=dry_run,
             dropped=self.dropped,

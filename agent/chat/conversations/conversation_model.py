@@ -2,13 +2,14 @@
 
 import re
 import time
+from contextlib import suppress
 from typing import Final
 
 from msgspec import UNSET, Raw
 from msgspec.json import decode, encode
 from msgspec.structs import replace
 
-from agent.chat.conversations import branches, deleted_branches
+from agent.chat.conversations import branches, deleted_branches, forgetting
 from agent.chat.conversations.payloads import checked_payload, text_of
 from agent.chat.conversations.stored_message import LEASE_S, STREAMING, Alternative, StoredMessage, merge_versions
 from agent.chat.personas.model import METADATA_BYTES_MAX, ConversationEdit, MessageEdit, Metadata, NewMessage, Payload
@@ -275,6 +276,24 @@ def delete(editor: Editor, message_id: str) -> None:
         hidden = [one for one in message.versions() if one.id != message.selected_id]
         deleted_branches.record(editor, min(stored, key=Entry.order), hidden, kept=[])
         remove(editor, message_id)
+
+
+def delete_for_good(editor: Editor, message_id: str, now: float) -> None:
+    """Delete a message and the title made from it, so that a resent transcript restores neither."""
+    stored = editor.document.find_event(MESSAGES, message_id)
+    others = [event for event in editor.document.latest_events(MESSAGES, 2) if event.key != message_id]
+    delete(editor, message_id)
+    if not (stored and others):
+        return
+    deleted = merge_versions(stored)
+    last = merge_versions(editor.document.find_event(MESSAGES, others[-1].key))
+    if (noted := forgetting.after_deleting(deleted, last)) is None:
+        return
+    described = decode(encode(metadata(editor.document)))
+    if isinstance(described, dict) and forgetting.is_title_of(deleted, described.get("title")):
+        patch_metadata(editor, ConversationEdit({"title": None}))
+    with suppress(EditError):  # the deletion holds even if the metadata is full
+        edit(editor, last.id, MessageEdit(metadata=noted), now)
 
 
 def remove(editor: Editor, message_id: str) -> None:

@@ -223,11 +223,11 @@ class ConversationApi:
 
     async def delete_message(self, call: Call) -> Response:
         message_id = required_id(call, "a message's ID")
-        edit = partial(conversation.delete, message_id=message_id)
+        edit = partial(conversation.delete_for_good, message_id=message_id, now=time.time())
         if "alternative" in call.plan.parameters:
             alternative = check_name("alternative", call.plan.text("alternative"))
             edit = partial(conversation.delete_alternative, message_id=message_id, alternative_id=alternative, now=time.time())
-        selection = Selection().add(MESSAGES, keys=[message_id], newest=1)
+        selection = Selection().add(MESSAGES, keys=[message_id], newest=2)
         return await self.commit(call, ConversationWrite(await self._key(call), edit, "", selection))
 
     async def pop_message(self, call: Call) -> Response:

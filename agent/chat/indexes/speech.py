@@ -2,6 +2,7 @@
 
 from typing import Final
 
+from agent.chat.conversations import quoting
 from agent.chat.conversations.stored_message import merge_versions
 from agent.chat.personas.context_model import Passage
 from agent.chat.scoring.fingerprints import without_reasoning
@@ -28,7 +29,8 @@ def passage_of(conversation: str, versions: list[Entry], *, on_other_branch: boo
         return None
     order = min(entry.stamp for entry in versions)
     is_users = conversation.startswith(f"{message.author}/")
-    content = message.content if is_users else without_reasoning(message.content)
+    speech = quoting.speech_of(message.content, message.metadata or {})
+    content = speech if is_users else without_reasoning(speech)
     if not content.strip():
         return None
     has_document = is_users and _may_have_document(content)

@@ -54,11 +54,12 @@ class PackedRows:
 class MemoryScan:
     """Collects the wanted terms of index rows. Its arrays follow the order of `names`."""
 
-    def __init__(self, query: list[Word], filters: list[int]) -> None:
+    def __init__(self, query: list[Word], filters: list[int], excluded: Iterable[int] = ()) -> None:
         self.names: list[str] = []
         self._query = query
         self._filters = filters
-        self._wanted = [*words.terms_of(query), *filters, *words.TRAITS]
+        self._excluded = list(excluded)
+        self._wanted = [*words.terms_of(query), *filters, *self._excluded, *words.TRAITS]
         self._keys: list[bytes] = []
         self._lengths: list[Array] = []
         self._found: list[Array] = []
@@ -98,10 +99,12 @@ class MemoryScan:
         self.names += other.names
 
     def passing(self) -> Array:
-        """Whether each row has all terms of the filter."""
+        """Whether each row has all terms of the filter, and no excluded one."""
         passes = numpy.ones(len(self.names), bool)
         for term in self._filters:
             passes &= self._have(term)
+        for term in self._excluded:
+            passes &= ~self._have(term)
         return passes
 
     def _have(self, term: int) -> Array:
@@ -141,9 +144,10 @@ class MemoryScan:
 
     def prompt_scores(self, ranking: Ranking, topics: list[Topic], similarities: list[dict[str, float]]) -> Array:
         scorer, places = self._scorer()
-        ranks = self.ranks(ranking)
-        closenesses = [relevance.closeness_of(self._by_row(one))[places.argsort()] for one in similarities[: len(topics)]]
-        rankings = [scorer.for_prompt(topic.words, closeness)[places] for topic, closeness in zip_longest(topics, closenesses)]
+        passes = self.passing()
+        ranks = self.ranks(ranking) * passes
+        closenesses = [relevance.closeness_of(self._by_row(one) * passes)[places.argsort()] for one in similarities[: len(topics)]]
+        rankings = [scorer.for_prompt(topic.words, closeness)[places] * passes for topic, closeness in zip_longest(topics, closenesses)]
         scores = rankings[0]
         if len(topics) > 1:
             merged = relevance.interleave(list(map(relevance.best_first, rankings)), [topic.weight for topic in topics])

@@ -19,8 +19,10 @@ from agent.chat.indexes.ranking import Ranking
 from agent.chat.memories.memory_scans import EmptyScopes, IndexScans
 from agent.chat.memories.writes import read_stored
 from agent.chat.personas import ids
+from agent.chat.personas.context_model import ContextQuery
 from agent.chat.personas.layout import ChatRequests
 from agent.chat.personas.model import COLLECTION, Filter, RecallQuery
+from agent.chat.personas.stories import MEMORY_KEY
 from agent.chat.scoring.meaning import Meaning, MeaningOf
 from agent.chat.scoring.topics import topics_of
 from agent.core.clocks.vector import merge
@@ -64,6 +66,8 @@ class PartQuery(Struct, frozen=True, array_like=True):
     """Scores by `Scorer.for_prompt`."""
     meaning: Meaning | None = None
     """Of `text`."""
+    other_stories: list[str] = []
+    """The memories that are only for one of these are not ranked."""
 
 
 class RecallPart(Struct, frozen=True, array_like=True):
@@ -128,12 +132,20 @@ class Recall:
             whole = replace(whole, meaning=await self._meaning_of([query.query]))
         return await self._gather(whole, deadline)
 
-    async def for_prompt(self, persona: str, user: str, text: str, meaning: Meaning | None, limit: int, deadline: float) -> list[Memory]:
-        """The user's memories and the lore that deserve a place in a prompt."""
-        if not limit:
-            return []
-        whole = PartQuery(persona, [user, LORE], b"", limit, time.time(), text, {}, is_for_prompt=True, meaning=meaning)
-        return (await self._gather(whole, deadline)).value
+    async def for_prompt(self, persona: str, query: ContextQuery, meaning: Meaning | None, limit: int, deadline: float) -> list[Memory]:
+        """Return the user's memories and the lore that deserve a place in a prompt of this story.
+
+        The index finds a story's memories only by its name. So when those of another story take
+        places, the ranking is repeated without that story.
+        """
+        whole = PartQuery(persona, [query.user, LORE], b"", limit, time.time(), query.query, {}, is_for_prompt=True, meaning=meaning)
+        while limit:
+            found = (await self._gather(whole, deadline)).value
+            others = {str((one.metadata or {})[MEMORY_KEY]) for one in found if not query.includes_memory(one.metadata)}
+            if others.issubset(whole.other_stories):
+                return [one for one in found if query.includes_memory(one.metadata)]
+            whole = replace(whole, other_stories=sorted(others.union(whole.other_stories)))
+        return []
 
     async def _gather(self, whole: PartQuery, deadline: float) -> Versioned[list[Memory]]:
         persona = whole.persona
@@ -211,7 +223,8 @@ class Recall:
 
         topics = await asyncio.to_thread(topics_of, query.text or "") if query.is_for_prompt else []
         words = [word for topic in topics for word in topic.words] or query_words(query.text or "")
-        new_scan = partial(MemoryScan, words, memory_model.filter_hashes(query.where))
+        excluded = [memory_model.filter_hashes({MEMORY_KEY: story})[0] for story in query.other_stories]
+        new_scan = partial(MemoryScan, words, memory_model.filter_hashes(query.where), excluded)
         count = query.limit * COMBINED_CANDIDATES if query.vector and words else query.limit
 
         unindexed = shared
@@ -253,7 +266,7 @@ class Recall:
             return []
         from agent.chat.memories.similarity import by_meaning
 
-        count = SIMILAR_FILTERED if query.where else max(query.limit * COMBINED_CANDIDATES, SIMILAR_MIN)
+        count = SIMILAR_FILTERED if query.where or query.other_stories else max(query.limit * COMBINED_CANDIDATES, SIMILAR_MIN)
         scan = partial(by_meaning, persona=ranking.persona, user=ranking.user, meaning=query.meaning, count=count)
         by_server = await self._scanner.run(query.partitions, scan, slow=ranking.user is None)
         return [dict(ChainMap(*by_topic)) for by_topic in zip(*by_server, strict=True)]

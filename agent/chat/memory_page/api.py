@@ -6,20 +6,20 @@ from hashlib import blake2b
 from typing import TYPE_CHECKING, Any, Final
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 from agent.chat.characters.model import persona_of
-from agent.chat.conversations.payloads import text_of
+from agent.chat.conversations import forgetting
 from agent.chat.conversations.stored_message import StoredMessage
 from agent.chat.memory_page import model
 from agent.chat.personas import stories
 from agent.chat.personas.context_model import Context, ContextQuery
-from agent.chat.personas.model import ConversationEdit, MemorySelection, MessageEdit, NewMemory, RecallQuery
+from agent.chat.personas.model import ConversationEdit, MemorySelection, NewMemory, RecallQuery
 from agent.chat.personas.request_names import persona_name
 from agent.chat.transcripts.messages import KeptMessage
+from agent.chat.transcripts.wording import DISTINCTIVE_LETTERS
 from agent.chat.turns import api_keys
 from agent.chat.turns.calls import PersonaCalls, RouteCaller
-from agent.chat.turns.writer import title_of
+from agent.chat.turns.recognition import DEPTH_MAX
 from agent.documents.keys import check_name
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import NO, ApiError, bad
@@ -187,34 +187,21 @@ async def _forget_story(calls: PersonaCalls, user: str, story: str) -> model.For
 
 
 async def _forget_passage(calls: PersonaCalls, user: str, chat: _Chat, message_id: str) -> model.Forgotten:
-    """The message is set aside and not deleted, since the user's client would send it again, and it would then be new."""
+    """Erase the text of all the message's versions, and of its copies on other branches."""
     found = await calls.query(_Found, "conversations.message", conversation=chat.id, id=message_id)
     if found.message is None:
         raise ApiError(404, "message_not_found", "the chat has no such message", NO)
     kept = KeptMessage(found.message, user)
-    await calls.call("conversations.edit_message", kept.rewritten(""), conversation=chat.id, id=message_id)
-    if _is_titled_after(chat, kept):
+    if forgetting.is_title_of(kept.message, chat.title):
         await calls.call("conversations.patch_metadata", ConversationEdit({"title": None}, user), conversation=chat.id)
-    await _set_aside_copies(calls, chat.id, kept)
+    others = [one.message for one in await calls.all_branches(chat.id, DEPTH_MAX)]
+    for message in (*(one for one in others if _is_branch_copy(one, kept)), kept.message):
+        for edit in forgetting.erasing_edits(message):
+            await calls.call("conversations.edit_message", edit, conversation=chat.id, id=message.id)
+    await calls.call("context.gather", ContextQuery(user, conversation=chat.id))  # renews the index
     return model.Forgotten(1)
 
 
-def _is_titled_after(chat: _Chat, kept: KeptMessage) -> bool:
-    """The completions endpoint names a chat after its first message, which may have been edited since."""
-    texts = [kept.text, text_of(kept.payload), *(one.content for one in kept.message.versions())]
-    return any(title_of(text)["title"] == chat.title for text in texts if isinstance(text, str) and text)
-
-
-async def _set_aside_copies(calls: PersonaCalls, conversation: str, kept: KeptMessage) -> None:
-    """A branch may start with a copy of the last common message, so returning to the other branch would bring the text back.
-
-    Only the selected version can be edited, so each copy is selected for a moment.
-    """
-    message = kept.message
-    others = [one for one in message.versions() if one.id != message.selected_id]
-    copies = [one.id for one in others if one.content == kept.text]
-    edits = [replace(kept.rewritten(""), selected=copy) for copy in copies]
-    if not edits:
-        return
-    for edit in (*edits, MessageEdit(selected=message.selected_id)):
-        await calls.call("conversations.edit_message", edit, conversation=conversation, id=message.id)
+def _is_branch_copy(other: StoredMessage, kept: KeptMessage) -> bool:
+    is_same = (other.author, other.content) == (kept.message.author, kept.content)
+    return is_same and other.branch != kept.message.branch and len(kept.content) >= DISTINCTIVE_LETTERS

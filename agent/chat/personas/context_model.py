@@ -23,11 +23,12 @@ class ContextQuery(Struct, frozen=True, forbid_unknown_fields=True, omit_default
     """The only one that `chats` may name for its texts."""
     story: StoryName = ""
     """Empty: the chats outside any story."""
-    remember: Reach = "story"
-    """Quote from the chats of `story`, from `all` the user's chats, or only from the `chat` that `conversation` names."""
+    remember: Reach | None = None
+    """Quote from the chats of `story`, from `all` the user's chats, or only from the `chat` that `conversation` names.
+    The default is the character's setting."""
 
     def includes(self, conversation: str) -> bool:
-        if self.remember == "chat" and self.conversation:
+        if self.remember == "chat" and (self.conversation or self.bytes):
             return conversation == self.conversation
         return self.remember == "all" or story_of(conversation) == self.story
 

@@ -1,6 +1,7 @@
 """A story is a group of a user's chats with a persona that remember only each other. Its conversations are named `USER/story:NAME/…`."""
 
 import re
+from collections.abc import Awaitable, Callable
 from typing import Annotated, Final, Literal
 
 from msgspec import Meta
@@ -15,6 +16,12 @@ _NAME_PATTERN: Final = r"^[^/\x00-\x1f\x7f]*$(?!\n)"
 StoryName = Annotated[str, Meta(max_length=NAME_LENGTH_MAX, pattern=_NAME_PATTERN)]
 Reach = Literal["story", "all", "chat"]
 """Which of a user's chats a prompt may quote. The chats outside any story form one too."""
+ReachOf = Callable[[str, str], Awaitable[Reach]]
+"""Takes a persona and a user, and returns the setting `remember` of the character."""
+
+
+async def default_reach(persona: str, user: str) -> Reach:
+    return "story"
 
 
 def is_name(story: str) -> bool:
@@ -22,7 +29,7 @@ def is_name(story: str) -> bool:
 
 
 def prefix(user: str, story: str) -> str:
-    """Of the story's conversations. With an empty name, of all the user's."""
+    """Return the name prefix of a story's conversations, or of all the user's if `story` is empty."""
     return f"{user}/{_MARK}{story}/" if story else f"{user}/"
 
 

@@ -1,13 +1,14 @@
 """Gathers what a persona knows that bears on a user's message: lore, memories, and passages of that user's chats with it."""
 
 import asyncio
+import time
 from collections.abc import Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 from msgspec.json import Decoder
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from agent.chat.indexes.scopes import Scope
 from agent.chat.memories.recall import Recall
@@ -16,10 +17,13 @@ from agent.chat.personas.context_model import Context, ContextQuery, Fact, Passa
 from agent.chat.personas.layout import ChatRequests
 from agent.chat.personas.model import COLLECTION
 from agent.chat.personas.request_names import persona_name
+from agent.chat.personas.stories import ReachOf, default_reach
 from agent.chat.scoring.meaning import Meaning
+from agent.chat.scoring.periods import period_in
 from agent.chat.scoring.topics import Topic, topics_of
 from agent.chat.search.passage_reader import PassageReader, shortened
 from agent.chat.search.searches import Searches
+from agent.chat.search.story_names import StoryNames
 from agent.chat.search.word_cache import LOADING_WAIT_S
 from agent.core.replication.partitions import partition_of
 from agent.core.words import terms_of
@@ -65,18 +69,15 @@ def _own_statements(passages: list[Passage], user: str, found: list[Passage]) ->
     return list(own.values())
 
 
-def _quotable(corpus: "Corpus", query: ContextQuery) -> "Corpus":
-    """The chats that the prompt may quote."""
-    return corpus.only(lambda key: query.includes(ids.conversation_name(key)))
-
-
 async def _topics(query: ContextQuery) -> list[Topic]:
     is_long = len(query.query) > INLINE_LENGTH_MAX
     return await asyncio.to_thread(topics_of, query.query) if is_long else topics_of(query.query)
 
 
 class ContextApi:
-    def __init__(self, requests: ChatRequests, searches: Searches, recall: Recall) -> None:
+    def __init__(self, requests: ChatRequests, searches: Searches, recall: Recall, reach_of: ReachOf = default_reach) -> None:
+        self._reach_of = reach_of
+        self._story_names = StoryNames(requests.service)
         self._requests = requests
         self._service = requests.service
         self._search = searches.messages
@@ -93,6 +94,9 @@ class ContextApi:
         if query.remember == "chat" and query.bytes and not query.conversation:
             raise bad("conversation", "", 'a conversation, since `remember` is "chat"')
         persona = persona_name(call)
+        if query.bytes:
+            reach = query.remember or await self._reach_of(persona, query.user)
+            query = replace(query, remember=None if reach == "story" else reach)  # as version 0.5 expects
         key = self._service.key(COLLECTION, ids.conversation_id(persona, query.user))
         if self._requests.layout.is_spread:
             key = ids.spread(key.id, query.user)
@@ -108,9 +112,8 @@ class ContextApi:
         share_of = partial(ChatsQuery, persona, query, meaning=meaning)
         parts, memories = await asyncio.gather(
             self._requests.layout.gather(persona, [partition_of(query.user)], _CHATS, share_of, deadline),
-            self._recall.for_prompt(persona, query.user, query.query, meaning, query.bytes // MEMORY_BYTES, deadline),
+            self._recall.for_prompt(persona, query, meaning, query.bytes // MEMORY_BYTES, deadline),
         )
-        memories = [one for one in memories if query.includes_memory(one.metadata)]
         fitted = partial(shortened, topics=topics, budget_bytes=query.bytes)
         context = Context(
             lore=await fitted([Fact(one.id, one.content) for one in memories if one.user is None]),
@@ -136,17 +139,24 @@ class ContextApi:
             self._words.corpus(scope, terms_of([word for topic in topics for word in topic.words])),
             self._vector_sets(scope, request.meaning),
         )
-        corpus = _quotable(whole, query)
-        if not corpus.keys:
+        if not whole.keys:
             return Context()
         from agent.chat.search import later_mentions, passages, similar_chats
 
+        corpus = await self._quotable(whole, query)
+        if not corpus.keys:
+            return Context(chats=await asyncio.to_thread(similar_chats.in_other_stories, whole, query))
+        period = period_in(query.query, time.time())
+
         def rank() -> "tuple[Iterator[tuple[Hit, int]], list[SimilarChat]]":
-            return passages.candidates(corpus, query, topics, request.meaning, vector_sets), similar_chats.find(corpus, query)
+            chats = similar_chats.find(corpus, query) + similar_chats.in_other_stories(whole, query)
+            return passages.candidates(corpus, query, topics, request.meaning, vector_sets, period), chats
 
         candidates, chats = await asyncio.to_thread(rank)
         reader = PassageReader(self._search)
         found = await reader.fill(candidates, query.bytes)
+        if found and period is not None and period.is_subject:
+            return Context(passages=await shortened(found, topics, query.bytes), chats=chats)
         if statements := later_mentions.statements(found, topics[0].words):
             mentioning = corpus
             if not self._words.has_all_terms(scope, whole):
@@ -162,9 +172,15 @@ class ContextApi:
             quoted += await shortened(background, topics, background_bytes)
         return Context(passages=quoted, chats=chats)
 
+    async def _quotable(self, corpus: "Corpus", query: ContextQuery) -> "Corpus":
+        """Return the chats that the prompt may quote."""
+        is_outside_stories = query.bytes and not query.story and query.remember in (None, "story")
+        lookalikes = await self._story_names.lookalikes(corpus.keys) if is_outside_stories else set()
+        return corpus.only(lambda key: query.includes(ids.conversation_name(key)) or key in lookalikes)
+
     async def _corpus_for(self, statements: "list[Statement]", scope: Scope, query: ContextQuery) -> "Corpus":
         terms = [term for one in statements for term in one.weights]
-        return _quotable(await self._words.corpus(scope, terms), query)
+        return await self._quotable(await self._words.corpus(scope, terms), query)
 
     async def _vector_sets(self, scope: Scope, meaning: Meaning | None) -> "list[VectorSet]":
         return [] if meaning is None else await self._vectors.sets([scope], meaning.model, LOADING_WAIT_S)

@@ -164,6 +164,10 @@ class Corpus:
         after_pauses = numpy.flatnonzero(numpy.diff(self.messages["time"].copy()) > PAUSE_S) + 1
         return numpy.union1d(conversation_starts, after_pauses)
 
+    def sittings(self) -> Array:
+        """Return the number of each message's sitting."""
+        return self._sitting_starts.searchsorted(numpy.arange(len(self.messages)), "right")
+
     def holders(self, terms: Array) -> Array:
         """About how many messages have each term: it also counts replaced rows."""
         terms = numpy.asarray(terms, numpy.uint32)

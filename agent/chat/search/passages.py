@@ -4,9 +4,11 @@ from collections.abc import Iterator
 from itertools import zip_longest
 from typing import Final
 
+from agent.chat.personas import ids
 from agent.chat.personas.context_model import ContextQuery
 from agent.chat.scoring import relevance, vectors
 from agent.chat.scoring.meaning import Meaning
+from agent.chat.scoring.periods import Period
 from agent.chat.scoring.relevance import CLOSE_TEXTS_MAX, PROMPT_WORDS_MAX, Array, Occurrences, numpy
 from agent.chat.scoring.topics import Topic
 from agent.chat.scoring.vectors import VectorSet
@@ -21,6 +23,11 @@ SEEDS_MAX: Final = 128
 SEED_POSTINGS_MAX: Final = 20_000
 BACKGROUND_CANDIDATES_MAX: Final = 16
 """The index does not know authors, so about half of these are the persona's."""
+PERIOD_WEIGHT: Final = 5
+"""For a question about a time's talk, this many quotes are from that time for each other one."""
+ONGOING_S: Final = 1800
+ZONE_S: Final = 12 * 3600
+"""Days are in UTC. If one is empty, the user's own may be meant, which begins within this time."""
 INTRODUCTIONS_MAX: Final = 4
 
 
@@ -69,8 +76,44 @@ def _closeness(corpus: Corpus, query: ContextQuery, vector_sets: list[VectorSet]
     return corpus.similarities(nearest._replace(similarities=relevance.closeness_of(nearest.similarities)))
 
 
+def _within(corpus: Corpus, query: ContextQuery, period: Period, in_prompt: Array) -> Array:
+    """Return the numbers of the period's messages that the prompt lacks."""
+    times = corpus.messages["time"]
+    is_quotable = corpus.messages["bytes"] > 0
+    is_quotable[in_prompt] = False
+    if not period.is_last_sitting:
+        distances = numpy.maximum(period.start - times, times - period.end)
+        found = numpy.flatnonzero(is_quotable & (distances <= 0))
+        return found if len(found) else numpy.flatnonzero(is_quotable & (distances <= ZONE_S))
+    sittings = corpus.sittings()
+    oldest_first = numpy.lexsort((corpus.messages["sequence"], times))
+    latest = oldest_first[-1]
+    name = ids.conversation_name(corpus.keys[corpus.conversations[latest]])
+    is_this_chat = name == query.conversation or numpy.isin(oldest_first[-2:], in_prompt).any()
+    if is_this_chat and times[latest] > period.end - ONGOING_S:
+        oldest_first = oldest_first[sittings[oldest_first] != sittings[latest]]
+    return numpy.flatnonzero(is_quotable & numpy.isin(sittings, sittings[oldest_first[-1:]]))
+
+
+def _favouring(corpus: Corpus, scores: dict[int, float], numbers: Array, period: Period) -> dict[int, float]:
+    """Merge a ranking with the period's messages: those that match, and then those that say most."""
+    inside = set(numbers.tolist())
+    matching = [number for number in scores if number in inside]
+    if not (inside and period.is_subject):
+        return relevance.interleave([list(scores), matching], [1.0, 1.0])
+    by_length = numbers[relevance.best_first(corpus.messages["words"][numbers] + 1, CANDIDATES_MAX)]
+    others = [number for number in scores if number not in inside][: 1 + len(inside) // PERIOD_WEIGHT]
+    own = list(dict.fromkeys(matching + by_length.tolist()))
+    return relevance.interleave([own, others], [PERIOD_WEIGHT, 1.0])
+
+
 def candidates(
-    corpus: Corpus, query: ContextQuery, topics: list[Topic], meaning: Meaning | None, vector_sets: list[VectorSet]
+    corpus: Corpus,
+    query: ContextQuery,
+    topics: list[Topic],
+    meaning: Meaning | None,
+    vector_sets: list[VectorSet],
+    period: Period | None = None,
 ) -> Iterator[tuple[Hit, int]]:
     """With their sizes in bytes, the best first. Leaves out the texts that the prompt already has."""
     if not query.bytes:
@@ -80,6 +123,8 @@ def candidates(
     closenesses = [_closeness(corpus, query, vector_sets, vector) for vector in query_vectors]
     rankings = [_ranking(corpus, topic, closeness, in_prompt) for topic, closeness in zip_longest(topics, closenesses[: len(topics)])]
     scores = relevance.interleave(rankings, [topic.weight for topic in topics])
+    if period is not None:
+        scores = _favouring(corpus, scores, _within(corpus, query, period, in_prompt), period)
     sizes = corpus.messages["bytes"]
     return ((corpus.hit(number, score), int(sizes[number])) for number, score in scores.items())
 

@@ -11,10 +11,10 @@ from itertools import chain
 from typing import Final, NamedTuple
 
 from agent.chat.conversations.conversation_model import MESSAGES
+from agent.chat.conversations.forgetting import fingerprint_of
 from agent.chat.conversations.stored_message import merge_versions
 from agent.chat.indexes.message_index import Segment
 from agent.chat.scoring import relevance
-from agent.chat.scoring.fingerprints import fingerprint
 from agent.chat.scoring.relevance import Array, numpy
 from agent.core import words
 from agent.core.crdt.entries import Entry, EntryId, Kind
@@ -102,7 +102,7 @@ def _analyze(entries: list[Entry]) -> tuple[Array, list[list[words.Word]]]:
             text = message.content if isinstance(message.content, str) else ""
             analysis = words.analyze(text)
             traits = sum(map(relevance.trait_bit, analysis.traits))
-            directory.append((*entry.id[1:], len(analysis.words), len(text.encode()), fingerprint(text), traits, message.time))
+            directory.append((*entry.id[1:], len(analysis.words), len(text.encode()), fingerprint_of(message), traits, message.time))
             texts.append(analysis.words)
     return numpy.array(directory, MESSAGE), texts
 

@@ -2,8 +2,11 @@
 
 from typing import Final
 
+from msgspec.structs import replace
+
 from agent.chat.personas import ids
 from agent.chat.personas.context_model import ALIGNED_MESSAGES, ContextQuery, SimilarChat
+from agent.chat.personas.stories import story_of
 from agent.chat.scoring import relevance
 from agent.chat.scoring.relevance import numpy
 from agent.chat.search.corpus import Corpus
@@ -19,6 +22,14 @@ def find(corpus: Corpus, query: ContextQuery) -> list[SimilarChat]:
     chats = _with_same_texts(corpus, query)
     found = {chat.conversation for chat in chats}
     return chats + [SimilarChat(name, 0) for name in _latest(corpus) if name not in found]
+
+
+def in_other_stories(corpus: Corpus, query: ContextQuery) -> list[SimilarChat]:
+    """Return the chat that the transcript may belong to, if it came under the wrong story's name."""
+    if len(query.fingerprints) < 2:
+        return []
+    others = corpus.only(lambda key: story_of(ids.conversation_name(key)) != query.story)
+    return _with_same_texts(others, replace(query, conversation=""))[:1] if others.keys else []
 
 
 def _latest(corpus: Corpus) -> list[str]:

@@ -1,26 +1,21 @@
 """Compares a transcript with a stored chat, and plans the changes that store what was said.
 
-A transcript is a prompt, not a record: clients add instructions and examples, and drop, trim and summarize messages. These principles
-take the place of a rule for each client. `continuation.py` applies the first two, and `differences.py` the fourth.
-
-1. **The newest message is always stored.** What follows the last reply is compared only with what follows that reply in the stored chat.
-   If it is the same, the user wants another reply. Otherwise it is new. If only instructions follow, see `closings.py`.
-2. **Generated replies are the anchors.** No client can make one up, so one that comes back, even trimmed or labelled, names the chat
-   and the place in it. Greetings and examples do not, since many chats share them.
-3. **Speech comes back in its place, and scaffolding moves.** The next request therefore confirms a turn. A line that has moved is removed
-   from the stored message, and from later messages when they arrive. See `scaffolding.py`.
-4. **Stored speech changes only on positive evidence.** A trimmed reply, a summary or a missing start is none. When two readings
-   remain, both texts are kept.
-5. **Nothing is destroyed.** An edit becomes a version or a branch. A message that is narrowed or set aside keeps its text in its payload,
-   which search and recall do not read.
+1. **Only the client changes history.** New messages are stored as they were sent. A stored one
+   changes when a later request shows it changed or gone (`differences.py`).
+2. **A guess only decides what recall quotes** (`scaffolding.py`, `conversations/quoting.py`).
+3. **A chat without a name continues only on distinctive evidence** (`continuation.py`).
+4. **A caller that names its chat is trusted**: no message of its counts as a background call.
 """
 
 from functools import partial
 from itertools import takewhile
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
+
+from agent.chat.conversations.payloads import text_of
 from agent.chat.personas.context_model import ALIGNED_MESSAGES
-from agent.chat.transcripts import closings, older_part, scaffolding
+from agent.chat.transcripts import closings, matching, older_part, scaffolding
 from agent.chat.transcripts.closings import Purpose
 from agent.chat.transcripts.continuation import Continuation
 from agent.chat.transcripts.differences import Differences, Rewrite
@@ -28,7 +23,6 @@ from agent.chat.transcripts.messages import ASSISTANT, ClientNotes, KeptMessage,
 from agent.chat.transcripts.wording import LABEL, key_of, line_key, without_label
 
 SCAFFOLDING_LINES_MAX: Final = 200
-MOVED_LINES_MAX: Final = 8
 
 
 class Transcript(NamedTuple):
@@ -44,6 +38,19 @@ class Transcript(NamedTuple):
     keeps_history: bool = False
     closing: tuple[str, ...] = ()
     """The lines of the instructions after the last reply."""
+    opening: tuple[SentMessage, ...] = ()
+    """What looks like examples and placeholders before `messages`."""
+
+
+def _with_opening(transcript: Transcript, history: list[KeptMessage]) -> list[SentMessage]:
+    """Return the chat's messages. A stored reply is no example, and examples precede a greeting."""
+    opening = list(transcript.opening)
+    messages = transcript.messages
+    if not history:
+        roles = {sent.role for sent in messages[: newest_start(messages)]}
+        return messages if roles == {ASSISTANT} else [replace(sent, is_quoted=False) for sent in opening] + messages
+    matches = matching.match(opening, 0, len(opening), history)
+    return opening + messages if any(history[match.kept].speech for match in matches) else messages
 
 
 class Alignment:
@@ -54,33 +61,41 @@ class Alignment:
     ) -> None:
         self.prefill = "" if LABEL.fullmatch(f"{transcript.prefill.strip()} ") else transcript.prefill
         """Empty if it is scaffolding."""
-        self.rewrites: list[Rewrite] = []
+        self._guesses: list[Rewrite] = []
         self._transcript = transcript
         self._continue = partial(
             Continuation, compared=transcript.compared, is_whole=is_whole, is_named=is_named, keeps_history=transcript.keeps_history
         )
         self._latest = latest_notes(history)
-        self._unconfirmed: list[int] = []
-        self._confirmed: set[str] = set()
-        self._scaffolding = self._known_scaffolding(transcript.messages, inherited)
-        self.place = self._continue(scaffolding.strip(transcript.messages, self._scaffolding), history)
+        self._messages = _with_opening(transcript, history)
+        self._scaffolding = self._known_scaffolding(history, inherited)
+        self.place = self._place_in(history)
         """Where the transcript, without its scaffolding, continues the chat."""
-        self._learn_scaffolding(transcript.messages)
-        self._note_stripped_lines(transcript.messages)
-        self._differences = Differences(self.place, transcript.instructions, self._scaffolding, self._confirmed)
+        self._learn_scaffolding()
+        self._differences = Differences(self.place, transcript.instructions, self._scaffolding)
         self.switches = self._differences.switches
-        self.rewrites += self._differences.rewrites
+        rewrites = {one.kept.message.id: one for one in self._guesses + self._differences.rewrites}
+        self.rewrites = list(rewrites.values())
 
     def notes(self) -> ClientNotes:
         """For the reply to this request."""
-        unconfirmed = self._unconfirmed + self._differences.unconfirmed
+        unconfirmed = self._differences.unconfirmed
         omitted = self._differences.omitted
         resends = bool(self.place.anchors) or self._latest.resends
         older = older_part.summarize(self.place.messages)
         if older and self._transcript.compared > ALIGNED_MESSAGES and (self._differences.unconfirmed or any(omitted.values())):
             older = older_part.UNSETTLED
-        known = self._scaffolding[-SCAFFOLDING_LINES_MAX:]
-        return ClientNotes(known, unconfirmed, omitted, resends, self._transcript.speaker, older, self._closing_keys())
+        return ClientNotes(
+            scaffolding=self._scaffolding[-SCAFFOLDING_LINES_MAX:],
+            unconfirmed=unconfirmed,
+            omitted=omitted,
+            resends=resends,
+            speaker=self._transcript.speaker,
+            older=older,
+            closing=self._closing_keys(),
+            length=len(self.place.messages),
+            appended=self.place.is_appended,
+        )
 
     def purpose(self) -> Purpose:
         """What the request asks of the model. A reply that is mistaken for a task's is stored when it comes back."""
@@ -90,8 +105,7 @@ class Alignment:
         closing = list(self._transcript.closing)
         if not closing and self._transcript.prefill:
             return Purpose.REPLY
-        may_be_moved_speech = not closing and self._scaffolding != self._latest.scaffolding
-        if may_be_moved_speech or not place.anchors:
+        if not place.anchors:
             return Purpose.TASK
         usual = {key for kept in place.history for key in kept.notes.closing}
         purpose = closings.purpose_of(closing, usual.union(self._scaffolding))
@@ -117,8 +131,6 @@ class Alignment:
         changed = [switch.kept for switch in self.switches] + [rewrite.kept for rewrite in self.rewrites]
         return shown | {kept.message.id for kept in self.place.abandoned + changed + self._differences.withheld}
 
-    # -- principle 1
-
     def _newest_keys(self) -> list[int]:
         """Of the lines after the last reply, with their scaffolding."""
         messages = self._transcript.messages
@@ -133,53 +145,46 @@ class Alignment:
 
     def _follows_closing(self) -> bool:
         """Whether all new text comes after the instruction that has always followed the user's message, where a client puts its tasks."""
-        if not self._latest.closing or len(self.place.added) != 1:
+        if not self._latest.closing or sum(sent.is_quoted for sent in self.place.added) != 1 or self.place.is_named:
             return False
         leading = takewhile(lambda key: key in self._scaffolding, self._newest_keys())
-        return bool(self.place.anchors) and self._latest.closing[-1] in leading
+        has_moved = any(kept.content != text_of(kept.payload) for kept in self.place.history if kept.payload)
+        return has_moved and bool(self.place.anchors) and self._latest.closing[-1] in leading
 
-    # -- principle 3
+    def _place_in(self, history: list[KeptMessage]) -> Continuation:
+        has_nudge = closings.has_nudge(self._transcript.closing)
+        messages = scaffolding.strip(self._messages, self._scaffolding, history, has_nudge=has_nudge)
+        return self._continue(messages, history)
 
-    def _known_scaffolding(self, messages: list[SentMessage], inherited: tuple[int, ...]) -> list[int]:
-        """A line that has stayed with its message after all is speech."""
+    def _known_scaffolding(self, history: list[KeptMessage], inherited: tuple[int, ...]) -> list[int]:
+        """Return the suspected lines, without those that have stayed beside a reply after all."""
         known = self._latest.scaffolding or list(inherited)
-        if not (known and self._latest.unconfirmed):
-            return known
-        spoken = set()
-        newest = newest_start(messages)
-        for message in messages[max(newest - scaffolding.TURN_MESSAGES_MAX, 0) : newest]:
-            unconfirmed = [line for line in message.lines if key_of(line, message.text) in self._latest.unconfirmed]
-            if keys := set(map(line_key, unconfirmed)):
-                spoken |= keys
-                self._confirmed.add(scaffolding.without_lines(message.text, set(known) - keys))
+        resent = self._messages[: newest_start(self._messages)] if known else []
+        spoken: set[int] = set()
+        for sent, kept in zip(reversed(resent), reversed(history[1:]), strict=False):  # a deep note waits at the start
+            if sent.content != kept.content:
+                break
+            spoken |= sent.line_keys
         return [key for key in known if key not in spoken]
 
-    def _learn_scaffolding(self, messages: list[SentMessage]) -> None:
-        history = self.place.history
-        moved = scaffolding.moved_lines(
-            self.place.messages, history, self.place.matches, self._scaffolding, follows_end=not self.place.abandoned
-        )
-        contents = {place: scaffolding.without_lines(history[place].text, keys) for place, keys in moved.items()}
-        contents |= {place: "" for place in moved if self.place.is_whole and scaffolding.is_before_greeting(history, place)}
-        learned = {key for place, keys in moved.items() for key in keys if self._is_proven(key, place)}
+    def _learn_scaffolding(self) -> None:
+        """Stop quoting the lines that have moved. Their messages keep their content."""
+        history = list(self.place.history)
+        moved = scaffolding.moved_lines(self.place.messages, history, self.place.matches, self._scaffolding)
+        speeches = {place: scaffolding.without_lines(history[place].text, keys) for place, keys in moved.items()}
+        speeches |= {place: "" for place in moved if self.place.is_whole and scaffolding.is_before_greeting(history, place)}
+        learned = {key for keys in moved.values() for key in keys}
         if (place := self._reply_with_dropped_prefill()) is not None:
-            contents[place] = history[place].text.removeprefix(self.prefill).lstrip()
+            speeches[place] = history[place].text.removeprefix(self.prefill).lstrip()
             learned.add(key_of(self.prefill))
-        if contents:
-            self.rewrites += [Rewrite(history[place], content) for place, content in contents.items()]
-            history = [kept.with_content(contents[place]) if place in contents else kept for place, kept in enumerate(history)]
+        for place, speech in speeches.items():
+            self._guesses.append(Rewrite(history[place], history[place].content, speech))
+            history[place] = history[place].with_speech(speech)
+        if speeches:
             self._scaffolding = [*self._scaffolding, *sorted(learned.difference(self._scaffolding))]
-            self.place = self._continue(scaffolding.strip(messages, self._scaffolding, keep_original=True), history)
+            self.place = self._place_in(history)
         if key_of(self.prefill) in self._scaffolding:
             self.prefill = ""
-
-    def _is_proven(self, key: int, place: int) -> bool:
-        """A line that first appears in the middle of a chat must move twice, since a user may move a paragraph once."""
-        is_first_turn = not any(kept.is_generated for kept in self.place.history[:place])
-        if is_first_turn or key in self._scaffolding or key in self._latest.unconfirmed:
-            return True
-        self._unconfirmed.append(key)
-        return False
 
     def _reply_with_dropped_prefill(self) -> int | None:
         """The place of the previous reply, if it began with the same prefill, and has come back without it or not at all."""
@@ -195,13 +200,3 @@ class Alignment:
             return None
         stored = self.place.history[place].text
         return place if stored.startswith(self.prefill) and stored != self.prefill else None
-
-    def _note_stripped_lines(self, messages: list[SentMessage]) -> None:
-        """A user may also move a paragraph into a new message. The first turn shows nothing, since a deep note stays there a while."""
-        if not self.place.anchors:
-            return
-        known = set(self._scaffolding)
-        for message in messages[newest_start(messages) :]:
-            stripped = [line for line in message.lines if line_key(line) in known]
-            if len(stripped) < len(message.lines):
-                self._unconfirmed += [key_of(line, message.text) for line in stripped[:MOVED_LINES_MAX]]

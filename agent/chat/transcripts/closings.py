@@ -64,3 +64,7 @@ def purpose_of(closing: list[str], usual: Collection[int]) -> Purpose:
         is_last = not unusual or unusual[-1].endswith("]")  # the nudge may quote several lines of the reply
         return Purpose.EXTENSION if is_last else Purpose.TASK
     return Purpose.REPLY if not unusual or _NEXT_SPEAKER.search(unusual[-1]) else Purpose.TASK
+
+
+def has_nudge(closing: Collection[str]) -> bool:
+    return any(map(_NUDGE.match, closing))

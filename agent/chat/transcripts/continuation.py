@@ -1,18 +1,27 @@
-"""Finds where a transcript continues a stored chat, and whether it is that chat at all: principles 1 and 2 of `alignment.py`."""
+"""Finds where a transcript continues a stored chat, and whether it is that chat at all."""
 
+from itertools import pairwise, takewhile
 from typing import Final
 
 from agent.chat.transcripts import joined_messages, matching, older_part, roles
 from agent.chat.transcripts.matching import Match
 from agent.chat.transcripts.messages import ASSISTANT, USER, ClientNotes, KeptMessage, SentMessage, latest_notes, newest_start
+from agent.chat.transcripts.wording import STOCK_LETTERS_MAX
 
 CONVINCING_MATCHES: Final = 3
 SHARED_OPENING_MAX: Final = 24
 """More common messages than this are no preset's opening."""
 EDITED_DEPTH_MAX: Final = 4
 """A user who goes back by more messages than this may have branched the chat."""
+RESTARTS_MAX: Final = 3
+"""More lone messages than this are a bot's, and no edits of the first message."""
 STRONG_SHARE: Final = 0.9
 BEFORE_START: Final = Match(-1, -1)
+
+
+def is_from_other_device(messages: list[KeptMessage], device: int) -> bool:
+    """Tell whether another device wrote one of these turns, which this one may never have seen."""
+    return bool(device) and any(kept.notes.device not in (0, device) for kept in messages)
 
 
 class Continuation:
@@ -27,26 +36,26 @@ class Continuation:
     ) -> None:
         messages = joined_messages.separate(messages, max(len(messages) - compared, 0), history)
         messages = self.messages = roles.with_stored_roles(messages, max(len(messages) - compared, 0), history)
-        self.history = history
+        self.newest = newest_start(messages)
+        self.history = [kept.with_resent_text(messages, self.newest) for kept in history]
         self.is_whole = is_whole
         self.is_named = is_named
         self._keeps_history = keeps_history
         self.latest = latest_notes(history)
         """The notes of the chat's last reply."""
-        self.newest = newest_start(messages)
         self.start = max(self.newest - compared, 0)
         self.matches = matching.match(messages, self.start, self.newest, self.history)
         self.anchors = [match for match in self.matches if self.history[match.kept].is_generated]
         self.previous = self.history[self.anchors[-1].kept].notes if self.anchors else ClientNotes()
         """The notes of the reply that the request follows."""
-        is_appended = self.is_named and not self.anchors and not self._restarts_named_chat()
-        if not is_appended:
+        self.is_appended = is_named and bool(history) and not self.anchors and not self._repeats_start()
+        if self._replaces_start():
+            self.matches = [match for match in self.matches if match.sent == match.kept]
+        elif not self.is_appended:
             self._match_repeated_request()
         end = self.matches[-1] if self.matches else BEFORE_START
         self.added = messages[end.sent + 1 :]
-        if is_appended:
-            stored = {kept.identity for kept in self.history}
-            self.added = [sent for sent in self.added[:-1] if sent.identity not in stored] + self.added[-1:]
+        if self.is_appended:
             end = Match(end.sent, len(self.history) - 1)
         self.last = self.history[end.kept] if end.kept >= 0 else None
         """The stored message that `added` follows."""
@@ -62,57 +71,113 @@ class Continuation:
         for place in range(end.kept + 1, len(self.history)):
             kept = self.history[place]
             if index < len(self.messages) and kept.has(self.messages[index]):
-                self.matches.append(Match(index, place, 1.0, len(kept.identity.text)))
+                self.matches.append(matching.exact(self.messages, index, place))
                 index += 1
             elif not kept.is_set_aside:
                 return
 
-    def _restarts_named_chat(self) -> bool:
-        """Whether a request without any generated reply goes back in its chat. A bot that sends only the newest message does not."""
-        place = self.matches[-1].kept + 1 if self.matches else 0
-        index = self.matches[-1].sent + 1 if self.matches else 0
-        resent = {sent.identity for sent in self.messages[index : index + 1]}
-        later = [kept for kept in self.history[place:] if not kept.is_set_aside or kept.identity in resent]
-        if not later or index == len(self.messages):
-            return bool(self.matches)
-        if not any(kept.is_generated for kept in later) and any(match.is_distinctive for match in self.matches):
-            return True
+    def _repeats_start(self) -> bool:
+        """Tell whether a request without any generated reply goes back in its named chat."""
+        end = self.matches[-1] if self.matches else BEFORE_START
+        rest = self.messages[end.sent + 1 :]
+        later = self.history[end.kept + 1 :]
+        turns = sum(kept.role == ASSISTANT for kept in later)
         if not (self.matches or self.is_whole):
             return False
-        sent = self.messages[index]
-        is_only_turn = sum(kept.is_generated for kept in later) <= 1
-        if later[0].has(sent):
-            return is_only_turn or self.latest.resends
-        if self._keeps_history and is_only_turn and sent.wording.is_excerpt_of(later[0].wording):  # a task about it came first
+        if not rest or (not turns and any(match.is_distinctive for match in self.matches)):
             return True
-        if sent.role == ASSISTANT and is_only_turn and any(self.history[match.kept].role == USER for match in self.matches):
+        starts_alike = bool(self.matches) and end.share >= STRONG_SHARE and not self._is_windowed()
+        if self.latest.resends and (self._keeps_history or (starts_alike and len(rest) <= CONVINCING_MATCHES)):
             return True
-        starts_alike = bool(self.matches) and self.matches[-1].share >= STRONG_SHARE and len(self.messages) - index <= CONVINCING_MATCHES
-        return self.latest.resends and (self._keeps_history or starts_alike or sent.wording.resembles(later[0].wording))
+        if rest[0].role == ASSISTANT:  # the only reply has been rewritten
+            return turns <= 1 and any(self.history[match.kept].role == USER for match in self.matches)
+        if self._keeps_history and turns == 1 and rest[0].wording.is_excerpt_of(later[0].wording):
+            return True  # a task about the message came first
+        asked = list(takewhile(lambda kept: kept.role != ASSISTANT, later))
+        asked = [kept for kept in asked if not kept.is_set_aside or any(map(kept.has, rest))]
+        is_repeated = len(asked) == len(rest) and all(map(KeptMessage.has, asked, rest))
+        return is_repeated and (turns <= 1 or self.latest.resends)
 
-    def is_same_chat(self) -> bool:
-        """Different chats share greetings and examples, so it takes a generated reply to justify abandoning the user's messages."""
+    @property
+    def follows_lone_message(self) -> bool:
+        """Whether the transcript starts with a message that was appended on its own."""
+        return self.is_named and len(self.anchors) == 1 and self.previous.appended and self.anchors[0].sent > 0
+
+    def _replaces_start(self) -> bool:
+        """Tell whether that message has proved to be an edit of the first, and no bot's next one."""
+        if not (self.follows_lone_message and self.is_whole):
+            return False
+        lone = [place for place, kept in enumerate(self.history) if kept.notes.appended]
+        return len(lone) <= RESTARTS_MAX and not self._is_windowed(lone[0])
+
+    def _is_windowed(self, end: int | None = None) -> bool:
+        """Tell whether the last request before `end` had fewer messages than the chat."""
+        shown = [kept for kept in self.history[:end] if not kept.is_set_aside]
+        replies = [place for place, kept in enumerate(shown) if kept.is_generated]
+        return bool(replies) and 0 < shown[replies[-1]].notes.length < replies[-1]
+
+    def is_same_chat(self, *, is_current: bool = True) -> bool:
+        """Tell whether the transcript has distinctive evidence of being this chat.
+
+        Chats share greetings and short lines. These suffice only if the client sends what was
+        expected, or goes back in the chat that the user has just written in, which `is_current`.
+        """
+        strong = [match for match in self.matches if match.share >= STRONG_SHARE]
         if not self.matches:
             return False
-        unmatched = self.matches[-1].sent + 1 - self.start - len(self.matches)
-        abandons_speech = any(kept.role == USER for kept in self.abandoned)
-        if any(anchor.share >= STRONG_SHARE for anchor in self.anchors):
-            if len(self.matches) >= min(unmatched, CONVINCING_MATCHES):
-                return True
-            return not abandons_speech and any(anchor.is_distinctive for anchor in self.anchors)
-        if abandons_speech:
-            return len(self.matches) > SHARED_OPENING_MAX and self._abandons_adopted_turn()
-        strong = [match for match in self.matches if match.share >= STRONG_SHARE or match in self.anchors]
-        if self.is_whole and self._has_all_questions(strong):
+        replies = [anchor for anchor in self.anchors if anchor.share >= STRONG_SHARE]
+        long_replies = sum(reply.letters > STOCK_LETTERS_MAX for reply in replies)
+        goes_back = any(kept.role == USER for kept in self.abandoned)
+        if self.is_expected() or long_replies > 1 or (long_replies and self.has_last_reply and not goes_back):
             return True
-        is_last_turn = self.matches[-1].kept >= len(self.history) - 2
-        return len(strong) >= CONVINCING_MATCHES or (is_last_turn and bool(strong) and strong[-1].is_distinctive)
+        if goes_back and not replies:
+            return len(self.matches) > SHARED_OPENING_MAX and self._abandons_adopted_turn()
+        is_distinctive = any(match.is_distinctive for match in strong + self.anchors)
+        if not replies and self._repeats_only_turn():
+            return is_current or (is_distinctive and (bool(self.added) or not self.abandoned))
+        conflicts = self._conflicts()
+        has_unknown_start = self.matches[0].sent - self.start > len(self.matches)
+        if (goes_back and has_unknown_start and len(strong) < CONVINCING_MATCHES) or (
+            len(self.matches) == 1 and not self._has_usual_start()
+        ):
+            return False
+        in_place = [one for one in replies if one.is_distinctive and one.sent == one.kept]
+        if self.is_whole and in_place and len(self.matches) >= conflicts:
+            return True
+        if conflicts > 1 and len(self.matches) < 2 * conflicts:  # long chats share lines by chance
+            latest = [match for match in strong if match.sent >= self.newest - CONVINCING_MATCHES]
+            return len(latest) >= CONVINCING_MATCHES and len({one.kept - one.sent for one in latest}) == 1
+        is_plain = bool(replies) and not conflicts and self.has_last_reply
+        return is_distinctive or len(strong) >= CONVINCING_MATCHES + conflicts or (is_current and is_plain)
+
+    def _conflicts(self) -> int:
+        """Count the resent messages that stand where the chat has other ones."""
+        bounds = [Match(self.start - 1, -1), *self.matches, Match(self.newest, len(self.history))]
+        conflicts = 0
+        for before, after in pairwise(bounds):
+            stored = sum(not kept.is_set_aside for kept in self.history[before.kept + 1 : after.kept])
+            conflicts += max(min(after.sent - before.sent - 1, stored), 0)
+        return conflicts
+
+    def _has_usual_start(self) -> bool:
+        """Tell whether the transcript starts with the chat, or is as long as the client's window."""
+        if self.is_whole and all(kept.is_set_aside for kept in self.history[: self.matches[0].kept]):
+            return True
+        may_be_greeting = self.newest == 1 and not self.matches[0].is_distinctive
+        is_window = self._is_windowed() or not may_be_greeting or (self.latest.resends and not self.abandoned)
+        return is_window and len(self.messages) >= self.latest.length
+
+    def is_expected(self) -> bool:
+        """Tell whether the transcript is simply this chat's next request."""
+        is_at_end = self.has_last_reply and bool(self.anchors) and not self.abandoned
+        return is_at_end and len(self.matches) >= self.newest - self.start and self._has_usual_start()
 
     def is_certain(self) -> bool:
-        """Whether no other chat can fit better: this one ends with the transcript's last reply, and has more of it than chance gives."""
-        is_distinctive = any(anchor.is_distinctive for anchor in self.anchors[-1:])
-        has_enough = len(self.anchors) > 1 or is_distinctive
-        return has_enough and self.has_last_reply and not self.abandoned and self.is_same_chat()
+        """Tell whether no other chat can fit better."""
+        if self.is_expected():
+            return self.anchors[-1].is_distinctive or len(self.anchors) > 1
+        long_replies = sum(anchor.letters > STOCK_LETTERS_MAX for anchor in self.anchors)
+        return long_replies > 1 and self.has_last_reply and not self.abandoned
 
     def _abandons_adopted_turn(self) -> bool:
         """Chats with the same examples part at the greeting or the first message. An edit in a chat from elsewhere parts earlier."""
@@ -120,12 +185,12 @@ class Continuation:
         sides = [kept.role for kept in self.abandoned[:first_reply]]
         return USER in sides and ASSISTANT in sides[sides.index(USER) :]
 
-    def _has_all_questions(self, matches: list[Match]) -> bool:
+    def _repeats_only_turn(self) -> bool:
         """Whether the chat has had one turn at most, and the transcript repeats it."""
         turns = sum(kept.is_generated for kept in self.history)
         end = len(self.history) - turns
-        is_repeated = any(self.history[match.kept].role == USER and match.kept >= end - 2 for match in matches)
-        return turns <= 1 and is_repeated
+        is_repeated = any(self.history[match.kept].role == USER and match.kept >= end - 2 for match in self.matches)
+        return self.is_whole and turns <= 1 and is_repeated and self._conflicts() <= 1
 
     def fit(self) -> tuple[float, int]:
         """Greater for the more likely chat."""
@@ -134,14 +199,18 @@ class Continuation:
     def has_older_change(self) -> bool:
         """Whether messages that have not been compared differ from those of the previous request."""
         is_cut = bool(self.start) or not self.is_whole
-        return is_cut and bool(self.anchors) and older_part.has_changed(self.messages[: self.anchors[-1].sent], self.previous.older)
+        if not (is_cut and self.anchors):
+            return False
+        return bool(self.previous.removed) or older_part.has_changed(self.messages[: self.anchors[-1].sent], self.previous.older)
 
     @property
     def is_far_back(self) -> bool:
         return len(self.abandoned) > EDITED_DEPTH_MAX and self.last is not None
 
-    def may_keep_original(self) -> bool:
+    def may_keep_original(self, device: int = 0) -> bool:
         """Whether the client may still have the abandoned messages, as another chat. A header or a corrected message shows an edit."""
+        if self.added and self.last is not None and is_from_other_device(self.abandoned, device):
+            return True
         if self.is_named or not self.is_far_back:
             return False
         replaced = self.abandoned[0]

@@ -1,9 +1,12 @@
-"""Turns the differences between a transcript and the stored messages before its end into changes: principle 4 of `alignment.py`."""
+"""Turns the differences between a transcript and the stored messages before its end into changes."""
 
 from collections.abc import Collection
 from typing import Final, NamedTuple
 
-from agent.chat.conversations import branches
+from msgspec import UNSET
+
+from agent.chat.conversations import branches, forgetting
+from agent.chat.conversations.payloads import text_of
 from agent.chat.transcripts import matching, omissions, revisions, scaffolding
 from agent.chat.transcripts.continuation import BEFORE_START, Continuation
 from agent.chat.transcripts.matching import Match
@@ -29,17 +32,18 @@ class Switch(NamedTuple):
 
 
 class Rewrite(NamedTuple):
-    """Replaces a message's content in place. Empty content sets it aside."""
+    """Replaces a message's content in place, and marks the `speech` that recall may quote of it."""
 
     kept: KeptMessage
     content: str
+    speech: str = ""
     is_deletion: bool = False
 
 
 class Differences:
-    """`known` has the keys of the lines that are scaffolding, and `confirmed` the texts that have just proved to be speech after all."""
+    """`known` has the keys of the lines that are scaffolding."""
 
-    def __init__(self, place: Continuation, instructions: str, known: Collection[int], confirmed: Collection[str]) -> None:
+    def __init__(self, place: Continuation, instructions: str, known: Collection[int]) -> None:
         self.switches: list[Switch] = []
         self.rewrites: list[Rewrite] = []
         self.shown: dict[str, int] = {}
@@ -54,7 +58,6 @@ class Differences:
         self._history = place.history
         self._instructions = instructions
         self._scaffolding = known
-        self._confirmed = confirmed
         self._explain()
 
     def _explain(self) -> None:
@@ -66,6 +69,7 @@ class Differences:
         for match in self._place.matches:
             missing, has_substitute = self._pair_between(previous, match)
             if missing and previous != BEFORE_START:
+                self.rewrites += [Rewrite(kept, "") for kept in missing if self._is_withdrawn(kept)]
                 if not missing_roles:
                     stretches.append(Stretch([], has_speech, has_substitute))
                 stretches[-1].messages.extend(missing)
@@ -78,19 +82,6 @@ class Differences:
             previous = match
         if self._place.anchors:
             self._judge(stretches)
-            self.rewrites += [Rewrite(kept, "", is_deletion=True) for kept in self._replaced_start()]
-
-    def _replaced_start(self) -> list[KeptMessage]:
-        """An edit of a named chat's only message is appended, like the next message of a bot that resends nothing.
-
-        Once the client has resent that edit and its reply, and nothing before them, it is known to be one.
-        """
-        first = self._place.matches[0]
-        if not (self._place.is_named and self._place.is_whole) or self._place.latest.resends or first.sent:
-            return []
-        earlier = [kept for kept in self._history[: first.kept] if not kept.is_set_aside]
-        is_edit = bool(earlier) and self._messages[0].role == USER and self._messages[0].wording.resembles(earlier[0].wording)
-        return earlier if is_edit and len(earlier) <= omissions.DELETED_MESSAGES_MAX else []
 
     def _judge(self, stretches: list[Stretch]) -> None:
         """A swipe repeats the previous request, so it passes on the notes of the reply that it replaces."""
@@ -105,7 +96,12 @@ class Differences:
             return
         self.omitted = replaced | verdict.notes
         self.rewrites += [Rewrite(kept, "", is_deletion=True) for kept in verdict.deleted if not self._is_quoted(kept)]
-        self.rewrites += [Rewrite(kept, kept.text) for kept in verdict.restored]
+        self.rewrites += [Rewrite(kept, kept.text, kept.text) for kept in verdict.restored]
+
+    def _is_withdrawn(self, kept: KeptMessage) -> bool:
+        """Tell whether a missing message was only the client's instruction."""
+        is_unquoted = bool(kept.content) and kept.is_set_aside
+        return is_unquoted and not scaffolding.without_lines(kept.content, self._scaffolding)
 
     def _is_quoted(self, kept: KeptMessage) -> bool:
         """Whether the client has moved the message into text of its own, as a memory extension does."""
@@ -162,7 +158,7 @@ class Differences:
     def _is_confirmed(self, index: int, place: int) -> bool:
         """Whether the previous request had the same text in this place. If not, the next request is asked."""
         key = key_of(self._history[place].message.id, self._messages[index].text)
-        if key in self._place.previous.unconfirmed or self._messages[index].text in self._confirmed:
+        if key in self._place.previous.unconfirmed:
             return True
         self.unconfirmed.append(key)
         return False
@@ -174,20 +170,44 @@ class Differences:
             self.switches.append(Switch(kept, sent, version))
             return
         if kept.is_set_aside:
-            if kept.is_deleted:
-                self.rewrites.append(Rewrite(kept, kept.text))
+            self._restore(sent, kept)
             return
         if len(sent.identity.text) >= SHOWN_SHARE * len(kept.identity.text):
             self.shown[kept.message.id] = index
+        if forgetting.is_copy(sent.text, kept.traces):
+            return
+        is_marked = bool(sent.original) or kept.content != kept.speech
+        was_narrowed = kept.content != sent.content == text_of(kept.payload)
+        if (is_marked and kept.shows(sent)) or (was_narrowed and not sent.original):
+            self._follow_copy(sent, kept)
+            return
         revision = revisions.classify(sent, kept, is_recent=index >= self._place.newest - 1)
         if revision is Revision.NONE or (revision is Revision.SHORTENING and not self._is_users_shortening(index, place)):
             return
         if revision is Revision.CUT and not self._is_users_cut(index, place):
             return
         if self._is_before_greeting(place):  # a definition that changes
-            self.rewrites.append(Rewrite(kept, ""))
+            self.rewrites.append(Rewrite(kept, sent.content))
         elif revision is not Revision.ADDITION or (index and self._is_confirmed(index, place)):
             self._edit(sent, kept, is_removal=revision is Revision.REMOVAL)
+
+    def _follow_copy(self, sent: SentMessage, kept: KeptMessage) -> None:
+        """Store a copy that differs only in what is not quoted. A note that passes by is no change."""
+        content = sent.content
+        if content != kept.content and (passing := set(self._scaffolding) - sent.line_keys):
+            content = scaffolding.without_lines(content, passing)
+        if content.split() != kept.content.split() or sent.identity != kept.identity:
+            self.rewrites.append(Rewrite(kept, content, sent.text))
+
+    def _restore(self, sent: SentMessage, kept: KeptMessage) -> None:
+        """Bring back a resent message. Version 0.6 hid forgotten ones alike, but without a note."""
+        if kept.content or kept.traces:
+            return
+        noted = {key for one in self._history for key in one.notes.removed + one.notes.unconfirmed}
+        if kept.is_deleted or noted.issuperset(map(line_key, kept.lines)):
+            self.rewrites.append(Rewrite(kept, kept.text, kept.text))
+        elif kept.message.edited_at is UNSET:
+            self.rewrites.append(Rewrite(kept, sent.content))
 
     def _is_users_shortening(self, index: int, place: int) -> bool:
         """A client shortens the oldest replies first, and then more. A user changes one among whole ones."""
@@ -222,6 +242,6 @@ class Differences:
         """Another version of a message that has branches would hide the later messages, which the client has kept."""
         keeps_later = kept is not self._place.last and branches.has_branches(kept.message)
         if is_removal or keeps_later:
-            self.rewrites.append(Rewrite(kept, sent.text))
+            self.rewrites.append(Rewrite(kept, sent.content, sent.text))
         else:
             self.switches.append(Switch(kept, sent, None))

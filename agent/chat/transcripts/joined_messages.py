@@ -5,7 +5,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from agent.chat.transcripts.messages import ASSISTANT, KeptMessage, SentMessage
+from agent.chat.transcripts.messages import ASSISTANT, KeptMessage, SentMessage, newest_start
 from agent.chat.transcripts.wording import Wording, without_label
 
 START_LENGTH: Final = 200
@@ -32,9 +32,9 @@ def possible_parts(text: str) -> list[str]:
 
 def separate(transcript: list[SentMessage], start: int, history: list[KeptMessage]) -> list[SentMessage]:
     """A message from `start` on is cut before each paragraph that begins a stored message, if an earlier paragraph begins another."""
-    stored = {kept.identity for kept in history}
-    suspects = {index for index in range(start, len(transcript)) if "\n\n" in transcript[index].text}
-    suspects = {index for index in suspects if transcript[index].identity not in stored}
+    stored = {text for kept in history for text in (kept.identity.text, kept.content)}
+    suspects = {index for index in range(start, newest_start(transcript)) if "\n\n" in transcript[index].text}
+    suspects = {index for index in suspects if stored.isdisjoint((transcript[index].identity.text, transcript[index].content))}
     if not suspects:
         return transcript
     starts: dict[tuple[str, str], KeptMessage] = {}
@@ -64,7 +64,7 @@ def _parts(
         parts[-1].append(paragraph)
     if len(parts) == 1:
         return [sent]
-    return [replace(sent, text="\n\n".join(parts[0])), *(SentMessage(sent.role, "\n\n".join(part)) for part in parts[1:])]
+    return [replace(sent, text="\n\n".join(parts[0]), original=""), *(SentMessage(sent.role, "\n\n".join(part)) for part in parts[1:])]
 
 
 def _begins_like(paragraph: str, kept: KeptMessage) -> bool:

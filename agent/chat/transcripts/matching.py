@@ -3,13 +3,14 @@
 Equal texts are found by their hash, and altered ones by the sentences that they share. Of these candidates, the heaviest chain counts.
 """
 
+from bisect import bisect_left
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from typing import Final
 
 from msgspec import Struct
 
-from agent.chat.transcripts.messages import Identity, KeptMessage, SentMessage
+from agent.chat.transcripts.messages import Identity, KeptMessage, SentMessage, identity_of
 from agent.chat.transcripts.wording import DISTINCTIVE_LETTERS, Wording
 
 EQUALS_MAX: Final = 100
@@ -64,7 +65,10 @@ def closest_version(sent: SentMessage, kept: KeptMessage) -> str | None:
 
 
 def match(transcript: list[SentMessage], start: int, end: int, history: list[KeptMessage]) -> list[Match]:
-    """Pairs the messages between `start` and `end`."""
+    """Pairs the messages between `start` and `end`. An exact copy of the chat's end needs no search."""
+    offset = len(history) - end
+    if offset + start >= 0 and all(history[offset + index].shows(transcript[index]) for index in range(start, end)):
+        return [exact(transcript, index, offset + index) for index in range(start, end)]
     candidates = _equal(transcript, range(start, end), history)
     equalled = {one.sent for one in candidates if one.is_distinctive}
     others = [index for index in range(start, end) if index not in equalled]
@@ -73,20 +77,23 @@ def match(transcript: list[SentMessage], start: int, end: int, history: list[Kep
     for index, place in _similar_places(transcript, others, end, history, taken) - known:
         if found := _compare(index, transcript[index], place, history[place]):
             candidates.append(found)
-    return _heaviest_chain(sorted(candidates), history)
+    return _heaviest_chain(candidates, history)
 
 
 def _equal(transcript: list[SentMessage], indexes: range, history: list[KeptMessage]) -> list[Match]:
     places: dict[Identity, list[int]] = defaultdict(list)
     for place, kept in enumerate(history):
-        for identity in {kept.identity, *kept.versions}:
+        for identity in {kept.identity, identity_of(kept.role, kept.content or kept.text, kept.payload), *kept.versions}:
             places[identity].append(place)
-    found = []
-    for index in indexes:
-        identity = transcript[index].identity
-        letters = len(identity.text) + sum(map(len, identity.tool_calls))
-        found += [Match(index, place, 1.0, letters) for place in places.get(identity, ())[-EQUALS_MAX:]]
-    return found
+    copies = {index: places.get(transcript[index].identity, []) for index in indexes}
+    return [exact(transcript, index, place) for index in indexes for place in copies[index][-EQUALS_MAX:]]
+
+
+def exact(transcript: list[SentMessage], index: int, place: int) -> Match:
+    """Pair a message with its exact copy. A Chinese character counts as two letters."""
+    _, text, tool_calls = transcript[index].identity
+    letters = max(len(text), 2 * len(text.encode()) // 3)
+    return Match(index, place, 1.0, letters + sum(map(len, tool_calls)))
 
 
 def _sentences_of(kept: KeptMessage) -> Iterator[str]:
@@ -135,58 +142,31 @@ def weight(one: Match, history: list[KeptMessage]) -> float:
 
 class _Chain(Struct, frozen=True):
     weight: float
-    last: Match | None
-    before: "_Chain | None"
+    last: Match
+    before: "_Chain | None" = None
 
 
 def _heaviest_chain(candidates: list[Match], history: list[KeptMessage]) -> list[Match]:
-    """`candidates` are sorted. Each chain extends the one that ends just before it in both lists, or else pays for a gap."""
-    empty = _Chain(0.0, None, None)
+    """Find the best ordered pairing. A chain extends its neighbour, or else pays for a gap."""
     ending_at: dict[tuple[int, int], _Chain] = {}
-    best_before = _PrefixMaximum(len(history), empty)
-    row: list[_Chain] = []
-    for candidate in candidates:
-        if row and row[0].last is not None and row[0].last.sent != candidate.sent:
-            best_before.add_all(row)
-            row = []
-        own = weight(candidate, history)
-        distant = best_before.before(candidate.kept)
-        chain = _Chain(own, candidate, None)
-        if distant.weight > GAP_COST:
-            chain = _Chain(distant.weight + own - min(GAP_COST, own * 0.9), candidate, distant)
-        adjacent = ending_at.get((candidate.sent - 1, candidate.kept - 1))
+    best: list[_Chain] = []  # each ends later in the history than the one before, and is no lighter
+    for one in sorted(candidates, key=lambda one: (one.sent, -one.kept)):
+        own = weight(one, history)
+        chain = _Chain(own, one)
+        start = bisect_left(best, one.kept, key=lambda chain: chain.last.kept)
+        distant = best[start - 1] if start else None
+        if distant is not None and distant.weight > GAP_COST:
+            chain = _Chain(distant.weight + own - min(GAP_COST, own * 0.9), one, distant)
+        adjacent = ending_at.get((one.sent - 1, one.kept - 1))
         if adjacent is not None and adjacent.weight + own >= chain.weight:
-            chain = _Chain(adjacent.weight + own, candidate, adjacent)
-        ending_at[candidate.sent, candidate.kept] = chain
-        row.append(chain)
+            chain = _Chain(adjacent.weight + own, one, adjacent)
+        ending_at[one.sent, one.kept] = chain
+        if distant is None or chain.weight >= distant.weight:
+            best[start : bisect_left(best, chain.weight, start, key=lambda chain: chain.weight)] = [chain]
     ends = {place: chain.weight + ABANDONED_COST * sum(place) for place, chain in ending_at.items()}
     link = ending_at[max(ends, key=ends.__getitem__)] if ends else None
     matches = []
-    while link is not None and link.last is not None:
+    while link is not None:
         matches.append(link.last)
         link = link.before
     return matches[::-1]
-
-
-class _PrefixMaximum:
-    """The heaviest chain that ends before a place in the history, as a Fenwick tree."""
-
-    def __init__(self, size: int, empty: _Chain) -> None:
-        self._nodes = [empty] * (size + 1)
-
-    def add_all(self, chains: list[_Chain]) -> None:
-        for chain in chains:
-            assert chain.last is not None
-            node = chain.last.kept + 1
-            while node < len(self._nodes):
-                if chain.weight >= self._nodes[node].weight:
-                    self._nodes[node] = chain
-                node += node & -node
-
-    def before(self, place: int) -> _Chain:
-        best = self._nodes[0]
-        while place:
-            if self._nodes[place].weight > best.weight:
-                best = self._nodes[place]
-            place -= place & -place
-        return best

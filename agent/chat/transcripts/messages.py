@@ -3,13 +3,13 @@
 from functools import cached_property
 from typing import Any, Final, NamedTuple
 
-from msgspec import UNSET, Struct, ValidationError, convert
+from msgspec import UNSET, Struct, ValidationError, convert, field
 
+from agent.chat.conversations import forgetting, quoting
 from agent.chat.conversations.payloads import text_of
 from agent.chat.conversations.stored_message import Alternative, StoredMessage
-from agent.chat.personas.model import MessageEdit
 from agent.chat.scoring.fingerprints import without_reasoning
-from agent.chat.transcripts.wording import Wording, letters_of, lines_of
+from agent.chat.transcripts.wording import Wording, key_of, letters_of, line_key, lines_of
 
 USER: Final = "user"
 ASSISTANT: Final = "assistant"
@@ -24,8 +24,10 @@ DELETED: Final = "deleted_text"
 class ClientNotes(Struct, frozen=True, omit_defaults=True):
     """What one request has shown about its client, for the chat's next request. Numbers are keys of texts: see `wording.key_of`."""
 
-    scaffolding: list[int] = []
-    """The lines that the client adds to its prompts."""
+    scaffolding: list[int] = field(default_factory=list, name="moving_lines")
+    """The lines that the client seems to add to its prompts."""
+    removed: list[int] = field(default_factory=list, name="scaffolding")
+    """The lines that version 0.6 took out of messages, some of them by mistake."""
     unconfirmed: list[int] = []
     """Text that counts as speech if the next request has it in the same place."""
     omitted: dict[str, int] = {}
@@ -38,6 +40,13 @@ class ClientNotes(Struct, frozen=True, omit_defaults=True):
     """Summarizes the messages that were too old to compare. See `older_part.py`."""
     closing: list[int] = []
     """The lines that followed the user's message. See `closings.py`."""
+    length: int = 0
+    """How many messages the request had."""
+    appended: bool = False
+    """The request named its chat, and had none of that chat's replies."""
+    instruction: int = 0
+    device: int = 0
+    """These two identify the system prompt, and the program that sent the request."""
 
 
 class Identity(NamedTuple):
@@ -61,12 +70,29 @@ def identity_of(role: str, text: str, payload: dict[str, Any] | None) -> Identit
 class SentMessage(Struct, frozen=True, array_like=True, dict=True):
     role: str
     text: str
+    """Without what seems to be the client's own text. Messages are compared by it."""
     payload: dict[str, Any] | None = None
     """The message as it was sent, if it has more than a role and this text."""
     instruction_before: int = 0
     """The key of the system message that directly precedes it, or 0."""
     is_role_guessed: bool = False
     """See `roles.py`."""
+    original: str = ""
+    is_quoted: bool = True
+
+    @property
+    def content(self) -> str:
+        """The text as the client sent it, which is what gets stored."""
+        return self.original or self.text
+
+    @property
+    def speech(self) -> str:
+        """The part that recall may quote."""
+        return self.text if self.is_quoted else ""
+
+    @cached_property
+    def line_keys(self) -> set[int]:
+        return {*map(line_key, self.lines), *map(key_of, self.lines)}
 
     @cached_property
     def identity(self) -> Identity:
@@ -93,16 +119,18 @@ class SentMessage(Struct, frozen=True, array_like=True, dict=True):
 
 
 class KeptMessage:
-    """A stored message. One that is set aside has no content, and `text` is then what the client sent for it."""
+    """A stored message. `text` is its speech, or all that was sent for one that is set aside."""
 
-    def __init__(self, message: StoredMessage, user: str, content: str | None = None) -> None:
+    def __init__(self, message: StoredMessage, user: str, speech: str | None = None, resent: str = "") -> None:
         self.message = message
         self.payload: dict[str, Any] = {} if message.payload is UNSET else message.payload
         self.role = str(self.payload.get("role", USER if message.author == user else ASSISTANT))
-        if content is None:
-            content = message.content if isinstance(message.content, str) else ""
-        self.text = content or self._hidden_text()
-        self.is_set_aside = bool(self.text) and not content
+        self.metadata = message.metadata or {}
+        self.content = message.content if isinstance(message.content, str) else ""
+        self.speech = quoting.speech_of(self.content, self.metadata) if speech is None else speech
+        self.text = self.speech or self.content or resent or self._hidden_text()
+        self.traces = forgetting.held_by(message, forgetting.FORGOTTEN)
+        self.is_set_aside = bool(self.text or self.traces) and not self.speech
         self.is_deleted = self.is_set_aside and DELETED in self.payload
         self.identity = identity_of(self.role, self.text, self.payload)
         self.wording = Wording(_spoken(self.role, self.text))
@@ -119,17 +147,19 @@ class KeptMessage:
 
     def _identity_of(self, version: Alternative) -> Identity:
         text = version.content if isinstance(version.content, str) else ""
-        return identity_of(self.role, text, version.payload or None)
+        return identity_of(self.role, quoting.speech_of(text, version.metadata) or text, version.payload or None)
 
-    def rewritten(self, content: str, *, is_deletion: bool = False) -> MessageEdit:
-        """The edit that replaces its content, and keeps the former text in the payload."""
-        payload = {name: value for name, value in self.payload.items() if name != DELETED} or {"role": self.role, "content": self.text}
-        if is_deletion:
-            payload[DELETED] = self.text
-        return MessageEdit(content, payload=payload)
+    def with_speech(self, speech: str) -> "KeptMessage":
+        return KeptMessage(self.message, self._user, speech)
 
-    def with_content(self, content: str) -> "KeptMessage":
-        return KeptMessage(self.message, self._user, content)
+    def with_resent_text(self, transcript: list[SentMessage], newest: int) -> "KeptMessage":
+        """Lend a forgotten message the text of the client's copy, so that it keeps its place."""
+        if self.traces and not self.text:
+            for exactly, candidates in ((True, transcript), (False, transcript[:newest])):
+                for sent in candidates:
+                    if sent.role == self.role and forgetting.is_copy(sent.text, self.traces, exactly=exactly):
+                        return KeptMessage(self.message, self._user, resent=sent.text)
+        return self
 
     @cached_property
     def lines(self) -> list[str]:
@@ -154,7 +184,8 @@ class KeptMessage:
 
     def shows(self, sent: SentMessage) -> bool:
         """Whether this is the client's copy of the selected version. After a stop, the client may lack the last tokens."""
-        if sent.identity == self.identity:
+        is_verbatim = sent.role == self.role and sent.content == self.content != self.text
+        if sent.identity == self.identity or (is_verbatim and self.content):
             return True
         if self.message.status is UNSET or sent.role != self.role or sent.identity in self.versions:
             return False

@@ -4,6 +4,7 @@ from typing import Any, Final, NamedTuple
 
 from msgspec.json import encode
 
+from agent.chat.conversations import quoting
 from agent.chat.conversations.payloads import PAYLOAD_BYTES_MAX
 from agent.chat.transcripts import closings, joined_messages, roles, scaffolding
 from agent.chat.transcripts.messages import ASSISTANT, USER, SentMessage, newest_start
@@ -24,8 +25,8 @@ class Prompt(NamedTuple):
     """A last message of the assistant, which the model continues."""
     single: SinglePrompt | None
     """Set if its only message may hold a whole chat."""
-    placeholder: list[int]
-    """The keys of the lines of a first turn that has been left out."""
+    opening: list[SentMessage]
+    """What looks like examples and placeholders before `messages`."""
     closing: list[str]
     """The lines of the instructions after the last reply."""
 
@@ -35,7 +36,7 @@ class Prompt(NamedTuple):
 
     def likely_texts(self) -> list[str]:
         """Of its messages, and of the turns that its only message or its only reply may hold."""
-        texts = [message.text for message in self.messages]
+        texts = [message.content for message in self.opening + self.messages]
         replies = [message.text for message in self.messages if message.role == ASSISTANT]
         if len(replies) == 1 and len(replies[0]) <= QUERY_LENGTH_MAX:
             texts = joined_messages.possible_parts(replies[0]) + texts
@@ -88,12 +89,15 @@ def read_prompt(payloads: list[dict[str, Any]]) -> Prompt:
     for part in parts:
         if part.role in roles.INSTRUCTION_ROLES:
             instructions.append(part.text)
-            instruction_before = key_of(part.text) or 1
+            is_reminder = messages and part.text == parts[0].text and not part.text.startswith("[")
+            instruction_before = 0 if is_reminder else key_of(part.text) or 1
             continue
-        text = scaffolding.without_documents(part.text) if part.role == USER else part.text
-        payload = storable_payload(part.payload or {"role": part.role, "content": part.text}, text)
-        messages.append(SentMessage(part.role, text, payload, instruction_before, part.is_role_guessed))
+        text = quoting.without_documents(part.text) if part.role == USER else part.text
+        payload = storable_payload(part.payload or {"role": part.role, "content": part.text}, part.text)
+        original = "" if text == part.text else part.text
+        messages.append(SentMessage(part.role, text, payload, instruction_before, part.is_role_guessed, original))
         instruction_before = 0
     single = SinglePrompt(messages[0].text) if len(messages) == 1 and not instructions else None
     single = single if single is not None and single.has_speakers else None
-    return Prompt(scaffolding.without_opening(messages), instructions, prefill, single, scaffolding.placeholder_keys(messages), closing)
+    opening, messages = scaffolding.split_opening(messages)
+    return Prompt(messages, instructions, prefill, single, opening, closing)

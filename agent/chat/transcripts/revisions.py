@@ -5,7 +5,7 @@ from enum import Enum, auto
 from typing import Final
 
 from agent.chat.transcripts.messages import ASSISTANT, KeptMessage, SentMessage
-from agent.chat.transcripts.wording import Wording
+from agent.chat.transcripts.wording import Wording, without_label
 
 SUMMARY_SHARE: Final = 0.6
 """An older reply that is rewritten to less than this share of its length may be the client's summary."""
@@ -37,7 +37,9 @@ def classify(sent: SentMessage, kept: KeptMessage, *, is_recent: bool) -> Revisi
     core = _without_added_paragraphs(sent.wording, kept.wording)
     has_addition = core is not sent.wording
     if core.letters == kept.wording.letters:
-        return Revision.ADDITION if has_addition else Revision.NONE
+        is_wrapped = without_label(kept.text) in sent.text
+        unchanged = Revision.NONE if is_wrapped or sent.role == ASSISTANT else Revision.EDIT
+        return Revision.ADDITION if has_addition else unchanged
     is_excerpt = core.is_excerpt_of(kept.wording)
     if sent.role != ASSISTANT:
         return Revision.REMOVAL if is_excerpt and not has_addition else Revision.EDIT

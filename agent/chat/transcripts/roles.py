@@ -123,7 +123,7 @@ def with_stored_roles(messages: list[SentMessage], start: int, history: list[Kep
 
 
 def _is_doubtful(sent: SentMessage) -> bool:
-    return sent.is_role_guessed or (sent.role == USER and sent.text.startswith("<"))
+    return sent.is_role_guessed or (sent.role == USER and sent.text.startswith("<") and "</" in sent.text)
 
 
 class _StoredTexts:

@@ -8,8 +8,8 @@ import re
 from itertools import takewhile
 from typing import Final
 
-from agent.chat.transcripts.messages import ASSISTANT, USER, KeptMessage, SentMessage, newest_start
-from agent.chat.transcripts.wording import DISTINCTIVE_LETTERS, Wording, letters_of
+from agent.chat.transcripts.messages import ASSISTANT, USER, KeptMessage, SentMessage, latest_notes, newest_start
+from agent.chat.transcripts.wording import DISTINCTIVE_LETTERS, STOCK_LETTERS_MAX, Wording, letters_of
 
 EDGE_LENGTH: Final = 1000
 """A task is stated at the start or the end of a message."""
@@ -38,6 +38,11 @@ _SUMMARY_WORD: Final = re.compile(
 )
 _CHAT_WORD: Final = re.compile(r"gespräch|unterhaltung|conversa|диалог|разговор|бесед|对话|對話|会話|대화", re.IGNORECASE)
 _TEMPLATE: Final = re.compile(r"#+ Task:|Your task is |Query: |History:\n|You have been provided with |.{0,100}\ban? (?:\w+ )?emoji\b")
+_TASK_END: Final = re.compile(r"\w(?::\s|：)|\n\n|[\"“«「<`]")
+_PERSONAL: Final = re.compile(
+    r"\b(?:can|could|would|will|did|do) (?:you|u|i|we)\b|^\W*(?:i|we|s?he|they|my|let's|hey|hi)\b|[?？吗]\s*$", re.IGNORECASE
+)
+"""A client's task is a command. A person asks, or speaks of themself."""
 _USER_LABEL: Final = re.compile(r"^\W{0,4}(?:user|human)\W{0,2}:", re.IGNORECASE | re.MULTILINE)
 _ASSISTANT_LABEL: Final = re.compile(r"^\W{0,4}(?:assistant|ai)\W{0,2}:", re.IGNORECASE | re.MULTILINE)
 
@@ -47,7 +52,10 @@ def _states_labelling(text: str) -> bool:
 
 
 def _first_paragraph(text: str) -> str:
-    return text[:EDGE_LENGTH].strip().partition("\n\n")[0]
+    """Return the paragraph that would state a task, without the sentences that are personal."""
+    paragraph = text[:EDGE_LENGTH].strip().partition("\n\n")[0]
+    sentences = re.split(r"(?<=[.:!?：。！？\n])", paragraph)
+    return "".join("x." if _PERSONAL.search(one) else one for one in sentences)
 
 
 def is_labelling(messages: list[SentMessage], instruction: str) -> bool:
@@ -102,20 +110,27 @@ def is_first_message(sent: SentMessage, history: list[KeptMessage]) -> bool:
     return any(sent.wording.resembles(kept.wording) and letters_of(kept.text) not in sent.letters for kept in questions)
 
 
-def quotes_chat(messages: list[SentMessage], history: list[KeptMessage]) -> bool:
-    """Whether a request that continues no chat hands a part of this one to the model, which reveals a task in any language."""
+def quotes_chat(messages: list[SentMessage], history: list[KeptMessage], instruction: int = 0) -> bool:
+    """Tell whether a request that continues no chat hands a part of this one to the model.
+
+    People repeat each other, so a quote needs a task: another `instruction`, or text before it.
+    """
     if not messages or messages[-1].role != USER:
         return False
     newest = messages[-1].wording
     searched = history[-QUOTED_MESSAGES_MAX:] + history[:2]
-    is_excerpt = any(kept.role == ASSISTANT and newest.letters in kept.wording.letters for kept in searched)
-    is_repeated = any(kept.role == USER and newest.letters in kept.wording.letters for kept in searched)
-    if len(messages) == 1 and is_excerpt and not is_repeated and len(newest.letters) >= DISTINCTIVE_LETTERS:
-        return True
+    if any(kept.role == USER and newest.letters in kept.wording.letters for kept in searched):
+        return False
     quoted = [kept for kept in searched if _is_quoted(kept.wording, newest)]
-    replies = [kept.wording.letters for kept in quoted if kept.is_generated]
-    has_both_sides = {USER, ASSISTANT} <= {kept.role for kept in quoted}
-    return bool(replies) and (has_both_sides or newest.letters in replies or max(map(len, replies)) >= DISTINCTIVE_LETTERS)
+    length = sum(map(len, {kept.wording.letters for kept in quoted})) if any(kept.is_generated for kept in quoted) else 0
+    is_lone = len(messages) == 1
+    if is_lone and any(kept.role == ASSISTANT and newest.letters in kept.wording.letters for kept in searched):
+        length = len(newest.letters)
+    if instruction not in (0, latest_notes(history).instruction):
+        is_last_reply = bool(length) and newest.letters == history[-1].wording.letters
+        return length >= DISTINCTIVE_LETTERS or is_last_reply
+    has_task = len(messages[-1].letters) > length and _TASK_END.search(messages[-1].text)
+    return is_lone and length >= (DISTINCTIVE_LETTERS if has_task else STOCK_LETTERS_MAX)
 
 
 def _is_quoted(stored: Wording, quoting: Wording) -> bool:

@@ -7,6 +7,8 @@ from zlib import crc32
 
 DISTINCTIVE_LETTERS: Final = 24
 """Two unrelated messages rarely share this much text."""
+STOCK_LETTERS_MAX: Final = 60
+"""A greeting or another phrase that people repeat may be this long."""
 SEARCHED_LETTERS_MIN: Final = 8
 """A shorter sentence must equal one of the other text, since "No" is also found in "Nobody"."""
 SEARCHES_MAX: Final = 32

@@ -4,7 +4,7 @@ import time
 from typing import Final
 
 from msgspec.json import Decoder
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from agent.chat.conversations import conversation_model as conversation
 from agent.chat.conversations import importing
@@ -13,6 +13,7 @@ from agent.chat.handlers.writes import ConversationWrite
 from agent.chat.personas.layout import ChatRequests
 from agent.chat.personas.model import MessageImport, NewMessage
 from agent.chat.personas.request_names import persona_name
+from agent.chat.personas.stories import ReachOf, default_reach
 from agent.chat.replies.live import Replies, ReplyKey
 from agent.chat.turns.begin import begin
 from agent.chat.turns.calls import PersonaCalls, RouteCaller
@@ -29,6 +30,8 @@ _CONSISTENCY_NAMES: Final = frozenset(parameter.name for parameter in CONSISTENC
 
 class _OwnerCalls(PersonaCalls):
     """Runs a turn's operations in the session of its request, and at its consistency level."""
+
+    is_remote = False
 
     def __init__(self, routes: RouteCaller, requests: ChatRequests, conversations: ConversationApi, replies: Replies, call: Call) -> None:
         plan = call.plan
@@ -63,7 +66,15 @@ class _OwnerCalls(PersonaCalls):
 
 
 class TurnApi:
-    def __init__(self, requests: ChatRequests, conversations: ConversationApi, replies: Replies, routes: RouteCaller) -> None:
+    def __init__(
+        self,
+        requests: ChatRequests,
+        conversations: ConversationApi,
+        replies: Replies,
+        routes: RouteCaller,
+        reach_of: ReachOf = default_reach,
+    ) -> None:
+        self._reach_of = reach_of
         self._requests = requests
         self._conversations = conversations
         self._replies = replies
@@ -71,5 +82,8 @@ class TurnApi:
 
     async def begin(self, call: Call) -> Response:
         calls = _OwnerCalls(self._routes, self._requests, self._conversations, self._replies, call)
-        start = await begin(calls, call.read_body(_REQUEST))
+        request = call.read_body(_REQUEST)
+        if request.remember is None and request.bytes:
+            request = replace(request, remember=await self._reach_of(calls.persona, request.user))
+        start = await begin(calls, request)
         return asdict(start) if start.reply is None else asdict(start) | calls.written

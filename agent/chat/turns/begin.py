@@ -133,11 +133,13 @@ class _Beginning:
         recognition = Recognition(self._calls, request, prompt)
         chat, context = await self._patiently(self._recall(prompt, recognition))
         messages = chat.alignment.place.messages
-        may_guess = request.store != "always"
+        is_trusted = bool(request.conversation) and not (request.keeps_history or request.may_be_task)
+        may_guess = request.store != "always" and not is_trusted
         if not messages or (may_guess and (side_calls.is_labelling(messages, prompt.instruction) or recognition.quotes_a_chat(chat))):
             return
         self.start = replace(self.start, context=self._quotable(context, prompt, chat), query=prompt.query())
-        if request.store == "never" or (may_guess and self._is_task(prompt, chat)):
+        has_no_message = request.store != "always" and chat.alignment.purpose() is Purpose.TASK
+        if request.store == "never" or has_no_message or (may_guess and self._is_task(prompt, chat)):
             await self._store_earlier_replies(recognition, chat)
             return
         if request.dry_run:
@@ -150,8 +152,7 @@ class _Beginning:
         place = chat.alignment.place
         if self._request.may_be_task and not side_calls.is_first_message(place.messages[-1], place.history):
             return True
-        is_reworking = side_calls.is_reworking(place.messages, prompt.instruction, is_named=place.is_named)
-        return is_reworking or chat.alignment.purpose() is Purpose.TASK
+        return side_calls.is_reworking(place.messages, prompt.instruction, is_named=place.is_named)
 
     async def _store_earlier_replies(self, recognition: Recognition, chat: Chat) -> None:
         """A group's calls pass for tasks if their instruction is unknown, and many of them may follow each other."""
@@ -167,11 +168,11 @@ class _Beginning:
     async def _recall(self, prompt: Prompt, recognition: Recognition) -> tuple[Chat, Context]:
         request = self._request
         fingerprints = list(map(fingerprint, self._shown(prompt).likely_texts()[-TRANSCRIPT_MESSAGES_MAX:]))
-        query = request.context_query(prompt.query(), fingerprints, request.conversation)
+        query = request.context_query(prompt.query(), fingerprints, request.conversation, is_remote=self._calls.is_remote)
         if request.remember != "chat":
             context = await self._context(query)
             return await recognition.find(context.chats), context
-        candidates = (await self._context(replace(query, bytes=0, remember="story"))).chats
+        candidates = (await self._context(replace(query, bytes=0, remember=None))).chats
         chat = await recognition.find(candidates)
         return chat, await self._calls.query(Context, "context.gather", replace(query, conversation=chat.conversation))
 

@@ -24,8 +24,9 @@ class TurnRequest(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults
     """It starts with `USER/`. Empty: the chat that `messages` continue, or else a new one."""
     story: StoryName = ""
     """The story of a new chat. A named `conversation` tells its own."""
-    remember: Reach = "story"
-    """Recall from the chats of the same `story`, from `all` the user's chats, or only from this `chat`."""
+    remember: Reach | None = None
+    """Recall from the chats of the same `story`, from `all` the user's chats, or only from this `chat`.
+    The default is the character's setting."""
     bytes: Annotated[int, Meta(ge=0, le=128_000)] = 0
     """About how much text to recall of each kind."""
     metadata: Metadata = {}
@@ -59,8 +60,10 @@ class TurnRequest(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults
     def own_story(self) -> str:
         return self.story or story_of(self.conversation)
 
-    def context_query(self, text: str, fingerprints: list[int], conversation: str) -> ContextQuery:
-        return ContextQuery(self.user, text, self.bytes, fingerprints, conversation, self.own_story, self.remember)
+    def context_query(self, text: str, fingerprints: list[int], conversation: str, *, is_remote: bool = False) -> ContextQuery:
+        """Return the turn's query. A remote owner may run version 0.5, which refuses `remember`."""
+        remember = None if self.remember == "story" and is_remote else self.remember
+        return ContextQuery(self.user, text, self.bytes, fingerprints, conversation, self.own_story, remember)
 
 
 class OpenReply(Struct, frozen=True):

@@ -1,27 +1,32 @@
 """Finds the stored chat that a prompt continues, among those that the user's index suggests."""
 
 import asyncio
+import time
 from collections.abc import Callable
 from functools import partial
 from typing import Final, NamedTuple, TypeVar
 
+from agent.chat.conversations import forgetting
 from agent.chat.conversations.recalled_branches import Transcripts
 from agent.chat.conversations.stored_message import StoredMessage
 from agent.chat.personas.context_model import ALIGNED_MESSAGES, Passage, SimilarChat
 from agent.chat.personas.stories import story_of
 from agent.chat.transcripts import hidden_branches, matching, scaffolding, side_calls
 from agent.chat.transcripts.alignment import Alignment, Transcript
-from agent.chat.transcripts.continuation import STRONG_SHARE
+from agent.chat.transcripts.continuation import STRONG_SHARE, is_from_other_device
 from agent.chat.transcripts.differences import Rewrite
 from agent.chat.transcripts.hidden_branches import Selection
-from agent.chat.transcripts.messages import KeptMessage, latest_notes, newest_start
+from agent.chat.transcripts.messages import NOTES, KeptMessage, latest_notes, newest_start
 from agent.chat.transcripts.prompts import Prompt
+from agent.chat.transcripts.wording import line_key
 from agent.chat.turns.calls import PersonaCalls
 from agent.chat.turns.model import TurnRequest
 
 T = TypeVar("T")
 DEPTH_MARGIN: Final = 16
 DEPTH_MAX: Final = 2000
+CURRENT_S: Final = 1800.0
+"""For this long, a common line that is sent again belongs to the user's latest chat."""
 INLINE_LENGTH_MAX: Final = 256 * 1024
 """More text than this is compared on a thread."""
 
@@ -58,7 +63,12 @@ class Recognition:
             instructions="\n".join(prompt.instructions),
             keeps_history=request.keeps_history,
             closing=tuple(prompt.closing),
+            opening=tuple(prompt.opening),
         )
+        self.instruction = line_key(prompt.instruction)
+        notes = request.metadata.get(NOTES)
+        device = notes.get("device") if isinstance(notes, dict) else None
+        self.device = device if isinstance(device, int) else 0
         self.opening_length = 0
         """How many of the first messages of a new chat are scaffolding."""
         self.other_rewrites: dict[str, list[Rewrite]] = {}
@@ -66,13 +76,47 @@ class Recognition:
         self._calls = calls
         self._request = request
         self._single = prompt.single
-        self._placeholder = prompt.placeholder
         self._histories: dict[str, list[KeptMessage]] = {}
 
     async def find(self, candidates: list[SimilarChat]) -> Chat:
+        """Find the prompt's chat. Of a chat from another story, only the newest messages count."""
+        own = [one for one in candidates if story_of(one.conversation) == self._request.own_story]
+        chat = await self._find_among(own)
+        newest = self.transcript.messages[newest_start(self.transcript.messages) :]
+        if chat.alignment.place.anchors:
+            return chat
+        for other in candidates:
+            if other not in own and other.depth:
+                place = (await self._compare(other)).alignment.place
+                if place.anchors and place.is_same_chat(is_current=False):
+                    self.transcript = self.transcript._replace(messages=newest, opening=())
+                    self._single = None
+                    return await self._find_among(own)
+        return chat
+
+    def traces(self) -> list[forgetting.Trace]:
+        """Return what is left of the forgotten and deleted messages in the chats that were read."""
+        traces = []
+        for history in self._histories.values():
+            for kept in history:
+                traces += kept.traces + forgetting.held_by(kept.message, forgetting.DELETED)
+        return traces
+
+    def _written_at(self, conversation: str) -> float:
+        last = self._histories[conversation][-1:]
+        return max((one.time for kept in last for one in kept.message.versions()), default=0.0)
+
+    def _is_same(self, chat: Chat) -> bool:
+        latest = max(time.time() - CURRENT_S, *map(self._written_at, self._histories))
+        return chat.alignment.place.is_same_chat(is_current=self._written_at(chat.conversation) >= latest)
+
+    def _likelihood(self, chat: Chat) -> tuple[bool, tuple[float, int], float]:
+        place = chat.alignment.place
+        return place.is_expected(), place.fit(), self._written_at(chat.conversation)
+
+    async def _find_among(self, candidates: list[SimilarChat]) -> Chat:
         """The best candidate is usually right, so the others are read only if it leaves a doubt."""
         named = self._request.conversation
-        candidates = [one for one in candidates if story_of(one.conversation) == self._request.own_story]
         if named and all(one.conversation != named for one in candidates):
             candidates = [SimilarChat(named, 0), *candidates]
         candidates = sorted(candidates, key=lambda one: one.conversation != named)
@@ -88,9 +132,9 @@ class Recognition:
                 await self._read_all(candidates)
                 break
             chats.append(chat)
-        same = [chat for chat in chats if chat.alignment.place.is_same_chat()]
+        same = list(filter(self._is_same, chats))
         if same:
-            return await self._with_older_part(max(same, key=lambda chat: chat.alignment.place.fit()))
+            return await self._with_older_part(max(same, key=self._likelihood))
         return await self._new_chat(named or self._calls.new_conversation(self._request.user, self._request.story))
 
     async def read_again(self, chat: Chat) -> Chat:
@@ -102,10 +146,13 @@ class Recognition:
         """Whether the prompt continues no chat, but hands a part of one to the model."""
         if chat.alignment.place.anchors or (self._request.conversation and len(self.transcript.messages) == 1):
             return False
-        return any(side_calls.quotes_chat(chat.alignment.place.messages, history) for history in self._histories.values())
+        return any(side_calls.quotes_chat(chat.alignment.place.messages, history, self.instruction) for history in self._histories.values())
 
     def _depth(self, candidate: SimilarChat) -> int:
-        return min(max(candidate.depth, min(len(self.transcript.messages), ALIGNED_MESSAGES)) + DEPTH_MARGIN, DEPTH_MAX)
+        return min(
+            max(candidate.depth, min(len(self.transcript.messages) + len(self.transcript.opening), ALIGNED_MESSAGES)) + DEPTH_MARGIN,
+            DEPTH_MAX,
+        )
 
     def _kept(self, messages: list[StoredMessage]) -> list[KeptMessage]:
         return [KeptMessage(message, self._request.user) for message in messages]
@@ -121,11 +168,15 @@ class Recognition:
 
     def _unfold(self) -> None:
         assert self._single is not None
+        named = self._histories.get(self._request.conversation, [])
+        if named and not (latest_notes(named).speaker or self._single.persona_label((), named[-1:])):
+            return  # the user has typed the labels
         replies = [kept for history in self._histories.values() for kept in history[-DEPTH_MARGIN:] if kept.is_generated]
         names = [self._calls.persona, self._request.character, *(kept.notes.speaker for kept in replies)]
         self._single.keep_together(kept for history in self._histories.values() for kept in history)
         if label := self._single.persona_label(names, replies):
-            self.transcript = self.transcript._replace(messages=scaffolding.without_opening(self._single.unfold(label)), speaker=label)
+            _, messages = scaffolding.split_opening(self._single.unfold(label))
+            self.transcript = self.transcript._replace(messages=messages, speaker=label)
 
     async def _computed(self, history: list[KeptMessage], compute: Callable[[], T]) -> T:
         length = sum(len(message.text) for message in self.transcript.messages) + sum(len(kept.text) for kept in history)
@@ -166,7 +217,8 @@ class Recognition:
         if not is_better:
             return None
         chat = chat._replace(selections=tuple(selections), branch_ids=frozenset(message.id for message in history))
-        if self._request.conversation:
+        left = [kept for kept in shown.alignment.place.history if kept.message.id not in chat.branch_ids]
+        if self._request.conversation and not is_from_other_device(left, self.device):
             return chat
         # A client without a header can only return to a transcript that it has kept as a chat of its own. So it has both.
         left_ids = shown_ids - chat.branch_ids
@@ -175,7 +227,9 @@ class Recognition:
         return chat._replace(also_recalled=also_recalled)
 
     async def _with_older_part(self, chat: Chat) -> Chat:
-        if chat.selections or not chat.alignment.place.has_older_change():
+        place = chat.alignment.place
+        needs_start = place.follows_lone_message and not place.is_whole
+        if chat.selections or not (needs_start or place.has_older_change()):
             return chat
         self.transcript = self.transcript._replace(compared=DEPTH_MAX)
         depth = min(len(self.transcript.messages) + ALIGNED_MESSAGES, DEPTH_MAX)
@@ -184,14 +238,13 @@ class Recognition:
     async def _new_chat(self, conversation: str) -> Chat:
         """It inherits what the user's other chats have shown about their client."""
         inherited = {key: None for history in self._histories.values() for key in latest_notes(history).scaffolding}
-        chat = await self._aligned(conversation, [], DEPTH_MARGIN, tuple(inherited | dict.fromkeys(self._placeholder)))
-        self.opening_length = max(
-            scaffolding.known_opening(self.transcript.messages, chat.alignment.place.messages),
-            scaffolding.unlabelled_opening(chat.alignment.place.messages, self.transcript.prefill),
-        )
+        # A deep note looks like a placeholder while the chat is short.
+        inherited |= {line_key(line): None for sent in self.transcript.opening for line in sent.lines if line.startswith("[")}
+        chat = await self._aligned(conversation, [], DEPTH_MARGIN, tuple(inherited))
+        self.opening_length = scaffolding.unlabelled_opening(chat.alignment.place.messages, self.transcript.prefill)
         for other, history in self._histories.items():
             length, places = scaffolding.shared_opening(chat.alignment.place.messages, history)
             self.opening_length = max(self.opening_length, length)
-            if rewrites := [Rewrite(history[place], "") for place in places if not history[place].is_set_aside]:
+            if rewrites := [Rewrite(history[place], history[place].content) for place in places if not history[place].is_set_aside]:
                 self.other_rewrites[other] = rewrites
         return chat

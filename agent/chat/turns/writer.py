@@ -8,14 +8,15 @@ from msgspec import UNSET, to_builtins
 from msgspec.json import encode
 from msgspec.structs import replace
 
-from agent.chat.conversations import recalled_branches
+from agent.chat.conversations import forgetting, quoting, recalled_branches
 from agent.chat.conversations.conversation_model import ALTERNATIVES_MAX
 from agent.chat.conversations.stored_message import StoredMessage
 from agent.chat.personas.model import IMPORT_MESSAGES_MAX, ConversationEdit, ImportedMessage, MessageEdit, MessageImport, NewMessage
 from agent.chat.transcripts import hidden_branches
 from agent.chat.transcripts.closings import Purpose
 from agent.chat.transcripts.differences import Rewrite, Switch
-from agent.chat.transcripts.messages import ASSISTANT, GENERATED_BY, NOTES, USER, KeptMessage, SentMessage
+from agent.chat.transcripts.messages import ASSISTANT, DELETED, GENERATED_BY, NOTES, USER, KeptMessage, SentMessage
+from agent.chat.transcripts.wording import DISTINCTIVE_LETTERS
 from agent.chat.turns.calls import PersonaCalls
 from agent.chat.turns.model import OpenReply, TurnRequest
 from agent.chat.turns.recognition import DEPTH_MAX, Chat, Recognition
@@ -24,7 +25,6 @@ from agent.runtime.api.errors import ApiError
 CHANGES_MAX: Final = 64
 """To earlier messages, per request. The next one goes on."""
 BATCH_BYTES_MAX: Final = 1024 * 1024
-TITLE_LENGTH: Final = 60
 NAME_LENGTH_MAX: Final = 200
 
 
@@ -55,9 +55,22 @@ def _batches(messages: list[ImportedMessage]) -> list[list[ImportedMessage]]:
     return batches
 
 
+def _edit_for(rewrite: Rewrite) -> MessageEdit:
+    """Return the edit that applies a rewrite. The payload keeps the content that it replaces."""
+    kept = rewrite.kept
+    metadata = quoting.marked(kept.metadata, rewrite.content, rewrite.speech)
+    if rewrite.content == kept.content:
+        return MessageEdit(metadata=metadata)
+    payload = {name: value for name, value in kept.payload.items() if name != DELETED}
+    payload = payload or {"role": kept.role, "content": kept.content}
+    if rewrite.is_deletion:
+        payload[DELETED] = kept.text
+    return MessageEdit(rewrite.content, metadata, payload)
+
+
 def title_of(text: str) -> dict[str, Any]:
     """The metadata of a new conversation."""
-    return {"title": " ".join(text[:TITLE_LENGTH].split())}
+    return {"title": forgetting.title_from(text)}
 
 
 def new_reply(calls: PersonaCalls, request: TurnRequest, conversation: str, metadata: dict[str, Any]) -> NewMessage:
@@ -77,8 +90,13 @@ class ChatWriter:
         self._request = request
         self._recognition = recognition
         self._chat = chat
+        self._traces = recognition.traces()
+
+    def _may_keep_original(self) -> bool:
+        return self._chat.alignment.place.may_keep_original(self._recognition.device)
 
     async def store(self) -> OpenReply:
+        await self._unfold_repeats()
         await self._select_versions()
         rewrites = [(self._chat.conversation, rewrite) for rewrite in self._chat.alignment.rewrites]
         rewrites += [(other, rewrite) for other, some in self._recognition.other_rewrites.items() for rewrite in some]
@@ -91,6 +109,30 @@ class ChatWriter:
         await self._calls.add_batch(self._chat.conversation, MessageImport(self._new_messages()[:IMPORT_MESSAGES_MAX], self._request.user))
 
     # -- earlier messages
+
+    async def _unfold_repeats(self) -> None:
+        """Turn a first reply's versions into turns, once the client proves to resend nothing.
+
+        Its user has then said "Hi" twice, which looked like a regeneration.
+        """
+        place = self._chat.alignment.place
+        questions = [kept for kept in place.history if kept.role == USER]
+        if not place.is_appended or place.latest.resends or len(questions) != 1:
+            return
+        reply = place.history[-1].message
+        finished = [one for one in reply.versions() if one.content and not one.is_unfinished]
+        if len(finished) < 2 or not 0 < len(questions[0].content) < DISTINCTIVE_LETTERS:
+            return
+        turns = []
+        for one in finished[1:]:
+            turns.append(ImportedMessage(_derived_id(one.id, USER), self._request.user, one.time, questions[0].content))
+            turns.append(ImportedMessage(_derived_id(one.id), reply.author, one.time, one.content, metadata=one.metadata))
+        conversation = self._chat.conversation
+        await self._edit(conversation, reply.id, MessageEdit(selected=finished[0].id))
+        await self._calls.add_batch(conversation, MessageImport(turns, self._request.user))
+        for one in finished[1:]:
+            await self._calls.call("conversations.delete_message", conversation=conversation, id=reply.id, alternative=one.id)
+        self._chat = await self._recognition.read_again(self._chat)
 
     async def _select_versions(self) -> None:
         """Another version may lead to other messages, so the chat is read again after each."""
@@ -110,7 +152,7 @@ class ChatWriter:
     async def _original(self) -> recalled_branches.Transcripts:
         """The transcript that the client may have branched from with this request."""
         place = self._chat.alignment.place
-        if not place.may_keep_original():
+        if not self._may_keep_original():
             return {}
         abandoned = {kept.message.id for kept in place.abandoned}
         log = await self._calls.all_branches(self._chat.conversation, DEPTH_MAX)
@@ -140,9 +182,7 @@ class ChatWriter:
     async def _rewrite(self, conversation: str, rewrite: Rewrite) -> None:
         """A message without room for its former text stays as it is."""
         try:
-            await self._edit(
-                conversation, rewrite.kept.message.id, rewrite.kept.rewritten(rewrite.content, is_deletion=rewrite.is_deletion)
-            )
+            await self._edit(conversation, rewrite.kept.message.id, _edit_for(rewrite))
         except ApiError as error:
             if error.code not in ("too_large", "message_not_found"):
                 raise
@@ -155,11 +195,12 @@ class ChatWriter:
     async def _store_end(self) -> OpenReply:
         alignment = self._chat.alignment
         metadata = {GENERATED_BY: self._calls.persona, **self._request.metadata}
-        if notes := to_builtins(alignment.notes()):
-            metadata[NOTES] = notes
+        recognition = self._recognition
+        notes = replace(alignment.notes(), instruction=recognition.instruction, device=recognition.device)
+        metadata[NOTES] = to_builtins(notes)
         reply = new_reply(self._calls, self._request, self._chat.conversation, metadata)
         prefill = alignment.prefill
-        replaced = None if alignment.place.may_keep_original() else next(iter(alignment.place.abandoned), None)
+        replaced = None if self._may_keep_original() else next(iter(alignment.place.abandoned), None)
         if alignment.purpose() is Purpose.EXTENSION and alignment.place.last is not None and _can_change(alignment.place.last):
             replaced = alignment.place.last
             prefill = alignment.extended_text()
@@ -170,13 +211,15 @@ class ChatWriter:
             reply = replace(reply, reply_to=messages[-1].alternative_to or messages[-1].id, reply_to_version=messages[-1].id)
         elif alignment.place.last is not None:
             reply = replace(reply, reply_to=alignment.place.last.message.id, reply_to_version=alignment.place.last.message.selected_id)
-        opening = next((one.content for one in messages if one.content and one.author == self._request.user), "")
+        questions = (one for one in messages if one.author == self._request.user)
+        speeches = (quoting.speech_of(one.content or "", one.metadata or {}) for one in questions)
+        opening = next(filter(None, speeches), "")
         title = None if alignment.place.history else title_of(opening)
         *earlier, last = [MessageImport(batch, self._request.user, title) for batch in _batches(messages)]
         for batch in earlier:
             await self._calls.add_batch(self._chat.conversation, batch)
         await self._calls.add_turn(last, reply)
-        return opened(reply, prefill)
+        return opened(reply, "" if forgetting.is_copy(prefill, self._traces) else prefill)
 
     def _new_messages(self) -> list[ImportedMessage]:
         """If the client has abandoned messages, the first new one starts a branch, or else a copy of the last common one does.
@@ -188,27 +231,43 @@ class ChatWriter:
         messages = []
         if alignment.place.abandoned:
             replaced = alignment.place.abandoned[0]
-            if added and replaced.role == added[0].role and _can_change(replaced) and not alignment.place.is_far_back:
+            stays_indexed = alignment.place.is_far_back or self._may_keep_original()
+            if added and replaced.role == added[0].role and _can_change(replaced) and not stays_indexed:
                 messages.append(self._alternative(replaced.message, added[0], branch=True))
                 added = added[1:]
             elif alignment.place.last is not None and _can_change(alignment.place.last):
                 messages.append(self._copy(alignment.place.last))
         previous = _state_of(alignment.place.history[-1].message) if alignment.place.history else None
         for index, sent in enumerate(added):
-            message = self._message(sent, messages[-1].id if messages else previous)
-            if index < self._recognition.opening_length:
-                message = replace(message, content="", payload=sent.payload or {"role": sent.role, "content": sent.text})
-            messages.append(message)
+            marked = replace(sent, is_quoted=False) if index < self._recognition.opening_length else sent
+            messages.append(self._message(marked, messages[-1].id if messages else previous))
         return messages
 
     def _message(self, sent: SentMessage, origin: object) -> ImportedMessage:
+        """Return the message word for word, or only its trace if it has been forgotten or deleted."""
         author = self._request.user if sent.role == USER else self._calls.persona
         name = sent.name[:NAME_LENGTH_MAX] if sent.role in (USER, ASSISTANT) else ""
-        return ImportedMessage(_derived_id(origin, sent.identity), author, time.time(), sent.text, sent.payload, author_name=name or None)
+        message = ImportedMessage(_derived_id(origin, sent.identity), author, time.time(), "", author_name=name or None)
+        if self._is_resent_after_removal(sent):
+            return replace(message, metadata={forgetting.FORGOTTEN: [forgetting.trace_of(sent.text)]})
+        metadata = quoting.marked({}, sent.content, sent.speech)
+        place = self._chat.alignment.place
+        if place.follows_lone_message and sent is place.messages[place.anchors[0].sent]:
+            generated = place.history[place.anchors[0].kept]  # it moves to the new branch
+            metadata[GENERATED_BY] = generated.metadata.get(GENERATED_BY, self._calls.persona)
+        return replace(message, content=sent.content, payload=sent.payload, metadata=metadata or None)
+
+    def _is_resent_after_removal(self, sent: SentMessage) -> bool:
+        """Tell a removed message from one that the user has just typed again."""
+        place = self._chat.alignment.place
+        if self._traces and any(sent is newest for newest in place.messages[place.newest :]):
+            is_swipe = any(kept.role == ASSISTANT for kept in place.abandoned[:1])
+            return is_swipe and forgetting.is_copy(sent.text, self._traces, exactly=True)
+        return forgetting.is_copy(sent.text, self._traces)
 
     def _alternative(self, stored: StoredMessage, sent: SentMessage, *, branch: bool) -> ImportedMessage:
         return replace(self._message(sent, _state_of(stored)), author=stored.author, alternative_to=stored.id, branch=branch)
 
     def _copy(self, kept: KeptMessage) -> ImportedMessage:
-        sent = SentMessage(kept.role, "" if kept.is_set_aside else kept.text, kept.payload or None)
-        return replace(self._alternative(kept.message, sent, branch=True), metadata=kept.message.metadata or None)
+        copy = self._alternative(kept.message, SentMessage(kept.role, kept.content), branch=True)
+        return replace(copy, content=kept.content, payload=kept.payload or None, metadata=kept.metadata or None)

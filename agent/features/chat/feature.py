@@ -29,7 +29,9 @@ class ChatFeature(Feature):
             from agent.chat.owner import ChatOwner
 
             scanner = agent.require(DOCUMENT_SCANNER)
-            self._owner = ChatOwner(agent.settings.chat, requests, scanner, agent.require(BROADCASTS), routes.call, self._embedder())
+            self._owner = ChatOwner(
+                agent.settings.chat, requests, scanner, agent.require(BROADCASTS), routes.call, self._embedder(), agent.settings.completions
+            )
         routes.serve(endpoints.API, self._owner.handlers if self._owner else {})
         routes.watches.feeds["replies.follow"] = TokenFeeds(forwarder).park
         TypedRoutes(agent.require(API), token_batches.API, forwarder, agent.log)

@@ -1,5 +1,6 @@
 """A chat client that a test drives by hand."""
 
+from agent.chat.conversations.quoting import speech_of
 from tests.harness.chat_clients.memory_store import MemoryStore
 
 
@@ -37,8 +38,8 @@ class Client:
         return transcript
 
     def questions(self):
-        """The user's stored speech in each chat."""
-        chats = self.service.histories().values()
+        """What recall may quote of the user's messages in each chat."""
+        chats = self.service.histories(lambda one: speech_of(one.content, one.metadata or {})).values()
         return [[content for author, content in chat if author == self.service.user and content] for chat in chats]
 
     def recalled(self, question="Who am I?"):

@@ -36,6 +36,6 @@ class Endpoint(ExitStack):
         assert response.status_code == 200 and "Pilotfish-Stored: false" not in response.text, response.text
         return Outcome(response.headers["Pilotfish-Stored"], response.headers.get("Pilotfish-Chat", ""), self._model.recalled)
 
-    def histories(self):
+    def histories(self, text=lambda message: message.content):
         chats = {chat.id: self.persona.history(chat.id, 1000) for chat in self.persona.conversations(user=self.user)}
-        return {name: [(one.author, one.content) for one in messages] for name, messages in chats.items()}
+        return {name: [(one.author, text(one)) for one in messages] for name, messages in chats.items()}

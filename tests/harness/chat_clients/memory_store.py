@@ -8,15 +8,13 @@ from typing import NamedTuple
 from msgspec.json import decode, encode
 
 from agent.chat.completions.model_output import ModelOutput
-from agent.chat.conversations import branches, importing, recalled_branches
+from agent.chat.conversations import branches, forgetting, importing, recalled_branches
 from agent.chat.conversations import conversation_model as conversation
 from agent.chat.conversations.conversation_model import MESSAGES
 from agent.chat.conversations.stored_message import merge_versions
 from agent.chat.indexes.speech import passage_of
 from agent.chat.personas.context_model import Context, ContextQuery, SimilarChat
 from agent.chat.personas.model import ConversationEdit, MessageEdit, MessageImport, NewMessage
-from agent.chat.scoring.fingerprints import fingerprint
-from agent.chat.transcripts.messages import KeptMessage
 from agent.chat.turns.begin import begin
 from agent.chat.turns.calls import PersonaCalls
 from agent.chat.turns.model import TurnRequest
@@ -61,7 +59,8 @@ class MemoryStore:
     def forget(self, name, place):
         """As the memory page does."""
         message = merge_versions(self._events(name)[place])
-        self._edit(name, message.id, KeptMessage(message, self.user).rewritten(""))
+        for edit in forgetting.erasing_edits(message):
+            self._edit(name, message.id, edit)
 
     async def _complete(self, messages, steps, chat="", store="unless_background", **options):
         request = TurnRequest(self.user, messages=messages, conversation=chat and f"{self.user}/{chat}", bytes=1, store=store, **options)
@@ -74,10 +73,10 @@ class MemoryStore:
         recalled = "\n".join(passage.content for passage in start.context.passages)
         return Outcome(f"false; reason={start.unstored_reason}" if start.unstored_reason else "true", start.conversation, recalled)
 
-    def histories(self):
+    def histories(self, text=lambda message: message.content):
         """The authors and texts of each chat's selected branch."""
         chats = {name: list(map(merge_versions, self._events(name))) for name in self._documents}
-        return {name: [(one.author, one.content) for one in messages] for name, messages in chats.items() if messages}
+        return {name: [(one.author, text(one)) for one in messages] for name, messages in chats.items() if messages}
 
     def _events(self, name, *, all_branches=False):
         document = self._documents[name]
@@ -109,6 +108,9 @@ class MemoryStore:
             return encode({"messages": list(map(conversation.render, events))})
         if handler == "conversations.edit_message":
             self._edit(name, parameters["id"].decode(), decode(body, type=MessageEdit))
+        elif handler == "conversations.delete_message":
+            ids = parameters["id"].decode(), parameters["alternative"].decode()
+            self._write(name, lambda editor: conversation.delete_alternative(editor, *ids, time.time()))
         elif handler == "conversations.patch_metadata":
             self._write(name, lambda editor: conversation.patch_metadata(editor, decode(body, type=ConversationEdit)))
         elif handler == "conversations.import_messages":
@@ -127,7 +129,7 @@ class MemoryStore:
         written = {}
         for name in self._documents:
             log = self._events(name, all_branches=True)
-            prints = [fingerprint(merge_versions(one).content) for one in log]
+            prints = [forgetting.fingerprint_of(merge_versions(one)) for one in log]
             places = {one: place for place, one in enumerate(prints) if one in wanted}
             if log:
                 written[name] = max(entries[0].id[1] for entries in log)

@@ -7,6 +7,7 @@ A stored message that starts with `-` is set aside, and one that starts with `!`
 """
 
 import re
+import time
 
 from msgspec import to_builtins
 from msgspec.structs import replace
@@ -16,6 +17,8 @@ from agent.chat.transcripts.continuation import Continuation
 from agent.chat.transcripts.messages import DELETED, GENERATED_BY, NOTES, ClientNotes, KeptMessage, SentMessage
 from agent.chat.transcripts.wording import line_key
 
+NOW = time.time() + 86_400
+"""The chats stay current, however long the tests run."""
 ROLES = {"u": "user", "g": "assistant", "a": "assistant", "t": "tool", "s": "system"}
 _MESSAGE = re.compile(r"([-!]?)([ugats](?:\d+~?|\((.*?)\)))", re.DOTALL)
 
@@ -57,7 +60,9 @@ def kept(script, **notes):
         mark, name, _ = message.groups()
         payload = _payload(message)
         metadata = {GENERATED_BY: "small", NOTES: to_builtins(ClientNotes(**notes))} if name[0] == "g" else {}
-        stored = StoredMessage(name, "ann" if name[0] == "u" else "mira", "" if mark else payload["content"], metadata=metadata)
+        stored = StoredMessage(
+            name, "ann" if name[0] == "u" else "mira", "" if mark else payload["content"], time=NOW, metadata=metadata, edited_at=NOW
+        )
         if mark == "!":
             payload[DELETED] = payload["content"]
         history.append(KeptMessage(replace(stored, payload=payload) if mark or name[0] == "t" else stored, "ann"))

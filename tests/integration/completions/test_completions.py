@@ -316,8 +316,7 @@ def test_chats_that_begin_alike_stay_apart(ann):
     second = ann.say(opening, "Hi")
     third = ann.say(opening, "Good day")
     for transcript in (first, second, third):
-        assert ann.say(transcript, "Thanks")[2:] == ann.stored()[2:]
-        assert [message.content for message in ann.history()[:2]] == ["", ""]  # the second chat has exposed the examples
+        assert ann.say(transcript, "Thanks") == ann.stored()
     assert ann.message_counts() == [7, 7, 9]
 
 
@@ -346,7 +345,7 @@ def test_a_model_that_repeats_itself_confuses_nothing(model, ann):
 
 
 def test_a_header_names_the_chat(ann):
-    for text in ("My cat is Rex.", "My dog is Rex."):
+    for text in ("Hello", "Good day"):
         transcript = ann.say([], text, "More", extra_headers={"Pilotfish-Chat": "inn"})
         assert (ann.chat, ann.stored()) == (f"{ann.name}/inn", transcript)
 

@@ -2,8 +2,8 @@
 
 import pytest
 
+from agent.chat.conversations.quoting import without_documents
 from agent.chat.scoring.fingerprints import without_reasoning
-from agent.chat.transcripts.scaffolding import without_documents
 from tests.harness.chat_clients.client import Client, model_says, system_says, user_says
 
 GREETING = model_says("Welcome, traveller.")
@@ -251,7 +251,7 @@ def test_a_moved_paragraph_is_whole_with_the_next_request(earlier):
     ann = Client()
     transcript = ann.say([GREETING], *DAYS[:earlier], "Tea, please.\n\nI have diabetes.")
     transcript[-2] = user_says("Tea, please.")
-    ann.say(transcript, "One more thing.\n\nI have diabetes.", *DAYS[: 1 - earlier])
+    ann.say(transcript, "One more thing.\n\nI have diabetes.", "It rains.")
     assert "One more thing.\n\nI have diabetes." in ann.questions()[0]
 
 

@@ -139,12 +139,12 @@ def test_only_much_text_is_compared_on_a_thread(length, threads):
     ("script", "options", "is_stored", "has_memory"),
     [
         ("u(Write a title for this chat)", {}, False, False),
-        ("u(Mood? {g1})", {}, False, False),
-        ("u(Mood? {g1})", {"conversation": "ann/a"}, True, True),
-        ("u8 u(Mood? {g1})", {"conversation": "ann/a"}, False, False),
-        ("u(Mood? {g1})", {"conversation": "ann/a", "may_be_task": True}, False, True),
+        ("u(Mood: {g1})", {}, False, False),
+        ("u(Mood: {g1})", {"conversation": "ann/a"}, True, True),
+        ("u8 u(Mood: {g1})", {"conversation": "ann/a"}, True, True),
+        ("u(Mood: {g1})", {"conversation": "ann/a", "may_be_task": True}, False, True),
         ("u1", {"conversation": "ann/a", "may_be_task": True}, True, True),
-        ("u1 g1 u(Mood? {g1})", {}, True, True),
+        ("u1 g1 u(Mood: {g1})", {}, True, True),
         ("u1 g1 u(Summarize the chat)", {}, False, True),
         ("u1 g1 s1", {}, False, True),
     ],
@@ -234,7 +234,7 @@ def test_a_chat_that_was_not_read_whole_is_read_further_back_after_an_older_chan
         ("u1", "u1 g1", 100, [], {"alternative_to": None, "reply_to": "u1"}),
         ("u1", "u1 g1", 101, [], {"alternative_to": None}),
         ("g1 u3", "g1 u2 g2", 1, ["u2"], {"reply_to": "u2"}),
-        ("g1 u3 a3 u4", "g1 u2 g2", 1, ["u2", None, None], {}),
+        ("u1 g1 u3 a3 u4", "u1 g1 u2 g2", 1, ["u2", None, None], {}),
         ("g1 u3 t3", "g1 u2 g2", 1, ["u2", None], {}),
         ("g1 u3", "g1 g2", 1, ["g1", None], {}),
         ("g1 a3 u3", "g1 u2", 1, ["g1", None, None], {}),
@@ -262,17 +262,17 @@ def test_the_copy_that_starts_a_branch_keeps_its_text_and_its_model():
     start = chats.take_turn("g1 u3")
     copy = chats.imported[0]
     assert (copy["content"], copy["payload"], copy["metadata"]["generated_by"]) == (sentence("g1"), None, "small")
-    assert start.reply.metadata == {"generated_by": "mira", "client_notes": {"resends": True}}
+    assert start.reply.metadata == {"generated_by": "mira", "client_notes": {"resends": True, "length": 2}}
 
 
-def test_an_adopted_chat_keeps_its_speakers_and_sets_its_definition_aside():
+def test_an_adopted_chat_keeps_its_speakers_and_does_not_quote_its_definition():
     chats = Chats()
     request = payloads("u(A card) a(Mira: Hi) u(Ann: Ho) t(7)")
     request[2]["name"] = request[3]["name"] = "n" * 201
     chats.take_turn(messages=request)
     stored = [(one["author"], one["content"], one["author_name"]) for one in chats.imported]
-    assert stored == [("ann", "", None), ("mira", "Mira: Hi", None), ("ann", "Ann: Ho", "n" * 200), ("mira", "7", None)]
-    assert (chats.imported[0]["payload"], chats.sent("import_messages", "metadata")) == (request[0], [{"title": "Ann: Ho"}])
+    assert stored == [("ann", "A card", None), ("mira", "Mira: Hi", None), ("ann", "Ann: Ho", "n" * 200), ("mira", "7", None)]
+    assert (chats.imported[0]["metadata"]["quoted_spans"][1:], chats.sent("import_messages", "metadata")) == ([], [{"title": "Ann: Ho"}])
 
 
 def test_a_messages_id_depends_only_on_its_text_and_what_it_follows():
@@ -351,8 +351,8 @@ def test_the_selected_branch_follows_swipes_and_edits(scripts):
 
 
 @pytest.mark.parametrize(("chat", "also_recalled"), [("", "g8"), ("main", "")])
-def test_a_client_returns_through_two_forks_with_only_its_last_reply(chat, also_recalled):
-    scripts = turns(1), turns(2), "u1 g1 u3 g3", "u1 g1 u3 g3 u4 g4", "u1 g1 u3 g3 u5 g5", "u1 g1 u8 g8", "g4 u9 g9"
+def test_a_client_returns_through_two_forks_with_only_its_last_turn(chat, also_recalled):
+    scripts = turns(1), turns(2), "u1 g1 u3 g3", "u1 g1 u3 g3 u4 g4", "u1 g1 u3 g3 u5 g5", "u1 g1 u8 g8", "u4 g4 u9 g9"
     stored, recalled, elsewhere = play(*scripts, chat=chat)
     assert (stored, recalled) == (texts("u1 g1 u3 g3 u4 g4 u9 g9"), texts("u1 g1"))
     assert set(elsewhere) == {*stored, *texts(also_recalled)}

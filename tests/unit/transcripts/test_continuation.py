@@ -23,7 +23,7 @@ NINE_TENTHS = "a" * 27 + ". "
         ("u1 g1 u3", turns(3), {}, "g1", "u3", "u2 g2 u3 g3"),
         ("u1 g1 u2 a2 u3", "u1 g1", {"compared": 3}, "g1", "u2 a2 u3", ""),
         ("u1 g1 u2 a2 u3", "u1 g1", {"compared": 2, **CUT}, None, "u1 g1 u2 a2 u3", "u1 g1"),
-        ("u1 u7 u8 u2", turns(2), {"is_named": True}, "g2", "u7 u8 u2", ""),
+        ("u1 u7 u8 u2", turns(2), {"is_named": True}, "g2", "u1 u7 u8 u2", ""),
     ],
 )
 def test_the_newest_messages_are_compared_only_with_those_that_were_stored_next(transcript, chat, options, last, added, abandoned):
@@ -45,7 +45,7 @@ def test_only_the_compared_messages_are_repaired(message, repaired, before, comp
         ("u1", "u1 g1", {}, "g1"),
         ("u1", "-u1 g1", {}, "g1"),
         ("u1", "-u9 u1 g1", {}, "g1"),
-        ("u1 u9", "-u9 u1 g1", {}, "g1"),
+        ("u1 u9", "u1 g1", {}, ""),
         ("u1", "u1 a1", {}, "a1"),
         ("u1", "u1 g1", CUT, ""),
         ("u1", turns(2), {}, ""),
@@ -66,7 +66,7 @@ def test_only_the_compared_messages_are_repaired(message, repaired, before, comp
         ("u1 a9 u3", turns(2), {}, ""),
         ("a1 a9 u2", "a1 u1 g1", {}, ""),
         ("u1 a1 u3", "u1 a1 u2 g2", {}, ""),
-        ("u1~", "u1 g1", RESENDS, "u1 g1"),
+        ("u1~", "u1 g1", RESENDS, ""),
         ("u1~", "u1 g1", {}, ""),
         ("u2", "u1 g1", RESENDS, ""),
         ("u2", "u1 g1", {"keeps_history": True}, ""),
@@ -102,12 +102,12 @@ def test_a_named_chat_goes_back_without_a_generated_reply_only_on_evidence(trans
         ("u(Hi)", "-u1 " * 6 + "u(Hi) a1 g1", {}, True),
         ("u(Hi)", "-u1 " * 6 + "u(Hi) a1 a2 g1", {}, False),
         ("a(Hi) u9", "a(Hi) g1", {}, False),
-        ("a1 u(Hi)", "a1 u(Hi) g1", CUT, False),
+        ("a1 u(Hi)", "a1 u(Hi) g1", CUT, True),
         ("a(Hi) u1", "a(Hi) u1 g1", CUT, True),
         ("u(A) a(B) u(C)", "u(A) a(B) u(C) g1", CUT, True),
         ("a(Z) u(A) a(B) u(C)", "a(Z) u(A) a(B) u(C) g1", CUT, True),
         ("a1 u9", "u1 " * 6 + "a1 g1", CUT, True),
-        ("a1 u9", "u1 " * 6 + "a1 g1 g2", CUT, False),
+        ("a1 u9", "u1 " * 6 + "a1 g1 g2", {"length": 7, **CUT}, False),
     ],
 )
 def test_a_chat_is_the_same_only_with_more_in_common_than_chance_gives(transcript, chat, options, is_same):

@@ -13,7 +13,7 @@ SHORTENED = "a({g7} {g9})"
 
 
 def differences(transcript, chat, instructions="", **options):
-    return Differences(continuation(transcript, chat, **options), instructions, keys("s1"), ())
+    return Differences(continuation(transcript, chat, **options), instructions, keys("s1"))
 
 
 def edited(found):
@@ -30,7 +30,8 @@ def deleted(found):
         ("a(Mira: {g1})", "g1", "NONE", "NONE"),
         ("u({u1}\n\n{u2})", "u1", "ADDITION", "ADDITION"),
         ("u({u1}\n\n{u3}\n\n{u2})", "u({u1} {u2})", "ADDITION", "ADDITION"),
-        ("u({u1}\n\n***\n\n{u2})", "u({u1} {u2})", "NONE", "NONE"),
+        ("u({u1}\n\n***\n\n{u2})", "u({u1} {u2})", "EDIT", "EDIT"),
+        ("u(I weigh 7.5)", "u(I weigh 75)", "EDIT", "EDIT"),
         ("u1", "u({u1} {u2})", "REMOVAL", "REMOVAL"),
         ("u({u1}\n\n{u3})", "u({u1} {u2})", "EDIT", "EDIT"),
         ("u1~", "u1", "EDIT", "EDIT"),
@@ -115,24 +116,6 @@ def test_saying_a_deleted_message_again_does_not_keep_the_first():
 
 
 @pytest.mark.parametrize(
-    ("earlier", "first", "options", "is_replaced"),
-    [
-        (turns(1), "u1~", {}, True),
-        (turns(6), "u1~", {}, True),
-        (f"{turns(6)} g7", "u1~", {}, False),
-        (turns(1), "u2", {}, False),
-        (turns(1), "a({u1~})", {}, False),
-        (turns(1), "u1~", {"is_whole": False}, False),
-        (turns(1), "u1~", {"resends": True}, False),
-        (turns(1), "u1~", {"is_named": False}, False),
-    ],
-)
-def test_an_appended_edit_replaces_the_start_of_a_named_chat_once_it_is_resent(earlier, first, options, is_replaced):
-    found = differences(f"{first} g9 a8 u9", f"{earlier} {first} g9", **{"is_named": True, **options})
-    assert deleted(found) == (earlier if is_replaced else "")
-
-
-@pytest.mark.parametrize(
     ("transcript", "chat", "at_once", "when_repeated"),
     [
         ("u1~ g1 u9", turns(1), "u1", "u1"),
@@ -180,7 +163,7 @@ def test_messages_before_the_compared_part_are_never_edited(options):
     ("transcript", "chat", "contents"),
     [
         ("u(Hi.) g1 u9", "u(Hi. Bye.) g1", ["Hi."]),
-        ("u8 a0 u1 g1 u9", "u0 a0 u1 g1", [""]),
+        ("u(Tired.) a0 u1 g1 u9", "u0 a0 u1 g1", ["Tired."]),
         ("u(Hi.) g1 u9", "!u(Hi.) g1", ["Hi."]),
         ("u(Hi.) g1 u9", "-u(Hi.) g1", []),
     ],

@@ -99,13 +99,6 @@ def test_every_other_author_is_the_assistant():
     assert [KeptMessage(StoredMessage("1", author), "bo").role for author in ("al", "bo", "cy")] == ["assistant", "user", "assistant"]
 
 
-@pytest.mark.parametrize("message", ["u(Hi)", "-u(Hi)", "!u(Hi)"])
-def test_a_rewritten_message_always_keeps_its_former_text(message):
-    (stored,) = kept(message)
-    assert stored.rewritten("").payload == {"role": "user", "content": "Hi"}
-    assert stored.rewritten("", is_deletion=True).payload == {"role": "user", "content": "Hi", "deleted_text": "Hi"}
-
-
 def test_unreadable_notes_count_as_none():
     assert kept("g1", scaffolding="junk")[0].notes == ClientNotes()
 
@@ -189,7 +182,7 @@ def test_no_other_chain_is_heavier(seed):
     ],
 )
 def test_joined_messages_are_separated_after_a_nearly_whole_one(transcript, chat, separated):
-    assert joined_messages.separate(sent(transcript), 0, kept(chat)) == sent(separated or transcript)
+    assert joined_messages.separate(sent(f"{transcript} a99"), 0, kept(chat))[:-1] == sent(separated or transcript)
     assert joined_messages.separate(sent(transcript), 1, kept(chat)) == sent(transcript)
 
 
@@ -228,9 +221,9 @@ def test_an_unsettled_part_is_compared_again_and_an_unknown_summary_is_ignored(s
 
 
 def test_the_work_for_one_message_is_bounded():
-    assert len(pairs("u1 " * 101, kept("u1 " * 101))) == 100
+    assert len(pairs("u1 " * 101, kept("u1 " * 101 + "g1"))) == 100
     joined = "\n\n".join(f"{{u{number}}}" for number in range(1, 71))
-    assert len(joined_messages.separate(sent(f"u({joined})"), 0, kept(turns(70)))) == 65
+    assert len(joined_messages.separate(sent(f"u({joined}) a99"), 0, kept(turns(70)))) == 66
 
 
 @pytest.mark.parametrize(("later", "place"), [(2, 1), (3, 4)])

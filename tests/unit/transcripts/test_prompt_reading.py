@@ -62,10 +62,10 @@ def test_a_very_long_reply_is_not_split(length, count):
     assert len(read_prompt(payloads(f"a({reply}) u1")).likely_texts()) == count
 
 
-def test_only_the_users_documents_move_to_the_payload():
+def test_only_the_users_documents_are_left_out_of_the_comparison():
     request = payloads("a(<file>x</file>Hi) u(<file>x</file>Hi) t(Hi)")
     found = [(one.text, one.payload, one.instruction_before) for one in read_prompt(request).messages]
-    assert found == [("<file>x</file>Hi", None, 0), ("Hi", request[1], 0), ("Hi", request[2], 0)]
+    assert found == [("<file>x</file>Hi", None, 0), ("Hi", None, 0), ("Hi", request[2], 0)]
 
 
 def test_a_payload_of_one_mebibyte_is_kept():
@@ -163,8 +163,8 @@ def test_guessed_roles_follow_the_stored_chat_or_else_alternate(script, chat, ex
 
 
 def test_a_stated_role_changes_only_for_a_reply_in_tags():
-    messages = [replace(one, payload={}) for one in sent("a(<b>{u1}) u({g1}) u(<b>{g1~}) u(<b>{g2})")]
-    assert roles.with_stored_roles(messages, 0, kept("u1 g1 g2")) == messages[:3] + sent("a(<b>{g2})")
+    messages = [replace(one, payload={}) for one in sent("a(<b>{u1}) u({g1}) u(<b>{g1~}) u(<b>{g2}</b>)")]
+    assert roles.with_stored_roles(messages, 0, kept("u1 g1 g2")) == messages[:3] + sent("a(<b>{g2}</b>)")
 
 
 @pytest.mark.parametrize(
@@ -280,16 +280,16 @@ def test_in_a_chat_that_has_begun_only_a_repeated_or_corrected_first_message_is_
         (f"u(Mood? {'x' * 24})", f"g({'x' * 24})", True),
         (f"u(Mood? {'x' * 23})", f"g({'x' * 23})", False),
         ("u(Ten letters)", "g(Ten letters)", True),
-        ("u(Ten letter)", "g(Ten letter)", False),
+        ("u(Ten letters)", "g(Ten letters) u1 g1", False),
         ("u({u1} Ten letters)", "u1 g(Ten letters)", True),
-        ("u({u1} {t1} Ten letters)", "u1 t1 g(Ten letters)", True),
-        ("u(Mood? {g1})", "g({g1} {g2})", True),
+        ("u(Mood? {g1})", "g({g1} Half as long.)", True),
         ("u(Mood? {g1})", "g({g1} {g2} A)", False),
         *((f"u({{g{place}}})", " ".join(f"g{one}" for one in range(12)), place in (1, 4)) for place in range(1, 5)),
     ],
 )
 def test_a_request_quotes_a_chat_with_enough_of_a_first_or_recent_reply(script, chat, quotes):
-    assert side_calls.quotes_chat(sent(script), kept(chat)) is quotes
+    assert side_calls.quotes_chat(sent(script), kept(chat), instruction=1) is quotes
+    assert not side_calls.quotes_chat(sent(script), kept(f"{chat} g99", instruction=1), instruction=1)
 
 
 @pytest.mark.parametrize(("last", "prefill"), [("Well", "Well"), (marked("Well"), None)])

@@ -3,6 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
+from agent.chat.conversations import quoting
 from agent.chat.transcripts import older_part, scaffolding
 from agent.chat.transcripts.alignment import Alignment, Transcript
 from agent.chat.transcripts.prompts import read_prompt
@@ -36,7 +37,7 @@ def aligned(script, chat, compared=100, **notes):
     ],
 )
 def test_only_a_closed_document_beside_speech_is_removed(text, speech):
-    assert scaffolding.without_documents(text) == (speech or text)
+    assert quoting.without_documents(text) == (speech or text)
 
 
 @pytest.mark.parametrize(
@@ -46,17 +47,18 @@ def test_only_a_closed_document_beside_speech_is_removed(text, speech):
         ("u([Start) a1 u1", "u([Start) a1 u1"),
         ("a(.) u1", "a(.) u1"),
         ("u(.)", "u(.)"),
-        ("s1 u1 s1 u2", "u2"),
-        ("s1 u1 a1 s1 u2 a2 s1 u3 a3 u4", "u3 a3 u4"),
+        ("s0 s1 u1 s1 u2", "u2"),
+        ("s1 u1 a1 s1 u2", "u1 a1 u2"),
+        ("s0 s1 u1 a1 s1 u2 a2 s1 u3 a3 u4", "u3 a3 u4"),
         ("s1 u1 a1 s2 u2", "u1 a1 u2"),
         ("s2 u1 a1 s1 u2", "u1 a1 u2"),
         ("u1 a1 s2 a2 u2", "a2 u2"),
         ("a1 u1 s2 a2 u2", "a1 u1 a2 u2"),
         ("u1 a1 s2 a2 u2 a3 u3", "u1 a1 a2 u2 a3 u3"),
         ("u1 u2 s2 u3 a1 u4", "u1 u2 u3 a1 u4"),
-        ("s() u1 s() u2", "u2"),
-        pytest.param(f"s1 {turns(50)} s1 u0", "u0", id="100 examples"),
-        pytest.param(f"s1 a0 {turns(50)} s1 u0", f"a0 {turns(50)} u0", id="101 messages"),
+        ("s0 s() u1 s() u2", "u2"),
+        pytest.param(f"s0 s1 {turns(50)} s1 u0", "u0", id="100 examples"),
+        pytest.param(f"s0 s1 a0 {turns(50)} s1 u0", f"a0 {turns(50)} u0", id="101 messages"),
     ],
 )
 def test_placeholders_and_marked_examples_are_left_out(script, speech):
@@ -105,14 +107,6 @@ def test_only_two_shapes_of_a_shared_start_are_an_opening(script, other, length,
     assert scaffolding.shared_opening(sent(script), kept(other)) == (length, list(range(other_length)))
 
 
-@pytest.mark.parametrize(
-    ("script", "length"),
-    [(f"{NOTED} a1 u2", 1), (f"u1 a1 u2 {NOTE}", 0), (f"{NOTED} u2", 0), (f"{NOTED} u3 a1 u2", 0), ("a({a0}\n{s1}) a1 u2", 0)],
-)
-def test_a_single_turn_with_known_scaffolding_before_the_greeting_is_an_opening(script, length):
-    assert scaffolding.known_opening(sent(script), scaffolding.strip(sent(script), keys("s1"))) == length
-
-
 @pytest.mark.parametrize(("chat", "count"), [("u1 a1 u2", 1), ("u1 g1", 0), ("u1 u2", 0), ("u1 " * 6 + "a1", 6), ("u1 " * 7 + "a1", 0)])
 def test_up_to_six_messages_precede_a_greeting(chat, count):
     history = kept(chat)
@@ -126,20 +120,22 @@ def test_up_to_six_messages_precede_a_greeting(chat, count):
         (f"{NOTED} a1 {NOTE}", None),
         ("t({s1})", None),
         (f"{NOTE} a1 u2", "a1 u2"),
-        (f"a1 {NOTE}", "a1"),
-        (f"a1 {NOTE} a2 u2", None),
+        (f"a1 {NOTE}", None),
         (f"a1 u1 {NOTE} a2 u2", "a1 u1 a2 u2"),
         ("u1 a({s1}) u2", "u1 u2"),
     ],
 )
-def test_a_known_line_goes_unless_it_occurs_twice_or_is_all_that_was_answered(script, stripped):
-    assert scaffolding.strip(sent(script), keys("s1")) == sent(stripped or script)
+def test_a_known_line_is_not_compared_unless_it_occurs_twice_or_is_a_new_message(script, stripped):
+    compared = scaffolding.strip(sent(script), keys("s1"), kept("a1"))
+    assert [one.text for one in compared] == [one.text for one in sent(stripped or script)]
 
 
-def test_stripping_never_loses_a_payload():
+def test_a_new_message_is_left_out_only_if_the_client_has_withdrawn_it_before():
     (note,) = sent(NOTE)
     photo = replace(note, payload={"photo": 1})
-    assert scaffolding.strip([photo], keys("s1"), keep_original=True) == [replace(photo, text="")]
+    assert scaffolding.strip([note], keys("s1"), kept(f"-{NOTE}")) == []
+    assert scaffolding.strip([note], keys("s1"), kept("u1")) == [replace(note, is_quoted=False)]
+    assert scaffolding.strip([photo], keys("s1"), kept(f"-{NOTE}")) == [replace(photo, is_quoted=False)]
 
 
 @pytest.mark.parametrize(
@@ -178,13 +174,13 @@ def test_stripping_never_loses_a_payload():
         ("u1 g1 u({s1}\n{u2}) g2 u3", f"{NOTED} g1 u2 g2", [0]),
         ("u1 g1 u({u2}\n{s1}\nHm) g2 u3", NOTED + " g1 u({u2}\n{s1}) g2", []),
         (f"g0 u1 a9 u2 {NOTE}", f"g0 u1 {NOTE} g1", [2]),
-        (f"g0 u1 a9 u2 {NOTE}", f"g0 u1 g1 u3 {NOTE}", []),
+        (f"g0 u1 a9 u2 {NOTE}", f"g0 u1 g1 u3 {NOTE}", [4]),
         (f"u0 g0 u2 {NOTE}", f"u0 g0 {NOTED} g1", []),
         (f"g0 u1 u2 {NOTE}", f"g0 u1 {NOTE} g1", []),
         ("u({u2}\n{s1})", f"u0 g0 {NOTED} g1", [2]),
         ("u({u2}\n{s1})", f"{NOTED} g1", [0]),
-        ("u({u2}\n{s1})", f"{NOTED} a1", []),
-        ("u({u2}\n{s1})", f"{NOTED} g1 u3 g3", []),
+        ("u({u2}\n{s1})", f"{NOTED} a1", [0]),
+        ("u({u2}\n{s1})", f"{NOTED} g1 u3 g3", [0]),
         ("u2", "", []),
         (f"u1 a9 u2 {NOTE}", f"u1 {NOTE}", [1]),
         (f"g0 a9 u2 {NOTE}", f"g0 {NOTED} g1", [1]),
@@ -194,7 +190,7 @@ def test_stripping_never_loses_a_payload():
 )
 def test_a_line_is_scaffolding_if_it_moves_later_but_a_turn_never_loses_all_its_text(script, chat, places):
     place = continuation(script, chat)
-    moved = scaffolding.moved_lines(place.messages, place.history, place.matches, (), follows_end=True)
+    moved = scaffolding.moved_lines(place.messages, place.history, place.matches, ())
     assert moved == {place: set(keys("s1")) for place in places}
 
 
@@ -203,20 +199,10 @@ def test_a_stock_phrase_is_no_scaffolding(line, has_moved):
     assert bool(aligned(f"u1 g1 u({{u2}}\n{line})", f"u({{u1}}\n{line}) g1").notes().scaffolding) is has_moved
 
 
-def test_a_line_in_the_middle_of_a_chat_must_move_twice():
-    request = "g0 u1 g1 u({u2}\n{s1})", f"g0 {NOTED} g1"
-    first = aligned(*request).notes()
-    second = aligned(*request, unconfirmed=first.unconfirmed)
-    assert (first.scaffolding, second.notes().scaffolding) == ([], keys("s1"))
-    assert [(one.text, one.payload["content"]) for one in second.place.added] == [(sentence("u2"), expand("{u2}\n{s1}"))]
-
-
-@pytest.mark.parametrize("before", ["", turns(5, first=10)])
-@pytest.mark.parametrize(("between", "known"), [(0, "s2"), (4, "s2"), (5, "s1 s2")])
-def test_a_line_that_stays_with_its_message_in_the_next_request_is_speech(before, between, known):
-    notes = aligned(f"g0 {NOTED}", "g0", scaffolding=keys("s1 s2")).notes()
-    script = f"{before} {NOTED}{' u8' * between} g1 u2"
-    assert aligned(script, "u1 g1", scaffolding=notes.scaffolding, unconfirmed=notes.unconfirmed).notes().scaffolding == keys(known)
+@pytest.mark.parametrize(("copy", "known"), [(NOTED, "s2"), ("u1", "s1 s2")])
+def test_a_line_that_stays_with_its_message_in_the_next_request_is_speech(copy, known):
+    alignment = aligned(f"g0 {copy} g1 u2", f"g0 {NOTED} g1", scaffolding=keys("s1 s2"))
+    assert alignment.notes().scaffolding == keys(known)
 
 
 def test_the_notes_are_bounded():
@@ -224,7 +210,7 @@ def test_the_notes_are_bounded():
     known = [*range(200), *keys(" ".join(names))]
     lines = "\n".join(map(sentence, names))
     notes = aligned(f"g1 u(Hi\n{lines})", "g1", scaffolding=known).notes()
-    assert (notes.scaffolding, notes.closing, len(notes.unconfirmed)) == (known[10:], known[-8:], 8)
+    assert (notes.scaffolding, notes.closing) == (known[10:], known[-8:])
 
 
 @pytest.mark.parametrize(("script", "closing"), [(f"a0 g1 u2 {NOTE} s2", "s1 s2"), (f"g1 {NOTE} u2", ""), ("u0 u1 g1 s2", "s3")])
@@ -249,7 +235,7 @@ def test_an_older_part_with_a_doubtful_change_is_compared_again(start, length, c
         (f"u0 u1 g1 u2 {NOTE}", "REPLY"),
         (f"u0 u1 g1 {NOTE} u2", "TASK"),
         (f"u0 u1 g1 {NOTE} u2 u3", "REPLY"),
-        (f"u0 u1 g1 {NOTE} u5", "REPLY"),
+        (f"u0 u1 g1 u5 {NOTE}", "REPLY"),
         (f"{NOTE} u2", "REPLY"),
         ("u0 u1 g1 s2", "REPLY"),
         ("u0 u1 g1 s9", "TASK"),
@@ -263,10 +249,6 @@ def test_an_older_part_with_a_doubtful_change_is_compared_again(start, length, c
 )
 def test_a_request_is_a_task_if_something_unusual_closes_it(script, purpose):
     assert aligned(script, "u0 u1 g1 u5 -g5", scaffolding=keys("s1"), closing=keys("s2 s3 s1")).purpose().name == purpose
-
-
-def test_a_line_that_has_just_moved_asks_for_no_reply_by_itself():
-    assert aligned(f"u1 g1 {NOTE}", f"{NOTED} g1").purpose().name == "TASK"
 
 
 @pytest.mark.parametrize(
@@ -296,7 +278,8 @@ def test_a_prefill_that_does_not_come_back_is_scaffolding(copy, stored, is_scaff
 @pytest.mark.parametrize(("last", "contents"), [("g(Sure. Hi)", ["Hi"]), ("a(Sure. Hi)", [])])
 def test_a_bots_repeated_prefill_is_scaffolding(last, contents):
     alignment = Alignment(Transcript(sent("u3"), "Sure."), kept(f"u1 g1 u2 {last}"), is_whole=True, is_named=True)
-    assert [one.content for one in alignment.rewrites] == contents
+    assert [one.speech for one in alignment.rewrites] == contents
+    assert all(one.content == one.kept.content for one in alignment.rewrites)
 
 
 def test_a_prompt_never_recalls_what_it_shows_or_the_user_has_removed():

@@ -32,13 +32,13 @@ function reporting(handle) {
 }
 
 async function forget(what, warning) {
-  if (warning && !confirm(warning)) return;
+  if (!confirm(warning)) return;
   await memory("forget", what);
   await refresh();
   element("status").textContent = "Forgotten.";
 }
 
-function item(text, note, what, warning) {
+function item(text, note, what, warning = `Forget "${text.slice(0, 200)}"? This cannot be undone.`) {
   const button = h("button", { class: "danger" }, "Forget");
   button.addEventListener("click", reporting(() => forget(what, warning)));
   return h("li", {}, h("div", {}, text, h("small", {}, note)), button);

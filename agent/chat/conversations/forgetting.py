@@ -1,0 +1,114 @@
+"""Recognizes a forgotten or deleted message when a client resends it, without keeping its text.
+
+A *trace* is the text's fingerprint, followed by checksums of its first longer sentences.
+A forgotten message stays in its place with no content, and has its traces in its metadata.
+A deleted one leaves them with the chat's last message.
+"""
+
+import re
+from typing import Final
+from zlib import crc32
+
+from msgspec import ValidationError, convert
+
+from agent.chat.conversations import quoting
+from agent.chat.conversations.payloads import text_of
+from agent.chat.conversations.stored_message import Alternative, StoredMessage
+from agent.chat.personas.model import MessageEdit, Metadata
+from agent.chat.scoring.fingerprints import fingerprint, without_reasoning
+
+FORGOTTEN: Final = "forgotten"
+DELETED: Final = "deleted_traces"
+SENTENCES_MAX: Final = 12
+SENTENCE_BYTES_MIN: Final = 12
+TITLE_LENGTH: Final = 60
+TRACES_MAX: Final = 32
+_SENTENCE_END: Final = re.compile(r"[\n.!?:…。！？：]+")
+_NOT_LETTERS: Final = re.compile(r"[\W_]+")
+Trace = list[int]
+
+
+def _sentence_keys(text: str) -> list[int]:
+    sentences = _SENTENCE_END.split(without_reasoning(text))
+    letters = (_NOT_LETTERS.sub("", one).casefold().encode() for one in sentences)
+    return [crc32(one) for one in letters if len(one) >= SENTENCE_BYTES_MIN]
+
+
+def trace_of(text: str) -> Trace:
+    return [fingerprint(text), *_sentence_keys(text)[:SENTENCES_MAX]]
+
+
+def read(metadata: Metadata, key: str) -> list[Trace]:
+    """Return the traces under this key. An application's own value there counts as none."""
+    try:
+        return list(filter(None, convert(metadata[key], list[Trace]))) if key in metadata else []
+    except ValidationError:
+        return []
+
+
+def left_by(version: Alternative) -> list[Trace]:
+    """Return the traces that stay when this version's text is removed."""
+    content = version.content if isinstance(version.content, str) else ""
+    text = quoting.speech_of(content, version.metadata) or content or text_of(version.payload or {})
+    return [trace_of(text)] if text else read(version.metadata, FORGOTTEN)
+
+
+def held_by(message: StoredMessage, key: str) -> list[Trace]:
+    return [trace for one in message.versions() for trace in read(one.metadata, key)]
+
+
+def erasing_edits(message: StoredMessage) -> list[MessageEdit]:
+    """Return the edits that replace each version's text with its trace.
+
+    Only the selected version can be edited, so each is selected in turn, and the current one last.
+    """
+    versions = sorted(message.versions(), key=lambda one: one.id == message.selected_id)
+    edits = []
+    for one in versions:
+        metadata = {**quoting.marked(one.metadata, "", ""), FORGOTTEN: left_by(one)}
+        edits.append(MessageEdit("", metadata, selected=one.id))
+    return edits
+
+
+def is_copy(text: str, traces: list[Trace], *, exactly: bool = False) -> bool:
+    """Tell whether the text is a removed one, which the client may have trimmed or continued."""
+    if not traces:
+        return False
+    if fingerprint(text) in (trace[0] for trace in traces):
+        return True
+    keys = [] if exactly else _sentence_keys(text)
+    for _, *removed in traces:
+        is_start = bool(keys) and keys == removed[: len(keys)]
+        if is_start or 2 * len(set(keys).intersection(removed)) > len(set(removed)):
+            return True
+    return False
+
+
+def fingerprint_of(message: StoredMessage) -> int:
+    """Return the fingerprint by which a resent copy finds its chat, even if the text is gone."""
+    if isinstance(message.content, str) and message.content:
+        return fingerprint(message.content)
+    return next((trace[0] for trace in left_by(message.shown())), fingerprint(""))
+
+
+def after_deleting(deleted: StoredMessage, last: StoredMessage) -> Metadata | None:
+    """Return the last message's new metadata, or None if no client resends this chat."""
+    metadata = last.metadata or {}
+    marks = {"generated_by", DELETED}
+    if marks.isdisjoint(metadata) and marks.isdisjoint(deleted.metadata or {}):
+        return None
+    traces = held_by(deleted, DELETED) + [trace for one in deleted.versions() for trace in left_by(one)]
+    return {**metadata, DELETED: (read(metadata, DELETED) + traces)[-TRACES_MAX:]} if traces else None
+
+
+def title_from(text: str) -> str:
+    return " ".join(text[:TITLE_LENGTH].split())
+
+
+def is_title_of(message: StoredMessage, title: object) -> bool:
+    """Tell whether a turn has named its chat after this message, which may have been edited since."""
+    texts = []
+    for one in message.versions():
+        content = one.content if isinstance(one.content, str) else ""
+        texts += [content, quoting.speech_of(content, one.metadata), text_of(one.payload or {})]
+    return any(title_from(text) == title for text in texts if text)

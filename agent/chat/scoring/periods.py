@@ -1,0 +1,85 @@
+"""Finds the time that a question is about, such as "yesterday" or "last time". Days are in UTC."""
+
+import re
+from datetime import UTC, date, datetime
+from typing import Final, NamedTuple
+
+DAY_S: Final = 86_400
+SEARCHED_LENGTH: Final = 1000
+_NUMBERS: Final = ("one", "two", "three", "four", "five", "six", "seven", "eight", "nine", "ten")
+_WEEKDAYS: Final = ("monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday")
+_MONTHS: Final = "january|february|march|april|may|june|july|august|september|october|november|december"
+_UNIT_DAYS: Final = {"day": 1, "week": 7, "month": 30}
+_SENTENCE: Final = re.compile(r"[^.!?\n。！？]+[?？]?")
+_ASKING: Final = re.compile(r"[?？吗]|什么|\b(?:what|remind|remember|recall|recap|summari[sz]e)\b")
+_TALKING: Final = re.compile(
+    r"\b(?:we|i|you)(?: \w+){0,2} (?:talk|discuss|chat|sp[eo]a?k|say|said|tell you|told|mention|le[af]\w+ off)"
+    r"|\bdid you tell\b|\b(?:did we do|were we|what happened)\b|\b(?:our|\w+'s) (?:\w+ )?(?:chat|conversation|talk|session)|聊|说|谈"
+)
+_LAST_SITTING: Final = re.compile(r"\blast time\b|\b(?:last|previous) (?:chat|conversation|talk|session)|\ble[af]\w+ off\b|上一?次")
+_AGO: Final = re.compile(rf"\b(\d{{1,3}}|a|{'|'.join(_NUMBERS)}) (day|week|month)s? ago\b")
+_DATE: Final = re.compile(rf"\b(?:on|in) (?:the )?(?:(\d\d?)\w* (?:of )?)?({_MONTHS})\b(?: (\d\d?)(?:st|nd|rd|th)?\b)?(?:,? (\d{{4}}))?")
+
+
+class Period(NamedTuple):
+    """A range of Unix times."""
+
+    start: float
+    end: float
+    is_subject: bool
+    """The question is what was said then, so a message needs none of its words."""
+    is_last_sitting: bool = False
+
+
+def period_in(text: str, now: float) -> Period | None:
+    """Return the period that the text's last question with a time names."""
+    today = datetime.fromtimestamp(now, UTC).date()
+    midnight = now - now % DAY_S
+    for sentence in reversed(_SENTENCE.findall(text[-SEARCHED_LENGTH:].lower())):
+        if not _ASKING.search(sentence):
+            continue
+        is_subject = bool(_TALKING.search(sentence)) and not sentence.lstrip().startswith("when")
+        if days := _days_ago(sentence, today):
+            return Period(midnight - days[-1] * DAY_S, midnight - (days[0] - 1) * DAY_S, is_subject)
+        if is_subject and _LAST_SITTING.search(sentence):
+            return Period(0.0, now, is_subject, is_last_sitting=True)
+    return None
+
+
+def _days_ago(sentence: str, today: date) -> range | None:
+    """Return the days that the sentence names, counted back from today."""
+    if ago := _AGO.search(sentence):
+        number, unit = ago[1], _UNIT_DAYS[ago[2]]
+        count = int(number) if number.isdigit() else 1 if number == "a" else _NUMBERS.index(number) + 1
+        return range(count * unit - unit // 2, count * unit + unit // 2 + 1)
+    weekday = today.weekday()
+    for number, name in enumerate(_WEEKDAYS):
+        if f"on {name}" in sentence or f"last {name}" in sentence:
+            days = (weekday - number) % 7 or 7
+            return range(days, days + 1)
+    phrases = {
+        "day before yesterday|前天": range(2, 3),
+        "yesterday|last night|昨[天晚]": range(1, 2),
+        r"earlier today|this morning|\b(?:did|have|were)\b.*\btoday|今天.*[了过]": range(1),
+        "last weekend|上周末": range(weekday + 1, weekday + 3),
+        "last week|上周|上个?星期": range(weekday + 1, weekday + 8),
+        "this week|这周": range(weekday + 1),
+        "last month|上个月": range(today.day, today.day + 31),
+        "the other day|(?:few|couple of) days ago|前几天": range(1, 7),
+    }
+    found = next((days for pattern, days in phrases.items() if re.search(pattern, sentence)), None)
+    return found or _date_in(sentence, today)
+
+
+def _date_in(sentence: str, today: date) -> range | None:
+    named = _DATE.search(sentence)
+    if named is None:
+        return None
+    day = int(named[1] or named[3] or 0)
+    month = _MONTHS.split("|").index(named[2]) + 1
+    is_ahead = (month, day) > (today.month, today.day)
+    try:
+        days = (today - date(int(named[4] or today.year - is_ahead), month, day or 1)).days
+    except ValueError:
+        return None
+    return range(days if day else days - 30, days + 1)
