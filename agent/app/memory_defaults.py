@@ -88,7 +88,7 @@ def _fit_search_cache(settings: Settings, spare: float) -> Settings:
 
 def _reserved(settings: Settings) -> int:
     reserved = RESERVED + sum(size for name, size in RESERVED_FOR_SECTIONS.items() if getattr(settings, name) is not None)
-    if settings.chat.qdrant:
+    if settings.chat.has_qdrant_server:
         reserved += RESERVED_FOR_QDRANT
     if settings.consensus is not None and settings.consensus.hierarchy is not None and settings.consensus.role != "client":
         reserved += RESERVED_FOR_GLOBAL_STATE

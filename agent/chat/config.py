@@ -32,6 +32,10 @@ class ChatConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     embeddings: EmbeddingsConfig | None = None
     """Lets prompts, recall by text and message search match by meaning as well as by words. Absent: only by words."""
     qdrant: str = ""
-    """Moves similarity recall to Qdrant: a server's URL, or `local` for an in-memory index. Needs the `qdrant` extra."""
+    """Moves similarity recall to the Qdrant server with this URL, which needs the `qdrant` extra. `local` means the built-in scan."""
     qdrant_api_key: str = ""
     """The Qdrant server's API key."""
+
+    @property
+    def has_qdrant_server(self) -> bool:
+        return self.qdrant not in ("", "local")

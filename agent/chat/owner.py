@@ -55,7 +55,7 @@ class ChatOwner:
             indexer = EmbeddingIndexer(service, scanner, embedder, searches.vectors)
             store.status.contributors.append(indexer.add_status)
             self._tasks.append(asyncio.create_task(indexer.run()))
-        qdrant = self._start_qdrant(requests) if config.qdrant else None
+        qdrant = self._start_qdrant(requests) if config.has_qdrant_server else None
         recall = Recall(requests, scanner, qdrant, searches.meaning_of)
         self._replies = Replies(service, broadcasts)
         TokenSource(store.forwarder, self._replies)

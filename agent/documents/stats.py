@@ -52,6 +52,8 @@ class EmbeddingStatus(TypedDict):
     embedded: Count
     refused: Count
     missed_queries: Count
+    suggested_wait: NotRequired[str]
+    """A `chat.embeddings.wait` that would work, while most queries miss the configured one."""
     error: str
 
 

@@ -2,8 +2,7 @@
 
 import json
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, NamedTuple
-from urllib.parse import urlsplit
+from typing import Any
 
 import aiohttp
 
@@ -31,24 +30,3 @@ def client_session(
         cookie_jar=aiohttp.DummyCookieJar(),
         trust_env=False,
     )
-
-
-class ProxiedServer(NamedTuple):
-    """The way to a server through this agent's own egress listener. Each request must send `host` as its Host header."""
-
-    session: aiohttp.ClientSession
-    url: str
-    host: str
-
-
-def through_own_proxy(egress_address: str, upstream: str, path: str, timeout: aiohttp.ClientTimeout) -> ProxiedServer:
-    """`upstream` is a base URL as an application would request it, and `path` follows it."""
-    connector: aiohttp.BaseConnector
-    if egress_address.startswith("unix:"):
-        connector = aiohttp.UnixConnector(egress_address.removeprefix("unix:"), limit=0)
-        egress_address = "localhost"
-    else:
-        connector = aiohttp.TCPConnector(limit=0)
-    base = urlsplit(upstream)
-    url = base._replace(netloc=egress_address, path=f"{base.path.rstrip('/')}/{path}")
-    return ProxiedServer(client_session(timeout, connector=connector), url.geturl(), base.netloc)

@@ -106,12 +106,15 @@ class Agent:
             yield self._model.recalled
 
 
-def share_found(histories: list[History], prompts: Prompts) -> float:
+def measure(histories: list[History], prompts: Prompts) -> str:
+    """Report the share of the evidence that is found, and the mean tokens at four bytes each."""
     shares = []
+    tokens = []
     for history in histories:
         for question, prompt in zip(history.questions, prompts(history), strict=True):
             shares.append(mean(text in prompt for text in question.evidence))
-    return mean(shares)
+            tokens.append(len(prompt.encode()) / 4)
+    return f"{mean(shares):.1%} in {mean(tokens):.0f} tokens"
 
 
 def main() -> None:
@@ -129,7 +132,7 @@ def main() -> None:
             methods |= {"embedding": partial(by_cosine, cache), "agent, words and meaning": Agent(stack, cache).prompts}
         for name in args.set or SETS:
             histories = list(SETS[name](args.folder))
-            results = "; ".join(f"{method} {share_found(histories, prompts):.1%}" for method, prompts in methods.items())
+            results = "; ".join(f"{method} {measure(histories, prompts)}" for method, prompts in methods.items())
             print(f"{name}, {sum(len(one.questions) for one in histories)} questions: {results}", flush=True)
 
 

@@ -43,3 +43,16 @@ def test_the_endpoint_works_beside_a_released_owner(release, tmp_path):
         ann.say(transcript[:3] + transcript[5:], "Good night.", shape=closed)
         assert ann.questions() == [[TEXTS[0], TEXTS[2], "Good night."]]
         assert "Liv" in ann.recalled() and "bees" not in ann.recalled()
+
+
+@each_release("0.6.0")
+def test_messages_that_a_long_chat_lost_come_back_when_resent(release, tmp_path):
+    earlier = [GREETING, user_says(TEXTS[0]), model_says("That is a fine name."), user_says(TEXTS[1]), model_says("Mind their sting.")]
+    with ScriptedModel() as model:
+        settings = {**model.sections(), "documents": {"data": str(tmp_path)}}
+        with Agent(release, settings) as agent, Endpoint(agent.addresses["api"][0], model, "ann") as endpoint:
+            transcript = Client(endpoint).say(earlier, *(f"I walk on day {day}." for day in range(62)))
+        with Agent(CURRENT, settings) as agent, Endpoint(agent.addresses["api"][0], model, "ann") as endpoint:
+            transcript = Client(endpoint).say(transcript, TEXTS[2])
+            (history,) = endpoint.histories().values()
+            assert [text for _, text in history] == [one["content"] for one in transcript]

@@ -46,6 +46,9 @@ class _Handler(BaseHTTPRequestHandler):
         server.batches.append(body["input"])
         server.is_responding.wait(120)
         status = server.status_for(body["input"]) if self.path == "/v1/embeddings" else 404
+        if server.is_ollama and not self.headers["Host"].endswith(".localhost"):
+            self.wfile.write(b"HTTP/1.1 403 Forbidden\r\nContent-Length: 0\r\n\r\n")
+            return
         items = [{"index": index, "embedding": server.embed(text)} for index, text in enumerate(body["input"])]
         data = json.dumps({"data": items[::-1]} if status == 200 else {"error": {"message": f"cannot embed {body['input']}"}}).encode()
         self.send_response(status)
@@ -64,6 +67,7 @@ class EmbeddingServer(ThreadingHTTPServer):
         self.embed = embed
         self.status_for = lambda texts: 200
         self.batches = []
+        self.is_ollama = False
         self.is_responding = threading.Event()
         self.is_responding.set()
         threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True).start()

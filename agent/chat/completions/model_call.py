@@ -12,12 +12,11 @@ from urllib.parse import quote
 
 from msgspec.json import encode
 
-from agent import __version__
 from agent.chat.completions import context_limits, prompt, relay
 from agent.chat.completions.context_limits import ContextLimits
 from agent.chat.completions.turn import Turn
+from agent.chat.model_server import ModelServer
 from agent.runtime.api.call import Call
-from agent.runtime.local_request import LocalRequest
 
 USER_FIELDS: Final = ("user", "safety_identifier")
 CUT_SHORT_SHARE: Final = 0.9
@@ -33,21 +32,9 @@ _UNKNOWN_FIELD: Final = re.compile(rb"extra|unknown|unrecognized|unsupported|not
 class ModelProxy(NamedTuple):
     """The way to the model through this agent's egress listener."""
 
-    accept: Callable[[], object]
-    """Makes the proxy's protocol for a new connection."""
-    target: str
-    host: str
+    server: ModelServer
     annotate: Callable[[str, Turn], None]
     """Adds a turn to the explanation of the finished request with this ID."""
-
-
-class Dialect(NamedTuple):
-    """What a model's server refuses."""
-
-    needs_local_host: bool = False
-    """Ollama on loopback answers other Host headers with an empty 403."""
-    refuses_user: bool = False
-    """Clients send the field for this agent, and Mistral does not accept it."""
 
 
 def _own_bytes(turn: Turn) -> int:
@@ -73,8 +60,8 @@ class ModelCaller:
         self._proxy = proxy
         self._stall_s = stall_s
         self._limits = ContextLimits()
-        self._dialects: dict[str, Dialect] = {}
-        """By model."""
+        self._refusing_user: set[str] = set()
+        """The models that refuse the field `user`, as Mistral's do. Clients send it for this agent."""
 
     def fit(self, turn: Turn) -> None:
         """Applies the limit that the user's earlier calls have met. Call it before the turn begins."""
@@ -84,9 +71,11 @@ class ModelCaller:
 
     async def call(self, call: Call, turn: Turn, request_id: str) -> None:
         """Relays the response. Raises ResponseError or TimeoutError."""
-        attempt = _Attempt(turn, self._dialects.get(turn.character.model, Dialect()))
+        attempt = _Attempt(turn, refuses_user=turn.character.model in self._refusing_user)
+        # The client's headers stay here: they hold its key, and could select another user's rate limit.
+        headers = {"X-Request-Id": request_id, "X-User-Id": quote(turn.caller.user, safe="@")}
         while True:
-            async with self._post(attempt, request_id) as response:
+            async with self._proxy.server.post(turn.character.model, attempt.body(), headers) as response:
                 status = response.head.status
                 is_stream = status == 200 and await relay.has_events(response)
                 body = await (relay.read_start(response, turn) if is_stream else response.read())
@@ -101,27 +90,10 @@ class ModelCaller:
                 break
         self._note_short_reply(turn)
 
-    def _post(self, attempt: "_Attempt", request_id: str) -> LocalRequest:
-        """The client's own headers stay here: they hold its key, and could select a route or another user's rate limit."""
-        host, colon, port = self._proxy.host.partition(":")
-        body = attempt.body()
-        headers = {
-            "Host": f"{host}.localhost{colon}{port}" if attempt.dialect.needs_local_host else self._proxy.host,
-            "Content-Type": "application/json",
-            "Content-Length": len(body),
-            "User-Agent": f"pilotfish/{__version__}",
-            "Accept": "*/*",
-            "Accept-Encoding": "identity",
-            "X-Request-Id": request_id,
-            "X-User-Id": quote(attempt.turn.caller.user, safe="@"),
-        }
-        fields = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
-        head = f"POST {self._proxy.target} HTTP/1.1\r\n{fields}\r\n"
-        return LocalRequest(self._proxy.accept(), head.encode() + body)
-
     def _remember(self, attempt: "_Attempt") -> None:
         turn = attempt.turn
-        self._dialects[turn.character.model] = attempt.dialect
+        if attempt.refuses_user:
+            self._refusing_user.add(turn.character.model)
         if attempt.has_overflowed and attempt.limit_bytes is not None:
             self._limits.set(turn.caller.user, turn.character.model, attempt.limit_bytes, time.monotonic())
 
@@ -141,9 +113,9 @@ class ModelCaller:
 class _Attempt:
     """The request to the model, which each refusal may change."""
 
-    def __init__(self, turn: Turn, dialect: Dialect) -> None:
+    def __init__(self, turn: Turn, *, refuses_user: bool) -> None:
         self.turn = turn
-        self.dialect = dialect
+        self.refuses_user = refuses_user
         self.limit_bytes: int | None = None
         """Set after the model has refused the block."""
         self.has_overflowed = False
@@ -151,7 +123,7 @@ class _Attempt:
 
     def body(self) -> bytes:
         turn = self.turn
-        fields = {name: value for name, value in turn.request.fields.items() if not (self.dialect.refuses_user and name in USER_FIELDS)}
+        fields = {name: value for name, value in turn.request.fields.items() if not (self.refuses_user and name in USER_FIELDS)}
         messages = prompt.messages_for_model(turn.request, turn.system_prompt, prompt.render(turn.quotes), turn.dropped)
         return encode({**fields, "model": turn.character.model, "messages": messages})
 
@@ -159,11 +131,8 @@ class _Attempt:
         """Returns whether another attempt may succeed. Some servers report an overflow with the status 200, as their first event."""
         if status == 200 and _ERROR_FIRST.match(error) and context_limits.mentions_overflow(error):
             status = 400
-        if status == 403 and not error.strip() and not self.dialect.needs_local_host:
-            self.dialect = self.dialect._replace(needs_local_host=True)
-            return True
         if status in _INVALID and self._is_about_user_field(error):
-            self.dialect = self.dialect._replace(refuses_user=True)
+            self.refuses_user = True
             return True
         is_overflow = status == 413 or context_limits.mentions_overflow(error)
         may_be_about_block = status in _INVALID or (status >= 500 and is_overflow)
@@ -174,7 +143,7 @@ class _Attempt:
         return True
 
     def _is_about_user_field(self, error: bytes) -> bool:
-        has_field = not self.dialect.refuses_user and any(name in self.turn.request.fields for name in USER_FIELDS)
+        has_field = not self.refuses_user and any(name in self.turn.request.fields for name in USER_FIELDS)
         return has_field and bool(_USER_FIELD.search(error) and _UNKNOWN_FIELD.search(error))
 
     def _shrink(self, error: bytes) -> None:

@@ -3,18 +3,21 @@
 import asyncio
 import math
 import time
+from collections import deque
 from typing import Final
 from zlib import crc32
 
 import msgspec
-from aiohttp import ClientError, ClientTimeout
 from msgspec import Struct
 
 from agent.chat.config import EmbeddingsConfig
 from agent.chat.embeddings.pieces import PIECE_BYTES, pieces_of
+from agent.chat.model_server import ModelServer
 from agent.chat.scoring.meaning import Meaning, Model
 from agent.chat.scoring.relevance import Array, numpy
-from agent.runtime.http_client import through_own_proxy
+from agent.runtime.destinations.webhook import requested_pause_s
+from agent.runtime.local_request import ResponseError
+from agent.runtime.log import Logger
 
 BATCH_TIMEOUT_S: Final = 60.0
 QUERY_TIMEOUT_S: Final = 5.0
@@ -22,10 +25,12 @@ QUERY_TIMEOUT_S: Final = 5.0
 QUERIES_MAX: Final = 256
 MISSES_MAX: Final = 3
 """After this many late or failed queries in a row, searches stop waiting until one is on time again."""
+LATENCIES_MAX: Final = 20
+WARNING_INTERVAL_S: Final = 600.0
 DIMENSIONS_MAX: Final = 8192
 INLINE_BYTES_MAX: Final = 64 * 1024
 """A larger response is decoded on a thread."""
-_REFUSALS: Final = frozenset({400, 413, 422, 500})
+_REFUSALS: Final = frozenset({400, 413, 422, 424, 500})
 """The statuses that an input may have caused. llama.cpp responds with 500 to one that is too long."""
 _UNRELATED: Final = (
     "The train leaves at noon.",
@@ -40,9 +45,11 @@ _UNRELATED: Final = (
 class EmbeddingError(Exception):
     """Its text never quotes the response, which may repeat what a user has written."""
 
-    def __init__(self, text: str, *, may_be_input: bool = False) -> None:
+    def __init__(self, text: str, *, may_be_input: bool = False, pause_s: float = 0.0) -> None:
         super().__init__(text)
         self.may_be_input = may_be_input
+        self.pause_s = pause_s
+        """How long the server wants no further request."""
 
 
 class _Embedding(Struct):
@@ -71,7 +78,7 @@ def _unit_vectors(body: bytes, count: int) -> Array:
 
 
 class Embedder:
-    def __init__(self, config: EmbeddingsConfig, egress_address: str) -> None:
+    def __init__(self, config: EmbeddingsConfig, server: ModelServer, log: Logger) -> None:
         self.model_name = config.model
         self.wait_s = config.wait
         self.model: Model | None = None
@@ -80,7 +87,10 @@ class Embedder:
         self.query_error = ""
         """Until a query succeeds again."""
         self.queried_at = -math.inf
-        self._server = through_own_proxy(egress_address, config.upstream, "embeddings", ClientTimeout())
+        self._server = server
+        self._log = log
+        self._latencies_s: deque[float] = deque(maxlen=LATENCIES_MAX)
+        self._warn_at = 0.0
         self._misses = 0
         self._queries: set[asyncio.Task[Meaning | None]] = set()
 
@@ -102,21 +112,19 @@ class Embedder:
         return vectors
 
     async def _request(self, texts: list[str], timeout_s: float) -> Array:
-        server = self._server
         data = msgspec.json.encode({"model": self.model_name, "input": texts})
-        headers = {"Host": server.host, "Content-Type": "application/json"}
         try:
-            async with (
-                asyncio.timeout(timeout_s),
-                server.session.post(server.url, data=data, headers=headers, allow_redirects=False) as response,
-            ):
+            async with asyncio.timeout(timeout_s), self._server.post(self.model_name, data, {}) as response:
                 body = await response.read()
         except TimeoutError:
             raise EmbeddingError(f"no response within {timeout_s:g} s") from None
-        except ClientError as error:
+        except ResponseError as error:
             raise EmbeddingError(f"the request failed: {type(error).__name__}") from None
-        if response.status != 200:
-            raise EmbeddingError(f"the response has status {response.status}", may_be_input=response.status in _REFUSALS)
+        status = response.head.status
+        if status != 200:
+            retry_after = (response.head.get(b"retry-after") or b"").decode("latin-1")
+            pause_s = requested_pause_s(status, retry_after, time.time()) if status == 429 else 0.0
+            raise EmbeddingError(f"the response has status {status}", may_be_input=status in _REFUSALS, pause_s=pause_s)
         if len(body) > INLINE_BYTES_MAX:
             return await asyncio.to_thread(_unit_vectors, body, len(texts))
         return _unit_vectors(body, len(texts))
@@ -148,11 +156,23 @@ class Embedder:
             self.query_error = str(error)
             return None
         self.query_error = ""
-        if time.monotonic() - started <= self.wait_s:
+        self._latencies_s.append(time.monotonic() - started)
+        if self._latencies_s[-1] <= self.wait_s:
             self._misses = 0
+        elif started >= self._warn_at and (wait := self.suggested_wait()):
+            self._warn_at = started + WARNING_INTERVAL_S
+            advice = f"most searches match words alone; set chat.embeddings.wait to {wait}"
+            self._log.warning("embedding_queries_late", text=advice)
         return Meaning(model, [vector.tobytes() for vector in vectors])
+
+    def suggested_wait(self) -> str:
+        """Return a `wait` that the latest queries would have met, if most have missed the set one."""
+        late = sorted(latency for latency in self._latencies_s if latency > self.wait_s)
+        if len(late) < MISSES_MAX or 2 * len(late) <= len(self._latencies_s):
+            return ""
+        usual_s = late[-2]  # the slowest may have loaded the model
+        return f"{math.ceil(1.5 * usual_s * 10) * 100}ms"
 
     async def close(self) -> None:
         for query in self._queries:
             query.cancel()
-        await self._server.session.close()

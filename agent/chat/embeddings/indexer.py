@@ -29,6 +29,7 @@ ROUND_ENTRIES: Final = 128
 DOCUMENT_ENTRIES_MIN: Final = 16
 BATCH_PIECES_MIN: Final = 4
 BATCH_PIECES_MAX: Final = 32
+UNSTORED_MAX: Final = 8192
 QUERIES_RECENT_S: Final = 30.0
 INTERVAL_S: Final = 0.1
 INTERVAL_MAX_S: Final = 10.0
@@ -52,6 +53,8 @@ class EmbeddingIndexer:
         self._embedded = 0
         self._refused = 0
         self._error = ""
+        self._unstored: dict[str, Array] = {}
+        """The vectors of the pieces of a round that has failed. They have been paid for."""
 
     def add_status(self, report: ReplicaStatus) -> None:
         report["embeddings"] = {
@@ -62,6 +65,8 @@ class EmbeddingIndexer:
             "missed_queries": self._embedder.missed_queries,
             "error": self._error or self._embedder.query_error,
         }
+        if wait := self._embedder.suggested_wait():
+            report["embeddings"]["suggested_wait"] = wait
 
     async def run(self) -> None:
         """Until cancelled."""
@@ -72,7 +77,10 @@ class EmbeddingIndexer:
             except EmbeddingError as error:
                 if not self._error:
                     self._service.log.warning("embedding_failed", text=str(error))
+                elif error.pause_s:  # the batch may exceed the whole quota
+                    self._batch_pieces = max(self._batch_pieces // 2, 1)
                 self._error = str(error)
+                await asyncio.sleep(error.pause_s)
             except (ApiError, NotOwnerError):
                 pass
             except Exception as error:  # the task must survive a damaged document
@@ -89,7 +97,10 @@ class EmbeddingIndexer:
         """
         backlog = self._backlog
         model = self._embedder.model
-        if model is None or self._error:
+        if not len(backlog) or len(self._unstored) > UNSTORED_MAX:
+            self._unstored.clear()
+        if model is None or (self._error and not backlog.queued):
+            self._unstored.clear()
             model = await self._embedder.probe()
             self._error = ""
         if self._service.has_joined:
@@ -111,6 +122,8 @@ class EmbeddingIndexer:
         found = await self._find(model, keys)
         records = iter(await self._records(model, [text for work in found for text in work.texts]))
         results = await asyncio.gather(*(self._store(model, work, list(islice(records, len(work.texts)))) for work in found))
+        for piece in (piece for work in found for text in work.texts for piece in text.pieces):
+            self._unstored.pop(piece, None)
         return set(keys) - {work.key for work, is_finished in zip(found, results, strict=True) if not is_finished}
 
     async def _find(self, model: Model, keys: list[DocumentKey]) -> list[Pending]:
@@ -128,13 +141,13 @@ class EmbeddingIndexer:
         return found
 
     async def _records(self, model: Model, texts: list[Text]) -> list[bytes]:
-        pieces = list(dict.fromkeys(piece for text in texts for piece in text.pieces))
-        embedded: dict[str, Array] = {}
-        while pieces:
-            batch = pieces[: self._batch_pieces]
-            del pieces[: len(batch)]
+        embedded = self._unstored
+        pieces = list(dict.fromkeys(piece for text in texts for piece in text.pieces if piece not in embedded))
+        while batch := pieces[: self._batch_pieces]:
             started = time.monotonic()
             embedded |= await self._embed(model, batch)
+            self._error = ""
+            del pieces[: len(batch)]
             self._resize_batches(len(batch), time.monotonic() - started)
 
         def pack(text: Text) -> bytes:

@@ -6,9 +6,6 @@ scan while Qdrant is behind or unavailable.
 Qdrant may come back empty at any moment, and any owner may then create the collections again. A cursor therefore names the *epoch* in
 which its copying began, a random value that is lost with the data.
 A search counts only if the epoch and the cursors are unchanged after it.
-
-The client's local mode keeps its points in this process, and never frees a deleted one. At `LOCAL_BYTES_MAX`, the agent therefore
-discards that index, and recall uses the scan from then on.
 """
 
 import asyncio
@@ -40,16 +37,10 @@ from agent.runtime.api.errors import NO, ApiError
 from agent.runtime.outbound_http import route_httpx_request
 
 T = TypeVar("T")
-LOCAL: Final = "local"
 STEP_DOCUMENTS: Final = 64
 SEARCH_S: Final = 1.0
 PAUSE_S: Final = 10.0
 """How long recall avoids Qdrant after a failure."""
-LOCAL_BYTES_MAX: Final = 8 * 1024 * 1024
-LOCAL_POINT_BYTES: Final = 1024
-"""A point's ID and payload in the local mode."""
-LOCAL_DIMENSION_BYTES: Final = 8
-"""The local mode doubles its array of 32-bit numbers when it is full."""
 
 
 class Cursor(NamedTuple):
@@ -110,14 +101,9 @@ class QdrantIndex:
         self._following: dict[int, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._copied: dict[int, Copied] = {}
         self._failed_at = -PAUSE_S
-        self._local_points: dict[int, set[str]] = defaultdict(set)
-        """By vector size, the points that the local mode has allocated, including deleted ones."""
-        self._is_discarded = False
 
     @cached_property
     def _client(self) -> QdrantClient:
-        if self._config.qdrant == LOCAL:
-            return QdrantClient(":memory:")
         return QdrantClient(
             url=self._config.qdrant,
             port=default_port(self._config.qdrant),
@@ -160,7 +146,7 @@ class QdrantIndex:
 
     async def search(self, persona: str, user: str | None, vector: bytes, limit: int, partitions: list[int]) -> list[str] | None:
         """The documents in these partitions with the nearest vectors of the same size. None if Qdrant cannot tell now."""
-        if self._is_paused or self._is_discarded:
+        if self._is_paused:
             return None
         feeds = set(map(self._service.holder_of, partitions))
         try:
@@ -204,15 +190,13 @@ class QdrantIndex:
         """Copy changes until cancelled."""
         service = self._service
         try:
-            while not self._is_discarded:
+            while True:
                 await asyncio.sleep(1.0)
-                if self._config.qdrant == LOCAL or service.state.leads or service.state.owned:
+                if service.state.leads or service.state.owned:
                     with suppress(ApiError, NotOwnerError):
                         for partition in filter(service.serves, service.partitions):
                             while not await self.follow(partition):
                                 pass
-            service.log.info("qdrant_local_full", text="the in-memory index is full, so recall now scans the stored embeddings")
-            await asyncio.Event().wait()  # searches in flight still need the thread
         finally:
             self._thread.shutdown(wait=False, cancel_futures=True)
 
@@ -226,8 +210,6 @@ class QdrantIndex:
     async def follow(self, partition: int) -> bool:
         """Copy a bounded number of changes. Returns whether that was all."""
         service = self._service
-        if self._is_discarded:
-            return True
         partition = service.holder_of(partition)
         async with self._following[partition]:
             identity = self._identity
@@ -279,7 +261,7 @@ class QdrantIndex:
 
     def _index_payload(self, collection: str) -> None:
         """Qdrant Cloud refuses a filter without an index. An earlier attempt may have stopped after creating the collection."""
-        if self._config.qdrant != LOCAL and collection not in self._indexed:
+        if collection not in self._indexed:
             for field in ("owner", "user"):
                 self._client.create_payload_index(collection, field, models.PayloadSchemaType.KEYWORD)
             self._indexed.add(collection)
@@ -311,10 +293,6 @@ class QdrantIndex:
                 payload["prefix"] = ids.PREFIXES[partition_of(stored.key.id)]
             if vector := _floats(stored.vector()):
                 points[len(vector)].append(models.PointStruct(id=_uuid(*stored.key), vector=vector, payload=payload))
-        if self._config.qdrant == LOCAL and not self._is_discarded:
-            self._limit_local_size(points)
-        if self._is_discarded:
-            return
         for size, collection in self._vector_collections().items():
             self._index_payload(collection)
             self._delete_outdated(collection, changed, points.get(size, []))
@@ -330,18 +308,6 @@ class QdrantIndex:
             if collection.name.startswith(self._prefix) and suffix.isdigit():
                 names[int(suffix)] = collection.name
         return names
-
-    def _limit_local_size(self, points: dict[int, list[models.PointStruct]]) -> None:
-        """Count the points that are about to be stored, and discard the index if they do not fit."""
-        for size, batch in points.items():
-            self._local_points[size].update(str(point.id) for point in batch)
-        needed = sum(len(names) * (LOCAL_POINT_BYTES + size * LOCAL_DIMENSION_BYTES) for size, names in self._local_points.items())
-        if needed <= LOCAL_BYTES_MAX:
-            return
-        for collection in self._vector_collections().values():
-            self._client.delete_collection(collection)
-        self._local_points.clear()
-        self._is_discarded = True
 
     def _delete_outdated(self, collection: str, changed: list[DocumentKey], replacements: list[models.PointStruct]) -> None:
         """Delete the changed documents' points, except those that are about to be replaced."""

@@ -1,8 +1,8 @@
 """Finds similar memories by scanning the index's 8-bit vectors, which are the caller's own or the embedder's. All calls block."""
 
 import heapq
-from collections.abc import Container
-from itertools import islice
+from collections.abc import Callable, Container, Iterable
+from functools import partial
 from operator import itemgetter
 from typing import Any, Final
 
@@ -10,9 +10,9 @@ from agent.chat.indexes import vector_rows
 from agent.chat.indexes.memory_model import user_key, vectors_name
 from agent.chat.scoring import vectors
 from agent.chat.scoring.meaning import Meaning
-from agent.chat.scoring.relevance import numpy
+from agent.chat.scoring.relevance import Array, numpy
 from agent.documents.interface import terms
-from agent.documents.interface.scans import Reader
+from agent.documents.interface.scans import Reader, Row
 
 PAGE_BYTES: Final = 512 * 1024
 
@@ -34,27 +34,30 @@ def nearest(reader: Reader, persona: str, user: str | None, query: bytes, count:
     page_rows = min(PAGE_BYTES // layout.itemsize, 2000)
     name = vectors_name(persona, len(unit))
     prefix = b"" if user is None else user_key(user)
-    best: list[tuple[float, str]] = []
-    for rows in terms.pages_with_prefix(reader, name, prefix, page_rows):
-        page = numpy.frombuffer(b"".join(row[2] for row in rows), layout)
-        scores = page["numbers"].astype(numpy.float32) @ unit * page["scale"]
-        order = (row for row in numpy.argsort(-scores) if among is None or rows[row][1] in among)
-        best += [(float(scores[row]), rows[row][1]) for row in islice(order, count)]
-        best = heapq.nlargest(count, best)
-    return [document for _, document in best]
+    pages = terms.pages_with_prefix(reader, name, prefix, page_rows)
+    wanted = pages if among is None else ([row for row in page if row[1] in among] for page in pages)
+    return list(_scan(wanted, layout, vectors.cosines, [unit], count)[0])
 
 
 def by_meaning(reader: Reader, persona: str, user: str | None, meaning: Meaning, count: int) -> list[dict[str, float]]:
     """For each topic, the similarities of the nearest memories, by document. `user` is empty for the lore, and None for all."""
     model = meaning.model
-    queries = vectors.queries_of(meaning)
+    pages = vector_rows.memory_pages(reader, model, persona, user)
+    compare = partial(vectors.similarities, model)
+    return _scan(pages, vectors.layout(model), compare, vectors.queries_of(meaning), count)
+
+
+def _scan(
+    pages: Iterable[list[Row]], layout: Array, compare: Callable[[Array, Array], Array], queries: list[Array], count: int
+) -> list[dict[str, float]]:
+    """Return each query's nearest documents, best first. A row is as similar as its best record."""
     nearest: list[dict[str, float]] = [{} for _ in queries]
-    for page in filter(None, vector_rows.memory_pages(reader, model, persona, user)):
+    for page in filter(None, pages):
         _, names, data = zip(*page, strict=True)
-        records = vectors.unpack(model, list(data))
+        records = numpy.frombuffer(b"".join(data), layout)
         sizes = numpy.fromiter(map(len, data), int) // records.itemsize
         for index, query in enumerate(queries):
-            best_pieces = numpy.maximum.reduceat(vectors.similarities(model, records, query), sizes.cumsum() - sizes)
-            found = [*nearest[index].items(), *zip(names, best_pieces.tolist(), strict=True)]
-            nearest[index] = dict(heapq.nlargest(count, found, itemgetter(1)))
+            scores = numpy.maximum.reduceat(compare(records, query), sizes.cumsum() - sizes)
+            best = [(names[row], float(scores[row])) for row in (-scores).argsort(kind="stable")[:count]]
+            nearest[index] = dict(heapq.nlargest(count, [*nearest[index].items(), *best], itemgetter(1)))
     return nearest

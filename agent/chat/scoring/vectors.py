@@ -21,14 +21,14 @@ class Nearest(NamedTuple):
     similarities: Array
 
 
-def _layout(model: Model) -> Array:
+def layout(model: Model) -> Array:
     """`tag` must stay first: `vector_rows` reads it. `scale` gives the numbers unit length."""
     return numpy.dtype([("tag", "<u4"), ("fingerprint", "<u4"), ("scale", "<f4"), ("numbers", "i1", (model.dimensions,))])
 
 
 def pack(model: Model, fingerprint: int, vectors: Array) -> bytes:
     """The records of one text's pieces."""
-    records: Array = numpy.zeros(len(vectors), _layout(model))
+    records: Array = numpy.zeros(len(vectors), layout(model))
     peaks = numpy.abs(vectors).max(axis=1, keepdims=True)
     numbers = numpy.rint(127 * vectors / numpy.where(peaks > 0, peaks, 1.0))
     records["tag"] = model.tag
@@ -39,17 +39,21 @@ def pack(model: Model, fingerprint: int, vectors: Array) -> bytes:
 
 
 def unpack(model: Model, data: list[bytes]) -> Array:
-    return numpy.frombuffer(b"".join(data), _layout(model))
+    return numpy.frombuffer(b"".join(data), layout(model))
 
 
 def queries_of(meaning: Meaning) -> list[Array]:
     return [numpy.frombuffer(vector, "<f4") for vector in meaning.vectors]
 
 
+def cosines(records: Array, query: Array) -> Array:
+    """Compare records that have `numbers` and a `scale` with a query of unit length."""
+    return records["numbers"].astype(numpy.float32) @ query * records["scale"]
+
+
 def similarities(model: Model, records: Array, query: Array) -> Array:
     """About 0 for an unrelated text, and 1 for the same."""
-    cosines = records["numbers"].astype(numpy.float32) @ query * records["scale"]
-    return (cosines - model.baseline) / (1 - model.baseline)
+    return (cosines(records, query) - model.baseline) / (1 - model.baseline)
 
 
 def _bits(signs: Array) -> Array:

@@ -54,7 +54,7 @@ def _with_opening(transcript: Transcript, history: list[KeptMessage]) -> list[Se
 
 
 class Alignment:
-    """The arguments are those of `Continuation`. `inherited` is the scaffolding that the user's other chats have revealed."""
+    """The arguments are those of `Continuation`. `inherited` is the scaffolding that other chats or branches have revealed."""
 
     def __init__(
         self, transcript: Transcript, history: list[KeptMessage], *, is_whole: bool, is_named: bool = False, inherited: tuple[int, ...] = ()
@@ -68,11 +68,11 @@ class Alignment:
         )
         self._latest = latest_notes(history)
         self._messages = _with_opening(transcript, history)
-        self._scaffolding = self._known_scaffolding(history, inherited)
+        self.scaffolding = self._known_scaffolding(history, inherited)
         self.place = self._place_in(history)
         """Where the transcript, without its scaffolding, continues the chat."""
         self._learn_scaffolding()
-        self._differences = Differences(self.place, transcript.instructions, self._scaffolding)
+        self._differences = Differences(self.place, transcript.instructions, self.scaffolding)
         self.switches = self._differences.switches
         rewrites = {one.kept.message.id: one for one in self._guesses + self._differences.rewrites}
         self.rewrites = list(rewrites.values())
@@ -86,7 +86,7 @@ class Alignment:
         if older and self._transcript.compared > ALIGNED_MESSAGES and (self._differences.unconfirmed or any(omitted.values())):
             older = older_part.UNSETTLED
         return ClientNotes(
-            scaffolding=self._scaffolding[-SCAFFOLDING_LINES_MAX:],
+            scaffolding=self.scaffolding[-SCAFFOLDING_LINES_MAX:],
             unconfirmed=unconfirmed,
             omitted=omitted,
             resends=resends,
@@ -108,7 +108,7 @@ class Alignment:
         if not place.anchors:
             return Purpose.TASK
         usual = {key for kept in place.history for key in kept.notes.closing}
-        purpose = closings.purpose_of(closing, usual.union(self._scaffolding))
+        purpose = closings.purpose_of(closing, usual.union(self.scaffolding))
         can_extend = not place.added and place.last is not None and not place.last.is_set_aside
         return Purpose.TASK if purpose is Purpose.EXTENSION and not can_extend else purpose
 
@@ -139,7 +139,7 @@ class Alignment:
     def _closing_keys(self) -> list[int]:
         if not self.place.messages or self.place.messages[-1].role == ASSISTANT:
             return self._latest.closing
-        last_first = takewhile(lambda key: key in self._scaffolding, reversed(self._newest_keys()))
+        last_first = takewhile(lambda key: key in self.scaffolding, reversed(self._newest_keys()))
         keys = [*reversed(list(last_first)), *map(line_key, self._transcript.closing)]
         return keys[-closings.LINES_MAX :]
 
@@ -147,18 +147,18 @@ class Alignment:
         """Whether all new text comes after the instruction that has always followed the user's message, where a client puts its tasks."""
         if not self._latest.closing or sum(sent.is_quoted for sent in self.place.added) != 1 or self.place.is_named:
             return False
-        leading = takewhile(lambda key: key in self._scaffolding, self._newest_keys())
+        leading = takewhile(lambda key: key in self.scaffolding, self._newest_keys())
         has_moved = any(kept.content != text_of(kept.payload) for kept in self.place.history if kept.payload)
         return has_moved and bool(self.place.anchors) and self._latest.closing[-1] in leading
 
     def _place_in(self, history: list[KeptMessage]) -> Continuation:
         has_nudge = closings.has_nudge(self._transcript.closing)
-        messages = scaffolding.strip(self._messages, self._scaffolding, history, has_nudge=has_nudge)
+        messages = scaffolding.strip(self._messages, self.scaffolding, history, has_nudge=has_nudge)
         return self._continue(messages, history)
 
     def _known_scaffolding(self, history: list[KeptMessage], inherited: tuple[int, ...]) -> list[int]:
         """Return the suspected lines, without those that have stayed beside a reply after all."""
-        known = self._latest.scaffolding or list(inherited)
+        known = list(dict.fromkeys([*inherited, *self._latest.scaffolding]))
         resent = self._messages[: newest_start(self._messages)] if known else []
         spoken: set[int] = set()
         for sent, kept in zip(reversed(resent), reversed(history[1:]), strict=False):  # a deep note waits at the start
@@ -170,7 +170,7 @@ class Alignment:
     def _learn_scaffolding(self) -> None:
         """Stop quoting the lines that have moved. Their messages keep their content."""
         history = list(self.place.history)
-        moved = scaffolding.moved_lines(self.place.messages, history, self.place.matches, self._scaffolding)
+        moved = scaffolding.moved_lines(self.place.messages, history, self.place.matches, self.scaffolding)
         speeches = {place: scaffolding.without_lines(history[place].text, keys) for place, keys in moved.items()}
         speeches |= {place: "" for place in moved if self.place.is_whole and scaffolding.is_before_greeting(history, place)}
         learned = {key for keys in moved.values() for key in keys}
@@ -181,9 +181,9 @@ class Alignment:
             self._guesses.append(Rewrite(history[place], history[place].content, speech))
             history[place] = history[place].with_speech(speech)
         if speeches:
-            self._scaffolding = [*self._scaffolding, *sorted(learned.difference(self._scaffolding))]
+            self.scaffolding = [*self.scaffolding, *sorted(learned.difference(self.scaffolding))]
             self.place = self._place_in(history)
-        if key_of(self.prefill) in self._scaffolding:
+        if key_of(self.prefill) in self.scaffolding:
             self.prefill = ""
 
     def _reply_with_dropped_prefill(self) -> int | None:

@@ -7,6 +7,7 @@ from msgspec import UNSET
 
 from agent.chat.conversations import branches, forgetting
 from agent.chat.conversations.payloads import text_of
+from agent.chat.scoring.fingerprints import fingerprint
 from agent.chat.transcripts import matching, omissions, revisions, scaffolding
 from agent.chat.transcripts.continuation import BEFORE_START, Continuation
 from agent.chat.transcripts.matching import Match
@@ -196,7 +197,7 @@ class Differences:
         content = sent.content
         if content != kept.content and (passing := set(self._scaffolding) - sent.line_keys):
             content = scaffolding.without_lines(content, passing)
-        if content.split() != kept.content.split() or sent.identity != kept.identity:
+        if fingerprint(content) != fingerprint(kept.content) or sent.identity != kept.identity:
             self.rewrites.append(Rewrite(kept, content, sent.text))
 
     def _restore(self, sent: SentMessage, kept: KeptMessage) -> None:

@@ -140,7 +140,7 @@ class Recognition:
     async def read_again(self, chat: Chat) -> Chat:
         """After a change to it."""
         history = await self._read(chat.conversation, chat.depth)
-        return await self._aligned(chat.conversation, history, chat.depth)
+        return await self._aligned(chat.conversation, history, chat.depth, tuple(chat.alignment.scaffolding))
 
     def quotes_a_chat(self, chat: Chat) -> bool:
         """Whether the prompt continues no chat, but hands a part of one to the model."""
@@ -212,7 +212,7 @@ class Recognition:
         if target not in ids:
             return None
         history, selections = hidden_branches.path_to(log[: ids.index(target) + 1])
-        chat = await self._aligned(shown.conversation, self._kept(history[-shown.depth :]), shown.depth)
+        chat = await self._aligned(shown.conversation, self._kept(history[-shown.depth :]), shown.depth, tuple(shown.alignment.scaffolding))
         is_better = bool(chat.alignment.place.anchors) and chat.alignment.place.fit() > shown.alignment.place.fit()
         if not is_better:
             return None

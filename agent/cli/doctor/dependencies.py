@@ -60,6 +60,12 @@ def documents(found: dict[str, Any]) -> Iterator[Finding]:
             what=f"the embedding server is failing, so new texts are found by their words alone: {error}",
             do="check the server, its service, and `chat.embeddings`",
         )
+    if wait := status.get("embeddings", {}).get("suggested_wait"):
+        yield Finding(
+            grave=False,
+            what="most queries get their embedding too late, so searches match words alone",
+            do=f"set `chat.embeddings.wait` to {wait}, or use a faster server",
+        )
     if error := status.get("qdrant_error"):
         yield Finding(
             grave=False,

@@ -1,5 +1,6 @@
 """Serves personas, conversations and live replies through the document store's routes."""
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 from agent.chat import endpoints
@@ -42,8 +43,13 @@ class ChatFeature(Feature):
         if config is None:
             return None
         from agent.chat.embeddings.embedder import Embedder
+        from agent.chat.model_server import ModelServer
+        from agent.proxy.downstream.connection import ClientConnection
+        from agent.proxy.listener_context import EGRESS
 
-        return Embedder(config, self.agent.addresses["egress"][0])
+        egress = next(context for context in self.agent.listener_contexts if context.kind == EGRESS)
+        server = ModelServer(partial(ClientConnection, egress), config.upstream, "embeddings")
+        return Embedder(config, server, self.agent.log)
 
     async def abort(self) -> None:
         await self.stop()

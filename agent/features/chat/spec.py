@@ -29,9 +29,9 @@ def validate(settings: "Settings") -> list[tuple[str, str]]:
         problems.append(("chat", "needs `documents`, which stores the personas"))
     if not config.half_life:
         problems.append(("chat.half_life", "found 0, expected a positive duration"))
-    if config.qdrant not in ("", "local") and not config.qdrant.startswith(("http://", "https://")):
+    if config.has_qdrant_server and not config.qdrant.startswith(("http://", "https://")):
         problems.append(("chat.qdrant", f"found {config.qdrant!r}, expected local or an http(s) URL"))
-    elif config.qdrant and find_spec("qdrant_client") is None:
+    elif config.has_qdrant_server and find_spec("qdrant_client") is None:
         problems.append(("chat.qdrant", "needs the Qdrant client: install Pilotfish with its `qdrant` extra"))
     if config.embeddings is not None:
         problems += _embedding_problems(settings, config.embeddings)

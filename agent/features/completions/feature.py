@@ -2,8 +2,6 @@
 
 import asyncio
 from functools import partial
-from string import punctuation
-from urllib.parse import quote, urlsplit
 
 from agent.browser.tokens import verify
 from agent.chat.characters.catalog import Catalog, Character, load_character
@@ -14,6 +12,7 @@ from agent.chat.completions.turn import Turn
 from agent.chat.completions_config import CompletionsConfig
 from agent.chat.memory_page import endpoints as memory_endpoints
 from agent.chat.memory_page.api import MemoryApi
+from agent.chat.model_server import ModelServer
 from agent.features.api.spec import API
 from agent.features.documents.spec import DOCUMENT_ROUTES
 from agent.framework.feature import Feature
@@ -52,9 +51,8 @@ class CompletionsFeature(Feature):
 
     def _connect(self, upstream: str) -> ModelProxy:
         egress = next(context for context in self.agent.listener_contexts if context.kind == EGRESS)
-        base = urlsplit(upstream)
-        target = f"{base.path.rstrip('/')}/chat/completions?{base.query}".removesuffix("?")
-        return ModelProxy(partial(ClientConnection, egress), quote(target, safe=punctuation), base.netloc, self._annotate)
+        server = ModelServer(partial(ClientConnection, egress), upstream, "chat/completions")
+        return ModelProxy(server, self._annotate)
 
     def _annotate(self, request_id: str, turn: Turn) -> None:
         """The record names the quotes without their text, which operators need not see and an erasure could not remove."""

@@ -361,9 +361,13 @@ export class Persona {
   }
 
   /** What a prompt for the user's message `query` should quote, with about `size` bytes of each kind. Each list has its best first. */
-  async context(user: string, query: string, options: CallOptions & { size?: number; story?: string } = {}): Promise<Schemas["Context"]> {
-    const [call, { size = 8000, story }] = splitOptions(options);
-    return this.#send<Schemas["Context"]>("POST", "context", { ...call, json: { user, query, bytes: size, story } });
+  async context(
+    user: string,
+    query: string,
+    options: CallOptions & { size?: number; story?: string; conversation?: string } = {},
+  ): Promise<Schemas["Context"]> {
+    const [call, { size = 8000, story, conversation }] = splitOptions(options);
+    return this.#send<Schemas["Context"]>("POST", "context", { ...call, json: { user, query, bytes: size, story, conversation } });
   }
 
   /**

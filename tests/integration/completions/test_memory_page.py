@@ -187,3 +187,28 @@ def test_the_page_works_at_a_phones_width(agent, sidecar, model, tmp_path):
         browser.evaluate("{ const it = document.querySelector('#persona'); it.value = ''; it.dispatchEvent(new Event('change')) }")
         browser.shows("#chats", "I keep bees")
         assert not browser.problems
+
+
+@pytest.mark.parametrize("removal", ["forget", "delete"])
+@pytest.mark.parametrize("then", ["writes", "continues", "swipes"])
+def test_a_removed_passage_leaves_the_export_and_no_transcript_restores_it(agent, sidecar, model, removal, then):
+    ann = User(agent, sidecar)
+    start = ann.say([], "Hello.", "It rains.")
+    model.replies += ["So you live in Harbour Lane.", "I have noted Harbour Lane."]
+    transcript = ann.say(start, "My address is Harbour Lane.")
+    ann.send(transcript[:-1])
+    assert "Harbour" in str(list(sidecar.documents.export(ann.name)))
+    for message in ann.history()[-2:]:
+        if removal == "delete":
+            ann.persona.delete_message(ann.chat, message.id)
+        else:
+            request(agent, managing_key(sidecar, ann), "forget", {"conversation": ann.chat, "message": message.id})
+    if then == "continues":
+        model.replies.append(" The fire crackles.")
+        ann.send(transcript)
+        transcript[-1]["content"] += " The fire crackles."
+    elif then == "swipes":
+        transcript = ann.say(transcript[:-1], None)
+    ann.say(transcript, "Tell me a tale.", "Thanks.")
+    assert "Harbour" not in str(list(sidecar.documents.export(ann.name)))
+    assert len(ann.message_counts()) == 1 and ann.history()[-2].content == "Thanks."

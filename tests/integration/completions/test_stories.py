@@ -79,3 +79,53 @@ def test_a_persona_can_remember_only_the_current_chat(model, ann):
     assert model.recalled == ""
     ann.say(transcript[-2:], QUESTION, model="oren")
     assert horses_in(model.recalled) == ["Frost"]
+
+
+def test_other_stories_pins_take_no_place(model, ann):
+    ann.persona.remember("Is allergic to peanuts", user=ann.name, metadata={"only_in_story": "winter"})
+    for number in range(12):
+        ann.persona.remember(f"Owns {number} owls", user=ann.name, metadata={"only_in_story": f"s{number // 6}"})
+    ann.say([], "Cook me dinner.", model="mira/winter")
+    assert "peanuts" in model.recalled and "owls" not in model.recalled
+
+
+@pytest.mark.parametrize("name", ["oren", "tove"])
+def test_turns_and_context_follow_the_characters_setting(agent, ann, name):
+    with Sidecar(agent.addresses["api"][0], timeout_s=60) as sidecar:
+        persona = sidecar.persona(name)
+        with persona.turn(ann.name, "My horse is called Frost.") as first:
+            first.reply.write("Good.")
+        sidecar.persona("tove").set_character(prompt="You are Tove.", remember="chat")
+        with persona.turn(ann.name, QUESTION) as second:
+            assert not second.context.passages
+        assert not persona.context(ann.name, QUESTION).passages
+        assert "Frost" in str(persona.context(ann.name, QUESTION, conversation=first.conversation))
+
+
+@pytest.mark.parametrize("headers", [{}, {"Pilotfish-Chat": "inn"}])
+def test_a_message_under_the_wrong_story_copies_no_chat(model, ann, headers):
+    transcript = ann.say([], "My horse is called Frost.", "It rains.", model="mira/winter", extra_headers=headers)
+    transcript = ann.say(transcript, "It snows.", "It thaws.", model="mira/summer", extra_headers=headers)
+    assert ann.stored() == transcript[4:]
+    assert ann.say(transcript, "It blooms.", model="mira/winter", extra_headers=headers) == ann.stored()
+    assert ann.message_counts() == [4, 10]
+
+
+def test_a_backends_name_alone_makes_no_story(ann):
+    for chat, horse in (("story:12/one", "Frost"), ("story:winter/notes", "Ember")):
+        message = {"id": "1", "author": ann.name, "time": 1, "content": f"My horse is {horse}."}
+        ann.persona.import_messages(f"{ann.name}/{chat}", [message], user=ann.name)
+    with ann.persona.turn(ann.name, "My horse is Soot.", conversation=f"{ann.name}/story:winter/inn") as turn:
+        turn.reply.write("Good.")
+    assert horses_in(str(ann.persona.context(ann.name, QUESTION))) == ["Frost"]
+    assert horses_in(str(ann.persona.context(ann.name, QUESTION, story="winter"))) == ["Ember", "Soot"]
+
+
+@pytest.mark.parametrize("headers", [{}, {"Pilotfish-Chat": "inn"}])
+def test_a_stale_device_hides_no_turn_of_the_other(model, ann, headers):
+    start = ann.say([], "Hello.", "It rains.", extra_headers=headers)
+    laptop = ann.say(start, "My horse is called Frost.", extra_headers=headers)
+    ann.say(start, "My horse is called Ember.", extra_headers={**headers, "User-Agent": "phone"})
+    assert horses_in(str(ann.persona.context(ann.name, QUESTION))) == ["Frost", "Ember"]
+    ann.say(laptop, "It snows.", extra_headers=headers)
+    assert horses_in(str(ann.persona.context(ann.name, QUESTION))) == ["Frost", "Ember"]

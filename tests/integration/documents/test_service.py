@@ -119,14 +119,21 @@ def test_database_has_one_region_and_failover_changes_its_id(server):
         assert asyncio.run(identity(standby)) != original
 
 
+def index_in_memory(service):
+    from agent.chat.memories.qdrant import QdrantClient, QdrantIndex
+
+    index = QdrantIndex(service, ChatConfig(qdrant="http://qdrant"))
+    index._client = QdrantClient(":memory:")
+    index._client.create_payload_index = Mock()  # this mode has none
+    return index
+
+
 @pytest.mark.parametrize("lost", ["everything", "the vectors"])
 def test_index_is_filled_again_after_qdrant_lost_data(tmp_path, lost):
-    from agent.chat.memories.qdrant import QdrantIndex
-
     async def scenario():
         database, vector = SqliteDatabase(tmp_path, "agent"), memory_model.pack([1.0])
         async with running(database) as service, asyncio.timeout(120):
-            index = QdrantIndex(service, ChatConfig(qdrant="local"))
+            index = index_in_memory(service)
 
             async def remember(persona, name):
                 write = partial(memory_model.write, memory=memory_model.Memory(name, "text", 0.5, 0, None), vector=vector)
@@ -147,12 +154,10 @@ def test_index_is_filled_again_after_qdrant_lost_data(tmp_path, lost):
 
 
 def test_index_drops_vectors_of_removed_memories(tmp_path):
-    from agent.chat.memories.qdrant import QdrantIndex
-
     async def scenario():
         database, vector = SqliteDatabase(tmp_path, "agent"), memory_model.pack([1.0])
         async with running(database) as service, asyncio.timeout(120):
-            index = QdrantIndex(service, ChatConfig(qdrant="local"))
+            index = index_in_memory(service)
             for name in "ab":
                 write = partial(memory_model.write, memory=memory_model.Memory(name, "text", 0.5, 0, name), vector=vector)
                 await service.write(memory_model.own_key("mira", name), Write(write))
@@ -167,48 +172,13 @@ def test_index_drops_vectors_of_removed_memories(tmp_path):
     asyncio.run(scenario())
 
 
-@pytest.mark.parametrize("deletes", [False, True])
-def test_local_index_gives_way_to_the_scan_when_it_is_full(tmp_path, monkeypatch, deletes):
-    from agent.chat.memories import qdrant
-
-    monkeypatch.setattr(qdrant, "LOCAL_BYTES_MAX", 2 * (qdrant.LOCAL_POINT_BYTES + qdrant.LOCAL_DIMENSION_BYTES))
-    vector = memory_model.pack([1.0])
-    partitions = [partition_of("mira")]
-
-    async def scenario():
-        async with running(SqliteDatabase(tmp_path, "agent")) as service, asyncio.timeout(120):
-            index = qdrant.QdrantIndex(service, ChatConfig(qdrant="local"))
-
-            async def remember(name):
-                key = memory_model.own_key("mira", name)
-                write = partial(memory_model.write, memory=memory_model.Memory(name, "text", 0.5, 0, name), vector=vector)
-                await service.write(key, Write(write))
-                await index.follow(*partitions)
-                if deletes:
-                    await service.write(key, Write(Editor.delete))
-
-            for name in "abab":  # a replaced point takes no more room
-                await remember(name)
-                assert index._search("mira", name, vector, 5) == [memory_model.own_key("mira", name).id]
-            for name in "cd":
-                await remember(name)
-                assert index._vector_collections() == {}
-                assert await index.search("mira", name, vector, 5, partitions) is None
-            assert await index.has_followed(partitions)  # erasures do not wait for it
-            assert service.stats.qdrant_failures == 0
-
-    asyncio.run(scenario())
-
-
 def test_payload_indexes_are_created_after_an_interrupted_attempt(tmp_path):
-    from agent.chat.memories.qdrant import QdrantIndex
-
     async def scenario():
         async with running(SqliteDatabase(tmp_path, "agent")) as service:
-            index = QdrantIndex(service, ChatConfig(qdrant="local"))
+            index = index_in_memory(service)
             await index._call(partial(index._cursor, "replica", 0))
-            await index._call(partial(index._create_for_vectors, 1))  # the local mode creates no payload indexes
-            index._config = ChatConfig(qdrant="http://qdrant")
+            await index._call(partial(index._create_for_vectors, 1))
+            index._indexed.clear()
             index._client.create_payload_index = create = Mock()
             await index._call(partial(index._copy, [], []))
             assert [call.args[1] for call in create.call_args_list] == ["owner", "user"]

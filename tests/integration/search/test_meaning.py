@@ -2,6 +2,7 @@
 
 import secrets
 import sqlite3
+import time
 from contextlib import ExitStack, closing, contextmanager
 from functools import partial
 
@@ -326,3 +327,26 @@ def test_each_region_embeds_what_both_have_written_and_a_new_owner_goes_on(tmp_p
         america.mira.delete_message(f"{users[0]}/1", CHANGE)
         america.sidecar.documents.erase(users[1])
         wait_until(lambda: europe.stored_vectors() == 4 * len(users) - 5, "the removal")
+
+
+def test_a_rate_limit_discards_no_vector(tmp_path, server):
+    texts = [f"Island number {number}." for number in range(30)]
+    paid = []
+
+    def limit(batch):
+        if len(server.batches) % 3 == 0:
+            return 429
+        paid.extend(text for text in batch if text in texts)
+        return 200
+
+    server.status_for = limit
+    with running(tmp_path, server) as owner:
+        owner.import_chat("ann/1", texts)
+        assert owner.vector_count() == len(texts) and sorted(paid) == sorted(texts)
+
+
+def test_late_queries_are_reported_with_a_wait_that_would_work(tmp_path, server):
+    server.status_for = lambda texts: time.sleep(0.2) or 200
+    with running(tmp_path, server, wait="10ms") as owner:
+        wait_until(lambda: owner.quoted("ann") or "suggested_wait" in owner.status(), "the advice")
+        assert int(owner.status()["suggested_wait"].removesuffix("ms")) >= 300

@@ -458,3 +458,25 @@ def test_the_start_of_a_reply_in_marked_turns_is_the_users_only_beside_the_whole
     else:
         ann.send([*marked("I knock.", start), system_says("[Continue the last response]")])
     assert ann.questions() == [["I knock.", start] if is_quote else ["I knock."]]
+
+
+def test_a_repeated_system_prompt_marks_no_examples():
+    reminder = system_says("[Stay in character.]")
+    ann = Client()
+    ann.say([GREETING], *DAYS[:4], shape=lambda chat: [reminder, *chat[:-1], reminder, chat[-1]])
+    assert ann.questions() == [DAYS[:4]]
+
+
+def test_a_bots_templated_lines_are_quoted():
+    entries = [f"{text}\nMy blood pressure was 12{day}/80." for day, text in enumerate(["I swam.", "I ran.", "I slept."])]
+    ann = Client(chat="diary")
+    for entry in entries:
+        ann.say([], entry)
+    assert ann.questions() == [entries]
+
+
+def test_the_first_message_of_a_long_named_chat_can_be_replaced():
+    ann = Client(chat="main")
+    ann.say([], *DAYS[:20])
+    ann.say([], "Any rooms?", "And supper?", "Thanks.")
+    assert ann.questions() == [["Any rooms?", "And supper?", "Thanks."]]

@@ -160,3 +160,15 @@ def test_a_tag_is_replaced_in_and_across_text_parts(texts, defused, block):
         return [*({"type": "text", "text": text} for text in texts), {"type": "image_url"}, "junk"]
 
     assert contents_for_model("".join(block), ("u", parts(texts))) == [parts(block + defused)]
+
+
+@pytest.mark.parametrize("window", [1000, 101])
+def test_making_room_keeps_the_same_start_for_most_turns(window):
+    chat = [{"role": ("user", "assistant")[number % 2], "content": f"{number:0100}"} for number in range(300)]
+    starts = set()
+    for end in range(101, 300, 2):
+        messages = chat[:end][-window:]
+        dropped = prompt.droppable(Mock(messages=messages), 100 * len(messages) - 8000, 3500)
+        assert 45 <= len(messages) - dropped <= 80
+        starts.add(messages[dropped]["content"])
+    assert len(starts) <= 20

@@ -12,6 +12,7 @@ from agent.chat.characters.catalog import Catalog, load_character
 from agent.chat.completions.api import CompletionsApi
 from agent.chat.completions.model_call import ModelProxy
 from agent.chat.completions_config import CompletionsConfig, CompletionsPersona
+from agent.chat.model_server import ModelServer
 from agent.chat.personas.context_model import Context, Fact
 from agent.chat.turns.model import OpenReply, TurnStart
 from agent.core.http.body import LAST_CHUNK, encode_chunk
@@ -110,7 +111,7 @@ class Endpoint:
         config = CompletionsConfig(model="small", default_user=default_user, personas=personas)
         self.catalog = Catalog(config, {"mira": load_character(config, "mira")}, self._route, 5.0)
         self.server = ApiServer(ApiConfig())
-        proxy = ModelProxy(lambda: self.model, "/v1/chat/completions", "llm:80", lambda *_: None)
+        proxy = ModelProxy(ModelServer(lambda: self.model, "http://llm:80/v1", "chat/completions"), lambda *_: None)
         CompletionsApi(self.server, self._route, self.catalog, config, proxy, _verify, self.log)
 
     async def _route(self, handler, name, parameters, body, timeout_s):

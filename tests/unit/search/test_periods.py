@@ -1,0 +1,48 @@
+"""A question about a time gets that time's messages."""
+
+from datetime import UTC, datetime
+
+import pytest
+
+from agent.chat.scoring.periods import DAY_S, period_in
+from tests.harness.chat_clients.simulated_owner import simulated_owner
+from tests.harness.chat_clients.virtual_time import in_virtual_time
+
+WEDNESDAY = datetime(2026, 3, 18, 12, tzinfo=UTC).timestamp()
+
+
+@pytest.mark.parametrize(
+    ("text", "first", "last", "is_subject"),
+    [
+        ("Hi! What did we talk about yesterday?", 17, 17, True),
+        ("我们前天聊了什么", 16, 16, True),
+        ("What did I tell you on Friday?", 13, 13, True),
+        ("Remind me what we discussed last week.", 9, 15, True),
+        ("What did I say on March 3rd?", 3, 3, True),
+        ("Where did I eat three days ago?", 15, 15, False),
+    ],
+)
+def test_a_question_names_its_days(text, first, last, is_subject):
+    period = period_in(text, WEDNESDAY)
+    days = [datetime.fromtimestamp(time, UTC).day for time in (period.start, period.end - 1)]
+    assert (days, period.is_subject) == ([first, last], is_subject)
+
+
+@pytest.mark.parametrize("text", ["I swam yesterday.", "How are you today?", "When was the last time I said that?", "And on May 99?"])
+def test_other_mentions_of_a_time_change_nothing(text):
+    assert period_in(text, WEDNESDAY) is None
+
+
+@pytest.mark.parametrize(("time", "days"), [("yesterday", 1), ("last time", 1), ("five days ago", 5)])
+@in_virtual_time
+async def test_most_quotes_are_from_the_time_that_is_asked_for(tmp_path, monkeypatch, time, days):
+    monkeypatch.setattr("time.time", lambda: WEDNESDAY)
+    async with simulated_owner(tmp_path) as owner:
+        for day in range(1, 8):
+            text = "Bees" if day == days else f"We talked about it {time}"
+            start = WEDNESDAY - day * DAY_S
+            messages = [{"id": str(n), "author": "ann", "time": start + n, "content": f"{text} {day} {n}"} for n in range(10)]
+            await owner.call("conversations.import_messages", {"messages": messages}, conversation=f"ann/{day}")
+        found = await owner.call("context.gather", {"user": "ann", "query": f"What did we talk about {time}?", "bytes": 8000})
+        chats = [one["conversation"] for one in found["passages"]]
+        assert (chats.count(f"ann/{days}"), len(chats)) == (10, 13)
