@@ -7,6 +7,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from time import time
 from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple, NotRequired, Protocol, TypedDict, TypeVar, cast
+from urllib.parse import urlsplit
 
 from agent.core.cache.store import CacheStore
 from agent.core.control.health import PerformanceTargets
@@ -154,7 +155,11 @@ class AgentContext(ABC):
 
     def route_table(self, services: Mapping[str, Service]) -> RouteTable:
         """The routes of these services and of the discovered ones."""
-        return RouteTable({**self.discovered_services, **services}, self.path.table)
+        table = RouteTable({**self.discovered_services, **services}, self.path.table)
+        embeddings = self.settings.chat.embeddings
+        if embeddings and (embedder := table.service_of(urlsplit(embeddings.upstream).netloc.lower())):
+            table.claim_local_names(embedder)
+        return table
 
     @abstractmethod
     def install_discovered(self, services: dict[str, Service]) -> None:

@@ -262,11 +262,11 @@ class RouteTable:
                 self._claim(pattern.lower(), routes)
         for routes in self.services.values():
             if routes.service.model_api is not None:
-                self._claim_local_names(routes)
+                self.claim_local_names(routes)
             for target in routes.targets():
                 self._add_shaped(target)
 
-    def _claim_local_names(self, routes: ServiceRoutes) -> None:
+    def claim_local_names(self, routes: ServiceRoutes) -> None:
         """A model service also has its hosts below `.localhost`, since Ollama on loopback refuses most other names."""
         for pattern in routes.service.hosts:
             if "*" not in pattern:
