@@ -56,3 +56,14 @@ def test_messages_that_a_long_chat_lost_come_back_when_resent(release, tmp_path)
             transcript = Client(endpoint).say(transcript, TEXTS[2])
             (history,) = endpoint.histories().values()
             assert [text for _, text in history] == [one["content"] for one in transcript]
+
+
+@each_release("0.5.0")
+def test_a_name_alone_makes_no_story_of_a_released_chat(release, tmp_path):
+    with ScriptedModel() as model:
+        settings = {**model.sections(), "documents": {"data": str(tmp_path)}}
+        with Agent(release, settings) as agent, Endpoint(agent.addresses["api"][0], model, "ann") as endpoint:
+            Client(endpoint, "story:12/one").say([], TEXTS[0])
+            has_stories = "Liv" not in Client(endpoint).recalled()
+        with Agent(CURRENT, settings) as agent, Endpoint(agent.addresses["api"][0], model, "ann") as endpoint:
+            assert ("Liv" not in Client(endpoint).recalled()) == has_stories

@@ -7,8 +7,8 @@ and chat templates that allow only one system message accept it.
 import re
 import time
 from collections import defaultdict, deque
+from hashlib import blake2b
 from typing import Any, Final, NamedTuple
-from zlib import crc32
 
 from agent.chat.completions.block_tags import without_block_tags
 from agent.chat.completions.request import CompletionRequest
@@ -119,7 +119,7 @@ def droppable(request: CompletionRequest, wanted_bytes: int, step_bytes: int = 0
             if gained >= wanted_bytes:
                 starts.append(place)
         gained += text_bytes(request.messages[place])
-    return min(starts, key=lambda place: crc32(repr(request.messages[place : place + 2]).encode()), default=dropped)
+    return min(starts, key=lambda place: blake2b(repr(request.messages[place : place + 2]).encode()).digest(), default=dropped)
 
 
 def text_bytes(message: dict[str, Any]) -> int:

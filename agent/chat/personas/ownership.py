@@ -13,6 +13,7 @@ from msgspec.json import decode
 
 from agent.chat.personas import ids
 from agent.chat.personas.model import COLLECTION, SHARED_CHARACTERS
+from agent.chat.personas.stories import story_of
 from agent.core.crdt.editor import Editor
 from agent.core.crdt.partial import Selection
 from agent.core.stored_names import (
@@ -26,6 +27,8 @@ from agent.documents.interface.scans import id_scans
 from agent.documents.interface.subjects import Share
 from agent.documents.keys import DocumentKey
 
+STORY_MARK: Final = b"story"
+"""The marker's value in a story's chat. Releases up to 0.6 left it empty: see `story_names.py`."""
 _HIDDEN_USERS: Final = "000"
 """Version 0.4 took the markers of users whose names start with this for expired tombstones, and removed them from the index."""
 
@@ -63,7 +66,8 @@ def indexing_conversation(key: DocumentKey, edit: Callable[[Editor], object]) ->
 def _edit_and_mark(edit: Callable[[Editor], object], conversation: str, editor: Editor) -> None:
     edit(editor)
     if editor.document.exists and not editor.document.markers(MarkerPath.CHAT_OWNER):
-        editor.mark(MarkerPath.CHAT_OWNER, b"", index_subject(conversation))
+        value = STORY_MARK if story_of(conversation) else b""
+        editor.mark(MarkerPath.CHAT_OWNER, value, index_subject(conversation))
 
 
 def restore_marker(replica: Replica, key: DocumentKey) -> None:

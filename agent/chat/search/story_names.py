@@ -1,11 +1,13 @@
 """Tells stories from chats that a backend has merely named `USER/story:…`, as before version 0.6.
 
-A story exists once a turn has begun one of its chats. Turns came with stories, and only they store
+A story's chat is marked when it begins. Version 0.6 did not do that, so an unmarked chat counts as
+a story's if a turn has begun one of that story's chats. Turns came with stories, and only they store
 a question and its reply in one change, with consecutive stamps and IDs of their own making.
 """
 
 import re
 from collections import defaultdict
+from enum import Enum, auto
 from functools import partial
 from itertools import pairwise
 from typing import Final
@@ -13,8 +15,10 @@ from typing import Final
 from agent.chat.conversations import history
 from agent.chat.conversations.stored_message import merge_versions
 from agent.chat.personas import ids
+from agent.chat.personas.ownership import STORY_MARK
 from agent.chat.personas.stories import story_of
 from agent.core.crdt.partial import Selection
+from agent.core.stored_names import MarkerPath
 from agent.documents.interface.jobs import Need, Replica
 from agent.documents.interface.service import Changed, DocumentService, State
 from agent.documents.keys import DocumentKey
@@ -36,20 +40,33 @@ def _began_with_turn(key: DocumentKey, replica: Replica) -> bool:
     return all(_TURNS_ID.fullmatch(entries[0].key) for entries in events)  # a long transcript
 
 
+class _Origin(Enum):
+    MARKED = auto()
+    TURN = auto()
+    BACKEND = auto()
+
+
+def _read_origin(key: DocumentKey, replica: Replica) -> _Origin:
+    markers = replica.inspect(key, lambda document: document.markers(MarkerPath.CHAT_OWNER))
+    if any(marker.value == STORY_MARK for marker in markers):
+        return _Origin.MARKED
+    return _Origin.TURN if _began_with_turn(key, replica) else _Origin.BACKEND
+
+
 class StoryNames:
     """Remembers how chats with a story's name began, until they change."""
 
     def __init__(self, service: DocumentService) -> None:
         self._service = service
-        self._is_turns: dict[DocumentKey, bool] = {}
+        self._origins: dict[DocumentKey, _Origin] = {}
         service.change_listeners.append(self._on_commit)
 
     def _on_commit(self, changed: Changed | None, before: State) -> None:
-        if changed is None or len(self._is_turns) > KNOWN_MAX:
-            self._is_turns.clear()
-        elif self._is_turns:
+        if changed is None or len(self._origins) > KNOWN_MAX:
+            self._origins.clear()
+        elif self._origins:
             for key in changed:
-                self._is_turns.pop(key, None)
+                self._origins.pop(key, None)
 
     async def lookalikes(self, keys: list[DocumentKey]) -> set[DocumentKey]:
         """Return those of a user's chats that are named after a story which does not exist."""
@@ -57,15 +74,16 @@ class StoryNames:
         for key in keys:
             if story := story_of(ids.conversation_name(key)):
                 by_story[story].append(key)
-        return {key for chats in by_story.values() if not await self._is_story(chats) for key in chats}
+        found: set[DocumentKey] = set()
+        for chats in by_story.values():
+            if not any(_TURNS_CHAT.search(ids.conversation_name(key)) for key in chats):
+                origins = {key: await self._origin(key) for key in chats}
+                if _Origin.TURN not in origins.values():
+                    found.update(key for key in chats if origins[key] is _Origin.BACKEND)
+        return found
 
-    async def _is_story(self, chats: list[DocumentKey]) -> bool:
-        if any(_TURNS_CHAT.search(ids.conversation_name(key)) for key in chats):
-            return True
-        for key in chats:
-            if key not in self._is_turns:
-                read = partial(_began_with_turn, key)
-                self._is_turns[key] = await self._service.on_replica(key.partition, read, need=Need(key, Selection()))
-            if self._is_turns[key]:
-                return True
-        return False
+    async def _origin(self, key: DocumentKey) -> _Origin:
+        if key not in self._origins:
+            read = partial(_read_origin, key)
+            self._origins[key] = await self._service.on_replica(key.partition, read, need=Need(key, Selection()))
+        return self._origins[key]

@@ -262,7 +262,7 @@ class ChatWriter:
         place = self._chat.alignment.place
         if self._traces and any(sent is newest for newest in place.messages[place.newest :]):
             follows_deletion = place.last is not None and forgetting.DELETED in place.last.metadata
-            is_swipe = (follows_deletion and bool(place.matches)) or any(kept.role == ASSISTANT for kept in place.abandoned[:1])
+            is_swipe = (follows_deletion and not place.is_named) or any(kept.role == ASSISTANT for kept in place.abandoned[:1])
             return is_swipe and forgetting.is_copy(sent.text, self._traces, exactly=True)
         return forgetting.is_copy(sent.text, self._traces)
 

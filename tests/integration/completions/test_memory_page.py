@@ -197,7 +197,7 @@ def test_a_removed_passage_leaves_the_export_and_no_transcript_restores_it(agent
     model.replies += ["So you live in Harbour Lane.", "I have noted Harbour Lane."]
     transcript = ann.say(start, "My address is Harbour Lane.")
     ann.send(transcript[:-1])
-    assert "Harbour" in str(list(sidecar.documents.export(ann.name)))
+    assert "Harbour" in str(sidecar.documents.export(ann.name))
     for message in ann.history()[-2:]:
         if removal == "delete":
             ann.persona.delete_message(ann.chat, message.id)
@@ -210,5 +210,5 @@ def test_a_removed_passage_leaves_the_export_and_no_transcript_restores_it(agent
     elif then == "swipes":
         transcript = ann.say(transcript[:-1], None)
     ann.say(transcript, "Tell me a tale.", "Thanks.")
-    assert "Harbour" not in str(list(sidecar.documents.export(ann.name)))
+    assert "Harbour" not in str(sidecar.documents.export(ann.name))
     assert len(ann.message_counts()) == 1 and ann.history()[-2].content == "Thanks."

@@ -111,16 +111,6 @@ def test_a_message_under_the_wrong_story_copies_no_chat(model, ann, headers):
     assert ann.message_counts() == [4, 10]
 
 
-def test_a_backends_name_alone_makes_no_story(ann):
-    for chat, horse in (("story:12/one", "Frost"), ("story:winter/notes", "Ember")):
-        message = {"id": "1", "author": ann.name, "time": 1, "content": f"My horse is {horse}."}
-        ann.persona.import_messages(f"{ann.name}/{chat}", [message], user=ann.name)
-    with ann.persona.turn(ann.name, "My horse is Soot.", conversation=f"{ann.name}/story:winter/inn") as turn:
-        turn.reply.write("Good.")
-    assert horses_in(str(ann.persona.context(ann.name, QUESTION))) == ["Frost"]
-    assert horses_in(str(ann.persona.context(ann.name, QUESTION, story="winter"))) == ["Ember", "Soot"]
-
-
 @pytest.mark.parametrize("headers", [{}, {"Pilotfish-Chat": "inn"}])
 def test_a_stale_device_hides_no_turn_of_the_other(model, ann, headers):
     start = ann.say([], "Hello.", "It rains.", extra_headers=headers)

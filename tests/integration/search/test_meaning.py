@@ -350,3 +350,11 @@ def test_late_queries_are_reported_with_a_wait_that_would_work(tmp_path, server)
     with running(tmp_path, server, wait="10ms") as owner:
         wait_until(lambda: owner.quoted("ann") or "suggested_wait" in owner.status(), "the advice")
         assert int(owner.status()["suggested_wait"].removesuffix("ms")) >= 300
+
+
+def test_ollama_gets_a_local_host_name(tmp_path, server):
+    server.is_ollama = True
+    with running(tmp_path, server) as owner:
+        owner.import_chat("ann/1", [CHANGE])
+        owner.settle()
+        assert owner.quoted("ann") == [CHANGE]
