@@ -241,9 +241,12 @@ class Persona:
         """
         return self._portal.run(self.asynchronous.recall(limit, query=query, embedding=embedding, user=user, lore=lore, where=where))
 
-    def context(self, user: str, query: str, *, size: int = 8000, story: str = "") -> Context:
-        """What a prompt for the user's message `query` should quote, with about `size` bytes of each kind, from the chats of `story`."""
-        return self._portal.run(self.asynchronous.context(user, query, size=size, story=story))
+    def context(self, user: str, query: str, *, size: int = 8000, story: str = "", conversation: str = "") -> Context:
+        """What a prompt for the user's message `query` should quote, with about `size` bytes of each kind, from the chats of `story`.
+
+        A character that remembers only the current chat needs that `conversation`.
+        """
+        return self._portal.run(self.asynchronous.context(user, query, size=size, story=story, conversation=conversation))
 
     def set_character(
         self,

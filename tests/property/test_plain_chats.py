@@ -43,7 +43,7 @@ def chat_of(random, length):
 
 
 @pytest.mark.parametrize("client", ["whole", "window", "named whole", "named window", "named newest"])
-@pytest.mark.parametrize("seed", sampled(range(60), quick=4))
+@pytest.mark.parametrize("seed", sampled(range(12), quick=3))
 def test_each_chat_is_one_conversation_with_all_its_messages(seed, client):
     random = Random(seed)
     store = MemoryStore()

@@ -108,7 +108,8 @@ class Continuation:
         if not (self.follows_lone_message and self.is_whole):
             return False
         lone = [place for place, kept in enumerate(self.history) if kept.notes.appended]
-        return len(lone) <= RESTARTS_MAX and not self._is_windowed(lone[0])
+        is_cut = any(kept.role == USER and kept.speech for kept in self.history[: self.matches[0].kept][-1:])
+        return len(lone) <= RESTARTS_MAX and not is_cut and not self._is_windowed(lone[0])
 
     def _is_windowed(self, end: int | None = None) -> bool:
         """Tell whether the last request before `end` had fewer messages than the chat."""
@@ -135,12 +136,13 @@ class Continuation:
         is_distinctive = any(match.is_distinctive for match in strong + self.anchors)
         if not replies and self._repeats_only_turn():
             return is_current or (is_distinctive and (bool(self.added) or not self.abandoned))
-        conflicts = self._conflicts()
+        if len(self.matches) == 1 and not self._has_usual_start():  # it may be another chat's greeting
+            is_last_reply = self.newest == 1 and self.history[-1].shows(self.messages[0])
+            return is_current and is_last_reply and self.latest.resends
         has_unknown_start = self.matches[0].sent - self.start > len(self.matches)
-        if (goes_back and has_unknown_start and len(strong) < CONVINCING_MATCHES) or (
-            len(self.matches) == 1 and not self._has_usual_start()
-        ):
+        if goes_back and has_unknown_start and len(strong) < CONVINCING_MATCHES:
             return False
+        conflicts = self._conflicts()
         in_place = [one for one in replies if one.is_distinctive and one.sent == one.kept]
         if self.is_whole and in_place and len(self.matches) >= conflicts:
             return True

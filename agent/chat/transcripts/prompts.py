@@ -83,7 +83,7 @@ def read_prompt(payloads: list[dict[str, Any]]) -> Prompt:
     has_prefill = bool(parts) and parts[-1].role == ASSISTANT and not parts[-1].speaker
     prefill = parts.pop().text if has_prefill else None
     parts, closing = closings.split(parts)
-    messages = []
+    messages: list[SentMessage] = []
     instructions = []
     instruction_before = 0
     for part in parts:
