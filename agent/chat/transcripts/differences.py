@@ -4,6 +4,7 @@ from collections.abc import Collection
 from typing import Final, NamedTuple
 
 from msgspec import UNSET
+from msgspec.structs import replace
 
 from agent.chat.conversations import branches, forgetting
 from agent.chat.conversations.payloads import text_of
@@ -192,11 +193,14 @@ class Differences:
         elif revision is not Revision.ADDITION or (index and self._is_confirmed(index, place)):
             self._edit(sent, kept, is_removal=revision is Revision.REMOVAL)
 
+    def _without_passing_note(self, sent: SentMessage) -> str:
+        """Return a resent message without a note that the client moves along the chat."""
+        passing = set(self._scaffolding) - sent.line_keys
+        return scaffolding.without_lines(sent.original, passing) if sent.original and passing else sent.content
+
     def _follow_copy(self, sent: SentMessage, kept: KeptMessage) -> None:
-        """Store a copy that differs only in what is not quoted. A note that passes by is no change."""
-        content = sent.content
-        if content != kept.content and (passing := set(self._scaffolding) - sent.line_keys):
-            content = scaffolding.without_lines(content, passing)
+        """Store a copy that differs only in what is not quoted."""
+        content = sent.content if sent.content == kept.content else self._without_passing_note(sent)
         if fingerprint(content) != fingerprint(kept.content) or sent.identity != kept.identity:
             self.rewrites.append(Rewrite(kept, content, sent.text))
 
@@ -241,6 +245,7 @@ class Differences:
 
     def _edit(self, sent: SentMessage, kept: KeptMessage, *, is_removal: bool) -> None:
         """Another version of a message that has branches would hide the later messages, which the client has kept."""
+        sent = replace(sent, original=self._without_passing_note(sent))
         keeps_later = kept is not self._place.last and branches.has_branches(kept.message)
         if is_removal or keeps_later:
             self.rewrites.append(Rewrite(kept, sent.content, sent.text))
