@@ -10,13 +10,14 @@ from typing import IO
 
 import msgspec
 
-from agent.backup import encryption
+from agent.backup import encryption, store_reader
 from agent.backup.archive import FRAME_BYTES_MAX, BackupError, Kind, Manifest, read_frames
 from agent.coordinator.store.interfaces import Entry
 from agent.core.hierarchy.part import GlobalPart, regional_registry
 from agent.core.machine.machine import Machine
 from agent.core.machine.registry import SnapshotError
 from agent.documents.storage import sqlite
+from agent.runtime import scratch
 
 
 @dataclass
@@ -25,6 +26,8 @@ class Contents:
     state: Machine | None = None
     coordinator: list[Entry] | None = None
     documents: Path | None = None
+    inventory: store_reader.Inventory | None = None
+    is_encrypted: bool = False
 
     @property
     def global_state(self) -> GlobalPart | None:
@@ -47,16 +50,18 @@ def _plaintext(path: Path, identity: Path | None) -> Iterator[IO[bytes]]:
 @contextmanager
 def unpack(path: Path, progress: Callable[[Kind, int], None], identity: Path | None = None) -> Iterator[Contents]:
     """Verify a file and yield its contents, using a temporary directory. Raises BackupError or OSError."""
-    with tempfile.TemporaryDirectory(prefix="pilotfish-backup-") as scratch, _plaintext(path, identity) as file:
+    with scratch.directory() as folder, _plaintext(path, identity) as file:
         sections: dict[Kind, Path] = {}
         for kind, frames in groupby(read_frames(file.read), lambda frame: frame[0]):
-            with sections.setdefault(kind, Path(scratch, kind.name)).open("ab") as section:
+            with sections.setdefault(kind, folder / kind.name).open("ab") as section:
                 for _, payload in frames:
                     progress(kind, section.write(payload))
         try:
             contents = _load(sections)
         except (msgspec.MsgspecError, ValueError, SnapshotError) as error:
             raise BackupError(f"cannot load the backup: {error}") from None
+        with path.open("rb") as original:
+            contents.is_encrypted = encryption.is_encrypted(original)
         yield contents
 
 
@@ -74,4 +79,6 @@ def _load(sections: dict[Kind, Path]) -> Contents:
         sqlite.restore(path, path.parent)  # checks the database's integrity and format
         path.unlink()
         contents.documents = path.parent / sqlite.FILE_NAME
+        with store_reader.of_file(contents.documents) as reader:
+            contents.inventory = reader.inventory()
     return contents

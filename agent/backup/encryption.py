@@ -8,6 +8,9 @@ from typing import IO, Any, Final
 from agent.backup.archive import BackupError
 
 MAGIC: Final = b"age-encryption.org/"
+ARMOR: Final = b"-----BEGIN AGE ENCRYPTED FILE-----"
+_X25519_IDENTITY: Final = "AGE-SECRET-KEY-1"
+_ONLY_X25519: Final = "post-quantum, SSH and plugin keys are not supported"
 
 
 def _pyrage() -> Any:
@@ -61,7 +64,7 @@ def parse_recipients(keys: Sequence[str]) -> list[object]:
     try:
         return [pyrage.x25519.Recipient.from_str(key) for key in keys]
     except pyrage.RecipientError:  # the message omits the text, which may be a private key
-        raise BackupError("--recipient: expected a public key from age-keygen, which starts with age1") from None
+        raise BackupError(f"--recipient: expected an X25519 public key: age1 and 58 more characters; {_ONLY_X25519}") from None
 
 
 def encrypt(chunks: Iterator[bytes], target: IO[bytes], recipients: list[object]) -> None:
@@ -72,7 +75,7 @@ def encrypt(chunks: Iterator[bytes], target: IO[bytes], recipients: list[object]
 
 
 def is_encrypted(file: io.BufferedReader) -> bool:
-    return file.peek(len(MAGIC)).startswith(MAGIC)
+    return file.peek(len(ARMOR)).startswith((MAGIC, ARMOR))
 
 
 def decrypt(source: IO[bytes], target: IO[bytes], identity_file: Path | None) -> None:
@@ -81,9 +84,11 @@ def decrypt(source: IO[bytes], target: IO[bytes], identity_file: Path | None) ->
     pyrage = _pyrage()
     lines = map(str.strip, identity_file.read_text(errors="replace").splitlines())
     try:
-        identities = [pyrage.x25519.Identity.from_str(line) for line in lines if line and not line.startswith("#")]
+        identities = [pyrage.x25519.Identity.from_str(line) for line in lines if line.startswith(_X25519_IDENTITY)]
     except pyrage.IdentityError:
-        raise BackupError(f"{identity_file}: expected private keys from age-keygen, which start with AGE-SECRET-KEY-") from None
+        identities = []
+    if not identities:
+        raise BackupError(f"{identity_file}: expected a private key that starts with {_X25519_IDENTITY}; {_ONLY_X25519}")
     try:
         pyrage.decrypt_io(source, target, identities)
     except (pyrage.DecryptError, OSError) as error:

@@ -2,11 +2,13 @@
 
 import asyncio
 import os
+import shutil
 import socket
+import sqlite3
 import tempfile
 import time
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
 from agent.backup import fencing
@@ -23,17 +25,19 @@ from agent.core.hierarchy.commands import Regroup
 from agent.core.hierarchy.part import GlobalPart
 from agent.core.replica.log import Members, Peer
 from agent.documents.storage import sqlite
+from agent.documents.storage.database import Database
 from agent.framework.config import Settings
+from agent.runtime import scratch
 from agent.runtime.atomic_file import sync_directory
 from agent.runtime.wal.folder import WalInUse, lock, make_folder
 
 
 def restore(
-    contents: Contents, settings: Settings, *, force: bool, restore_global: bool, prepare_documents: Callable[[Path, Path], None]
+    contents: Contents, settings: Settings, *, force: bool, restore_global: bool, prepare_documents: Callable[[Database, Path], None]
 ) -> list[Path]:
     """Return the directories that hold the data which `force` replaced. Raises BackupError or OSError.
 
-    `prepare_documents` receives the staged SQLite file, and the path of the one that it will replace.
+    `prepare_documents` receives the staged store, and the data directory that it will be installed in.
     """
     if restore_global and contents.global_state is None:
         raise BackupError("--global: there is no global state to restore")
@@ -55,7 +59,10 @@ def restore(
             cleanup.enter_context(sqlite.lock(folder))
             staged.append(_Staging(folder, tuple(sqlite.FILE_NAME + suffix for suffix in ("", "-wal", "-shm")), cleanup, force=force))
             sqlite.restore(contents.documents, staged[-1].path)
-            prepare_documents(staged[-1].path / sqlite.FILE_NAME, folder / sqlite.FILE_NAME)
+            _checkpoint(folder / sqlite.FILE_NAME)
+            with closing(sqlite.SqliteDatabase(staged[-1].path, "", read_only=True)) as database:  # no lock or reserve
+                prepare_documents(database, folder)
+                database.execute("UPDATE @replica SET location = ''")  # the agent takes an ID of its own
         if contents.coordinator is not None:
             if settings.coordinator is None or not is_external(settings.coordinator.store):
                 raise BackupError("the backup has an external store: set coordinator.store.endpoints, or leave it out with --only")
@@ -65,6 +72,12 @@ def restore(
             }
             asyncio.run(_write_coordinator(values, settings.coordinator.store))
         return [replaced for staging in staged if (replaced := staging.install())]
+
+
+def _checkpoint(store: Path) -> None:
+    """Empty a store's write-ahead log if it can be read, so that one rename moves all its data."""
+    with suppress(sqlite3.Error), closing(sqlite3.connect(f"{store.resolve().as_uri()}?mode=rw", uri=True)) as database:
+        database.execute("PRAGMA wal_checkpoint(TRUNCATE)")
 
 
 class _Staging:
@@ -77,12 +90,14 @@ class _Staging:
         if self._existing and not force:
             raise BackupError(f"{folder} already has data: --force moves it aside")
         make_folder(folder)
-        self.path = Path(cleanup.enter_context(tempfile.TemporaryDirectory(dir=folder, prefix=".restore-")))
+        for leftover in folder.glob(".restore-????????"):  # of an earlier version's interrupted restore
+            shutil.rmtree(leftover)
+        self.path = cleanup.enter_context(scratch.directory(folder))
 
     def install(self) -> Path | None:
         replaced = None
         if self._existing:
-            replaced = Path(tempfile.mkdtemp(dir=self._folder, prefix=time.strftime("replaced-%Y%m%d-")))
+            replaced = Path(tempfile.mkdtemp(dir=self._folder, prefix=time.strftime(f"{sqlite.REPLACED_PREFIX}%Y%m%d-")))
             for name in reversed(self._names):  # reading a SQLite file may have added its side files
                 if (self._folder / name).exists():
                     (self._folder / name).rename(replaced / name)

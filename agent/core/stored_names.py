@@ -89,6 +89,7 @@ class FlagPrefix:
     INDEX: Final = "index "
     JOINING: Final = "joining"
     PERSONAS_MOVED: Final = "personas moved "
+    RESTORED: Final = "restored"
     SERVER: Final = "server "
     STARTED: Final = "started "
     UNDECIDED: Final = "undecided"

@@ -4,6 +4,7 @@ Changes apply in order, and erasures are confirmed together, so waiting for a re
 a change removes it. Until then, the requests that need it fail, and listings leave its document out.
 """
 
+import zlib
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import Final, NamedTuple
@@ -15,7 +16,7 @@ from agent.core.crdt.entries import Change, Entry, EntryId
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import Replica, decode_entry, decode_version
 
-DAMAGE: Final = (DecodeError, UnicodeDecodeError)
+DAMAGE: Final = (DecodeError, UnicodeDecodeError, zlib.error)
 _ROWS: Final = "FROM $entries WHERE {scope} AND collection = ? AND document = ?"
 
 

@@ -118,8 +118,6 @@ class DocumentService:
             database.set_patience(patient=False)
         self.stats = DocumentStats()
         self.state = State()
-        self.owes_erasures = False
-        """This restored replica would serve now, but must first repeat the erasures that it lacks."""
         self.is_leaving = False
         """This embedded replica accepts no more requests."""
         self.others_work_until = 0.0

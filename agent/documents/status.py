@@ -261,10 +261,10 @@ def client_status(network: Network, owners: Owners) -> ReplicaStatus:
     }
 
 
-def outdated_agents(service: DocumentService) -> list[str]:
-    """The agents and replicas that are known to run a version before 0.4."""
-    names = {name for name, protocol in service.state.protocols.items() if protocol < SPREADS_PERSONAS}
-    names.update(known.label() for known in service.replicas if known.progress.protocol < SPREADS_PERSONAS)
+def outdated_agents(service: DocumentService, needed: int = SPREADS_PERSONAS) -> list[str]:
+    """The agents and replicas that are known to lack a protocol, by default that of version 0.4."""
+    names = {name for name, protocol in service.state.protocols.items() if protocol < needed}
+    names.update(known.label() for known in service.replicas if known.progress.protocol < needed)
     if service.network is not None:
         names.update(name for name, agent in service.network.agents.items() if agent.store.is_old)
     return sorted(names)

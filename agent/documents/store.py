@@ -39,6 +39,8 @@ JOINING: Final = FlagPrefix.JOINING
 """The flag of a store that must catch up before it serves. Its value is empty, or the reason why it may have lost writes."""
 FAILOVER: Final = "failover"
 RESTORE: Final = "restore"
+DEPARTURE: Final = "departure"
+"""The store had caught up when its agent stopped, and the other replicas went on without it."""
 UNDECIDED: Final = FlagPrefix.UNDECIDED
 """The flag of a new store until it knows which format its cluster uses."""
 _SET_FLAG: Final = "INSERT INTO @flags VALUES (?, ?) ON CONFLICT (name) DO UPDATE SET value = excluded.value"

@@ -3,28 +3,30 @@
 import argparse
 import json
 import os
-import re
 import sys
 import time
 from collections import Counter
-from collections.abc import Iterator
-from contextlib import AbstractContextManager
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final
 
-from agent.backup import encryption
-from agent.backup.archive import BackupError, Kind, read_frames
+from agent.backup import encryption, erasures, rotation
+from agent.backup.archive import BackupError, Encoder, Kind, read_frames
 from agent.cli import coordinator_client
 from agent.cli.admin_client import Admin, AdminError, add_admin
-from agent.runtime import atomic_file
+from agent.runtime import atomic_file, scratch
 
 if TYPE_CHECKING:
     from agent.backup.contents import Contents
+    from agent.backup.store_reader import Inventory
+    from agent.documents.storage.database import Database
 
 SECTIONS: Final = ("state", "coordinator", "documents")
-DATED_NAME: Final = re.compile(r"pilotfish-\d{8}T\d{6}\.\d{6}Z\.backup")
+SHOWN_MAX: Final = 20
+CATCHING_UP: Final = "the replica is new or restored, and has not caught up with the others"
 PROGRESS_S: Final = 1.0
 
 
@@ -48,12 +50,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     save.add_argument("--server-id", default="", metavar="ID", help="the SPIFFE ID that the coordinator's certificate must have")
     save.add_argument("--documents", type=Path, metavar="DIR", help="read this `documents.data` directory instead; it may be in use")
     save.add_argument("--keep", type=int, metavar="N", help="with a directory: afterwards, delete all but the newest N backups")
-    save.add_argument("--stale", action="store_true", help="save the local replica without asking a quorum")
+    save.add_argument("--stale", action="store_true", help="save the local replica without asking a quorum, or before it has caught up")
     save.add_argument("--recipient", action="append", default=[], metavar="KEY", help="encrypt to this age public key; repeatable")
-    erasures = actions.add_parser("erasures", help="only update the list of erased subjects beside the backups, as `save` does")
-    erasures.add_argument("directory", type=Path, help="the backups' directory")
-    add_admin(erasures)
-    source = erasures.add_mutually_exclusive_group()
+    listing = actions.add_parser("erasures", help="only update the list of erasures and revoked keys beside the backups, as `save` does")
+    listing.add_argument("directory", type=Path, help="the backups' directory")
+    add_admin(listing)
+    source = listing.add_mutually_exclusive_group()
     source.add_argument("--documents", type=Path, metavar="DIR", help="read this `documents.data` directory instead; it may be in use")
     source.add_argument(
         "--postgres",
@@ -62,7 +64,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="URL",
         help="read this server of `documents.postgres` instead; repeatable",
     )
-    repeat = actions.add_parser("repeat-erasures", help="make a restored PostgreSQL store's owners repeat the erasures that it lacks")
+    repeat = actions.add_parser(
+        "repeat-erasures", help="apply the list of erasures to a restored PostgreSQL store, before its owners start"
+    )
     repeat.add_argument("file", type=Path, help="the list of erasures")
     repeat.add_argument(
         "--postgres",
@@ -72,7 +76,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="URL",
         help="each server of `documents.postgres`, in order",
     )
-    verify = actions.add_parser("verify", help="check a backup and list its contents; exit 1 if it cannot be restored")
+    verify = actions.add_parser("verify", help="check a backup and list its contents; exit 1 if it is damaged or incomplete")
     verify.add_argument("file", type=Path, help="backup file")
     restore = actions.add_parser("restore", help="install a backup for a stopped agent")
     restore.add_argument("file", type=Path, help="backup file")
@@ -81,6 +85,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     restore.add_argument("--global", dest="restore_global", action="store_true", help="also recreate the global group; in one region only")
     restore.add_argument("--only", action="append", choices=SECTIONS, help="restore only this section; repeatable")
     restore.add_argument("--erasures", type=Path, metavar="FILE", help="the erasures to repeat (default: erasures.jsonl beside the backup)")
+    for replayer in (repeat, restore):
+        replayer.add_argument(
+            "--installation", action="append", default=[], metavar="NAME", help="also apply this installation's part of the list"
+        )
     for reader in (verify, restore):
         reader.add_argument("--identity", type=Path, metavar="FILE", help="the age private key of an encrypted backup")
 
@@ -88,7 +96,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(args: argparse.Namespace) -> int:
     actions = {"save": _save, "erasures": _save_erasures, "repeat-erasures": _repeat_erasures, "verify": _verify, "restore": _restore}
     try:
-        return actions[args.action](args)
+        with scratch.unwinding_on_signals():
+            return actions[args.action](args)
     except (BackupError, AdminError, coordinator_client.CoordinatorError, OSError) as error:
         print(f"pilotfish backup {args.action}: {error}", file=sys.stderr)
         return 1
@@ -121,117 +130,197 @@ def _save(args: argparse.Namespace) -> int:
     if not args.coordinator and (args.token_file or args.certificate or args.authorities or args.server_id):
         print("pilotfish backup save: token and TLS options need --coordinator; --admin uses $PILOTFISH_ACCESS_TOKEN", file=sys.stderr)
         return 2
-    if args.documents and (args.coordinator or args.stale):
-        print("pilotfish backup save: --documents excludes --coordinator and --stale", file=sys.stderr)
+    if args.documents and args.coordinator:
+        print("pilotfish backup save: --documents excludes --coordinator", file=sys.stderr)
         return 2
     if path.is_dir():
-        path /= f"pilotfish-{datetime.now(UTC):%Y%m%dT%H%M%S.%f}Z.backup"
+        path /= rotation.dated_name()
     elif not path.parent.is_dir() or (path.exists() and not path.is_file()):
         raise BackupError(f"{path}: expected a regular file in an existing directory")
     recipients = encryption.parse_recipients(args.recipient)
-    route = "/backup?stale=true" if args.stale else "/backup"
-    download: AbstractContextManager[IO[bytes]]
-    if args.documents:
-        from agent.backup.local_documents import archive_of
-
-        download = archive_of(args.documents, None if recipients else path.parent)
-    elif args.coordinator:
-        download = coordinator_client.client(args, args.server_id).download(f"/v1{route}")
-    else:
-        download = Admin(args.admin).download(route)
     progress = Progress("saving")
     omitted: list[str] = []
-    with atomic_file.replacing(path) as file, download as response:
-        chunks = _verified(response, progress, omitted)
-        if recipients:
-            encryption.encrypt(chunks, file, recipients)
-        else:
-            file.writelines(chunks)
-    if args.keep:
-        older = sorted((other for other in path.parent.iterdir() if DATED_NAME.fullmatch(other.name) and other != path), reverse=True)
-        for expired in older[args.keep - 1 :]:
-            expired.unlink()
+    with scratch.directory(path.parent) as folder, ExitStack() as cleanup:
+        # With encryption, no plaintext touches the backups' volume.
+        store = (cleanup.enter_context(scratch.directory()) if recipients else folder) / "documents"
+        with atomic_file.replacing(folder / "backup") as file:
+            chunks = _encoded(_frames(args, store), progress, omitted)
+            if recipients:
+                encryption.encrypt(chunks, file, recipients)
+            else:
+                file.writelines(chunks)
+        inventory = _inventory_of(store) if store.exists() else None
+        if inventory is not None and inventory.is_catching_up and not args.stale:
+            raise BackupError(f"{CATCHING_UP}: back up another one, or add --stale to save it anyway")
+        if _flaws(inventory) and (path != args.file or path.exists()):
+            path = path.with_suffix(rotation.SUSPECT)
+        (folder / "backup").replace(path)
+    atomic_file.sync_directory(path.parent)
     sizes = ", ".join(f"{name} {size:,} bytes" for name, size in progress.sizes.items())
     print(json.dumps({"file": str(path), "bytes": progress.sizes, "omitted": omitted}) if args.json else f"saved {path}: {sizes}")
     for text in omitted:
         print(f"left out: {text}", file=sys.stderr)
-    if "documents" in progress.sizes and not args.coordinator:
-        try:
-            _extend_erasures(args, path.parent)
-        except AdminError as error:  # version 0.5 has no such route
-            print(f"left out: the list of erasures: {error}", file=sys.stderr)
+    _update_directory(args, path, inventory)
+    if inventory is not None and inventory.damaged:
+        raise BackupError(f"{_name_damaged(inventory.damaged)}; the rest can be restored, and earlier backups were kept")
     return 0
 
 
-def _verified(response: IO[bytes], progress: Progress, omitted: list[str]) -> Iterator[bytes]:
-    """Yield a backup's bytes, and add what it leaves out to `omitted`. Raises BackupError before the end of a damaged one."""
-    received: list[bytes] = []
+def _frames(args: argparse.Namespace, store: Path) -> Iterator[tuple[Kind, bytes]]:
+    """Yield a backup's frames, and leave its documents in `store`. Raises BackupError before the end of a damaged one."""
+    if args.documents:
+        from agent.backup.local_documents import frames_of
 
-    def read(size: int) -> bytes:
-        received.append(response.read(size))
-        return received[-1]
+        yield from frames_of(args.documents, store)
+        return
+    route = "/backup?stale=true" if args.stale else "/backup"
+    if args.coordinator:
+        download = coordinator_client.client(args, args.server_id).download(f"/v1{route}")
+    else:
+        download = Admin(args.admin).download(route)
+    with download as response:
+        for kind, payload in read_frames(response.read):
+            if kind == Kind.DOCUMENTS:
+                with store.open("ab") as file:
+                    file.write(payload)
+            yield kind, payload
 
-    for kind, payload in read_frames(read):
+
+def _encoded(frames: Iterator[tuple[Kind, bytes]], progress: Progress, omitted: list[str]) -> Iterator[bytes]:
+    """Yield a backup's bytes, and add what it leaves out to `omitted`."""
+    encoder = Encoder()
+    yield encoder.start()
+    for kind, payload in frames:
         progress(kind, len(payload))
         if kind == Kind.MANIFEST:
             omitted += json.loads(payload).get("omitted", [])
-        yield from received
-        received.clear()
-    yield from received
+        yield encoder.frame(kind, payload)
+    yield encoder.finish()
 
 
-def _extend_erasures(args: argparse.Namespace, directory: Path) -> int:
-    """Returns the number of subjects that the store has erased."""
-    from agent.backup import erasures
-    from agent.documents.config import DocumentsConfig
-    from agent.documents.storage.sqlite import FILE_NAME
+def _inventory_of(store: Path) -> "Inventory":
+    from agent.backup import store_reader
 
-    if args.documents:
-        found = erasures.read_store(args.documents / FILE_NAME)
-    elif args.action == "erasures" and args.postgres:
-        found = erasures.read_postgres(DocumentsConfig(postgres=tuple(args.postgres)))
-    else:
-        with Admin(args.admin).download("/backup/erasures") as response:
-            lines = json.load(response)["erasures"]
-        found = erasures.from_lines([erasures.Line(**line) for line in lines])
-    if found or args.action == "erasures":
-        erasures.extend_list(directory, found)
-    return len(found)
+    with store_reader.of_file(store) as reader:
+        return reader.inventory()
+
+
+def _name_damaged(labels: list[str]) -> str:
+    return f"documents with damaged rows ({len(labels):,}): {', '.join(map(repr, labels[:SHOWN_MAX]))}"
+
+
+def _flaws(inventory: "Inventory | None") -> list[str]:
+    """Return the reasons why a backup with these documents is not a good one."""
+    flaws = []
+    if inventory is not None and inventory.damaged:
+        flaws.append(_name_damaged(inventory.damaged))
+    if inventory is not None and inventory.is_catching_up:
+        flaws.append("the replica had not caught up with the others, so documents may be missing")
+    return flaws
+
+
+def _update_directory(args: argparse.Namespace, saved: Path, inventory: "Inventory | None") -> None:
+    """Extend the list of erasures, and delete the older backups of the same installation."""
+    directory = saved.parent
+    dated = {path.name for path in rotation.dated_files(directory)}
+    protected: set[str] = set()
+    if inventory is not None:
+        found = inventory.installation
+        found.backups = dated & {saved.name}
+        listed = erasures.extend_list(directory, found) if found.erasures or found.revocations or found.backups else {}
+        for installation in listed.values():
+            if not installation.is_same_as(found):
+                protected |= dated & installation.backups
+            elif not inventory.documents:  # nor does an empty store displace files of unknown origin
+                protected |= dated - installation.backups
+    if args.keep:
+        rotation.rotate(saved, args.keep, protected)
+        if protected:
+            print(f"kept another store's backups, until you delete them: {', '.join(sorted(protected))}", file=sys.stderr)
+        for leftover in rotation.former_leftovers(directory):
+            print(f"delete {leftover} if an interrupted backup left it: it may hold users' data", file=sys.stderr)
 
 
 def _save_erasures(args: argparse.Namespace) -> int:
     if not args.directory.is_dir():
         raise BackupError(f"{args.directory}: expected an existing directory")
-    print(f"erased subjects: {_extend_erasures(args, args.directory):,}")
+    scratch.sweep(args.directory)
+    if args.documents or args.postgres:
+        from agent.backup import store_reader
+        from agent.documents.config import DocumentsConfig
+
+        config = DocumentsConfig(data=str(args.documents or ""), postgres=tuple(args.postgres or ()))
+        with store_reader.of_config(config) as reader:
+            found = reader.installation()
+        damaged, is_catching_up = sorted(reader.damaged), reader.is_catching_up
+    else:
+        with Admin(args.admin).download("/backup/erasures") as response:
+            body = json.load(response)  # version 0.6 sends only the erasures
+        found = erasures.Installation(set(body.get("replicas", ())), revocations=body.get("revocations", {}))
+        for line in body["erasures"]:
+            found.add(erasures.Line(**line))
+        damaged, is_catching_up = body.get("damaged", []), body.get("joining", False)
+    erasures.extend_list(args.directory, found)
+    print(f"users with revoked keys: {len(found.revocations):,}")
+    print(f"erased subjects: {len(found.erasures):,}")
+    if damaged or is_catching_up:
+        raise BackupError(f"the list may be incomplete: {_name_damaged(damaged) if damaged else CATCHING_UP}")
     return 0
 
 
 def _repeat_erasures(args: argparse.Namespace) -> int:
-    from agent.backup import erasures
+    from agent.backup import store_reader
     from agent.documents.config import DocumentsConfig
 
-    config = DocumentsConfig(postgres=tuple(args.postgres))
-    count = erasures.schedule_in_postgres(config, erasures.read_list(args.file))
-    print(f"erasures since the backup, which the owners repeat: {count:,}")
+    listed = erasures.read_list(args.file)
+    with store_reader.connected(DocumentsConfig(postgres=tuple(args.postgres))) as databases:
+        _replay(databases, listed, set(args.installation))
     return 0
 
 
-def _schedule_erasures(args: argparse.Namespace, restored: Path, replaced: Path) -> None:
-    """They come from the list, and from the store that the backup replaces."""
-    from agent.backup import erasures
+def _prepare_documents(args: argparse.Namespace, saved_at: float, restored: "Database", folder: Path) -> None:
+    """Apply the list, and the erasures of the stores that this restore and earlier ones replace."""
+    from agent.backup import store_reader
+    from agent.documents.storage import sqlite
 
     path = args.erasures or args.file.parent / erasures.FILE_NAME
-    known = {}
+    listed = {}
     if args.erasures or path.exists():
-        known = erasures.read_list(path)
+        listed = erasures.read_list(path)
     else:
         print(f"no list of erasures at {path}", file=sys.stderr)
-    if replaced.exists():
+    chosen = set(args.installation)
+    for replaced in filter(Path.exists, [folder / sqlite.FILE_NAME, *sqlite.replaced_stores(folder)]):
         try:
-            known = erasures.merged(known, erasures.read_store(replaced))
+            with store_reader.of_file(replaced) as reader:
+                listed[str(replaced)] = reader.installation()
+            if reader.created > saved_at:  # it started empty in place of the lost store
+                chosen.add(str(replaced))
         except BackupError as error:  # its damage may be the reason for the restore
             print(error, file=sys.stderr)
-    print(f"erasures since the backup, which the agent repeats: {erasures.schedule(restored, known):,}")
+    _replay([restored], listed, chosen)
+
+
+def _replay(databases: "Sequence[Database]", listed: dict[str, erasures.Installation], chosen: set[str]) -> None:
+    """Apply the entries of the store's own installation, and of the `chosen` ones."""
+    from agent.backup.replay import replay
+    from agent.features.documents.extensions import EXTENSIONS
+
+    if unknown := chosen - listed.keys():
+        raise BackupError(f"--installation: the list has no {', '.join(sorted(unknown))}")
+
+    def listed_for(own: erasures.Installation) -> erasures.Installation:
+        wanted = erasures.Installation()
+        for name, other in listed.items():
+            if name == erasures.UNNAMED or name in chosen or other.is_same_as(own):
+                wanted.merge(other)
+            elif count := len(other.erasures) + len(other.revocations):
+                print(f"left out: {count:,} entries of another installation; --installation {name} applies them", file=sys.stderr)
+        return wanted
+
+    replayed = replay(databases, EXTENSIONS, listed_for)
+    print(f"key revocations since the backup, now applied: {replayed.revocations:,}")
+    print(f"erasures since the backup, now applied: {replayed.erasures:,}")
 
 
 def _verify(args: argparse.Namespace) -> int:
@@ -239,6 +328,8 @@ def _verify(args: argparse.Namespace) -> int:
 
     with unpack(args.file, Progress("verifying"), args.identity) as contents:
         _describe(contents)
+    if flaws := _flaws(contents.inventory):
+        raise BackupError(f"{'; '.join(flaws)}; `restore` still accepts the file")
     print(f"{args.file}: valid")
     return 0
 
@@ -260,10 +351,13 @@ def _restore(args: argparse.Namespace) -> int:
             elif getattr(contents, section) is None:
                 raise BackupError(f"the backup has no {section} section")
         _describe(contents)
-        prepare = partial(_schedule_erasures, args)
+        for flaw in _flaws(contents.inventory):
+            print(f"warning: {flaw}", file=sys.stderr)
+        prepare = partial(_prepare_documents, args, contents.manifest.created)
         print("restoring", file=sys.stderr)
         for replaced in restore(contents, settings, force=args.force, restore_global=args.restore_global, prepare_documents=prepare):
             print(f"the previous data is in {replaced}")
+            print("Erasures do not reach that copy: delete it once you have checked the restore.")
     print(f"restored {args.file}")
     if contents.state is not None:
         print("Start this agent, then the other members with empty consensus directories.")
@@ -276,13 +370,17 @@ def _describe(contents: "Contents") -> None:
     manifest = contents.manifest
     created = datetime.fromtimestamp(manifest.created, UTC).isoformat(timespec="seconds")
     print(f"saved from {manifest.agent} at {created} by {manifest.build}" + (", without a quorum" if manifest.stale else ""))
+    print("encrypted: yes, with age" if contents.is_encrypted else "encrypted: no")
     if contents.state is not None:
         print(f"state: group {manifest.group}, {len(contents.state.kv.records):,} keys, revision {contents.state.revision}")
     if (part := contents.global_state) is not None:
         print(f"global state: {len(part.machine.kv.records):,} keys, revision {part.machine.revision}")
     if contents.coordinator is not None:
         print(f"coordinator: {len(contents.coordinator):,} keys")
-    if contents.documents is not None:
-        print(f"documents: {contents.documents.stat().st_size:,} bytes")
+    if contents.documents is not None and (inventory := contents.inventory) is not None:
+        print(f"documents: {contents.documents.stat().st_size:,} bytes, {inventory.documents.total():,} documents including deleted ones")
+        for collection, count in sorted(inventory.documents.items()):
+            print(f"  {collection}: {count:,}")
+        print(f"erased subjects: {len(inventory.installation.erasures):,}")
     for text in manifest.omitted:
         print(f"left out: {text}")

@@ -17,6 +17,7 @@ from agent.cli.unmatched import warn, with_nearest
 from agent.documents.config import LEVELS
 from agent.documents.storage import sqlite
 from agent.documents.storage.formats import has_partitions, has_single_log
+from agent.runtime import scratch
 from pilotfish import Sidecar, SidecarError, Update
 from pilotfish.address import find_api
 from pilotfish.sync_documents import Document, Documents
@@ -90,18 +91,23 @@ def run(args: argparse.Namespace) -> int:
     try:
         if args.command == "import-chats":
             return import_chats.run(args)
-        if args.command == "backup":
-            sqlite.backup(Path(args.directory), Path(args.file))
-        elif args.command == "restore":
-            sqlite.restore(Path(args.file), Path(args.directory))
-        else:
-            with Sidecar(args.api, timeout_s=5.0) as sidecar:
-                return (_use if "collection" in args else _administer)(sidecar.documents, args)
+        if args.command in ("backup", "restore"):
+            return _copy_store(args)
+        with Sidecar(args.api, timeout_s=5.0) as sidecar:
+            return (_use if "collection" in args else _administer)(sidecar.documents, args)
     except KeyboardInterrupt:
         return 130
     except (SidecarError, OSError, ValueError, RecursionError) as error:
         print(f"pilotfish documents {args.command}: {plain(str(error))}", file=sys.stderr)
         return 1
+
+
+def _copy_store(args: argparse.Namespace) -> int:
+    with scratch.unwinding_on_signals():
+        if args.command == "backup":
+            sqlite.backup(Path(args.directory), Path(args.file))
+        else:
+            sqlite.restore(Path(args.file), Path(args.directory))
     return 0
 
 

@@ -10,6 +10,7 @@ from agent.core.replication.clock import CausalClock
 SPREADS_PERSONAS: Final = 1
 READS_OLDEST_RELEASE: Final = 2
 READS_ARCHIVE: Final = 3
+RESPECTS_USER_ONLY: Final = READS_ARCHIVE
 PROTOCOL: Final = READS_ARCHIVE
 """What this version understands. Versions before 0.4 report nothing, which reads as 0."""
 Beat = tuple[int, float]
@@ -43,6 +44,8 @@ class Progress(Struct, frozen=True, array_like=True):
     """The lowest `PROTOCOL` among its agents."""
     behind_s: float | None = None
     """It held every change that any replica had acknowledged this long before its beat. None before version 0.4, or if unknown."""
+    safety_copies: list[str] = []
+    """The directories in which a restore has kept its former store."""
 
 
 class Fingerprint(NamedTuple):

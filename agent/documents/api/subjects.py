@@ -9,8 +9,10 @@ from functools import partial
 from typing import Final, TypeVar
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from agent.core.clocks.hybrid import make
+from agent.core.replication.messages import RESPECTS_USER_ONLY
 from agent.core.replication.roster import KnownReplica
 from agent.documents import queries
 from agent.documents.api.extension import Extension
@@ -26,12 +28,13 @@ from agent.documents.replica import ERASURES, Replica
 from agent.documents.replication.replicator import HEARTBEAT_S
 from agent.documents.residency import CELL_UNAVAILABLE
 from agent.documents.scanner import Reader, Scanner
+from agent.documents.status import outdated_agents
 from agent.documents.store import NotOwnerError
 from agent.documents.subjects.erased_users import serve_erasures
 from agent.documents.subjects.external import pending_stores
 from agent.documents.subjects.revocation import serve_checks
 from agent.runtime.api.call import Call
-from agent.runtime.api.errors import ApiError
+from agent.runtime.api.errors import NO, ApiError
 from agent.runtime.ticks import next_tick
 
 T = TypeVar("T")
@@ -47,7 +50,6 @@ NOT_COVERED: Final = (
 )
 """What even a complete erasure leaves."""
 NAMESAKE: Final = "a persona with the same name"
-RESTORED_AT_ONCE: Final = 10
 RESUME_INTERVAL_S: Final = 2.0
 RESUME_AFTER_S: Final = 3.0
 RESUME_TIMEOUT_S: Final = 60.0
@@ -62,7 +64,7 @@ class SubjectQuery(Struct, frozen=True, array_like=True):
     since: float | None = None
     """Skip the partitions that have had a request since this time. The key of a resumed erasure may have expired."""
     time: float | None = None
-    """The erasure's time in all cells."""
+    """The erasure's time in all partitions and cells."""
     user_only: bool = False
     """Leave out a persona with the subject's name."""
 
@@ -81,6 +83,7 @@ class ErasurePart(Struct, frozen=True, array_like=True):
     pending: list[str]
     is_removing: bool = False
     user_only: bool = False
+    safety_copies: list[str] = []
 
 
 _EXPORT: Final = Operation("export", SubjectQuery, queries.ExportPart)
@@ -108,6 +111,7 @@ def _has_request(replica: Replica, query: SubjectQuery) -> bool:
     """Whether an earlier attempt, or a move between cells, has brought the erasure to this partition."""
     if query.since is None and query.time is None:
         return False
+    erasure.discard_if_damaged(replica, query.subject)
     requested_at = erasure.erasure_state(replica, query.subject).requested_at
     return requested_at == query.time or (query.since is not None and requested_at >= query.since)
 
@@ -214,6 +218,9 @@ class SubjectApi:
         subject = check_name("subject", path_name(call))
         removal_deadline = self._requests.loop.time() + call.plan.timeout_s / 2
         intent = Intent(subject, call.plan.sender.idempotency or secrets.token_urlsafe(12), time.time(), call.plan.flag("user_only"))
+        if intent.user_only and (older := outdated_agents(self._service, RESPECTS_USER_ONLY)):
+            detail = f"versions before 0.6 ignore user_only, and would also erase {NAMESAKE}"
+            raise ApiError(409, "conflict", f"{detail}; first upgrade {', '.join(older)}", NO)
         accepted = [intent]
         if repeat_after_s := call.plan.seconds("repeat_after", 0.0, REPEAT_AFTER_MAX_S):
             accepted.append(Intent(subject, f"{intent.request} again", intent.due_at + repeat_after_s, intent.user_only))
@@ -227,8 +234,7 @@ class SubjectApi:
 
     async def _distribute(self, intent: Intent, deadline: float, since: float | None = None) -> None:
         def query_for(share: list[int]) -> SubjectQuery:
-            common_time = None if self._service.residency is None else intent.due_at
-            return SubjectQuery(share, intent.subject, intent.request, since, common_time, intent.user_only)
+            return SubjectQuery(share, intent.subject, intent.request, since, intent.due_at, intent.user_only)
 
         await self._requests.scatter(_ERASE, query_for, deadline)
         await self._worker.submit(lambda: self._engine.store.clear_flag(intent.flag), Phase.WRITE)
@@ -243,29 +249,9 @@ class SubjectApi:
                 if self._service.has_joined:
                     for intent in await self._intents():
                         await self._resume(intent)
-                elif self._service.owes_erasures:
-                    await self._repeat_after_restore()
 
     async def _intents(self) -> list[Intent]:
         return await self._worker.submit(lambda: intents.read(self._engine.store))
-
-    async def _repeat_after_restore(self) -> None:
-        """Carry out the erasures that a restored store lacks. It serves no documents until their intents are gone."""
-        owed = [intent for intent in await self._intents() if intent.follows_restore]
-        for start in range(0, len(owed), RESTORED_AT_ONCE):
-            await asyncio.gather(*map(self._repeat, owed[start : start + RESTORED_AT_ONCE]))
-
-    async def _repeat(self, intent: Intent) -> None:
-        """Erase in this cell only, since the others have not been restored."""
-        query_for = partial(SubjectQuery, subject=intent.subject, argument=intent.request, since=intent.due_at, user_only=intent.user_only)
-        deadline = self._requests.loop.time() + RESUME_TIMEOUT_S
-        await self._forwarder.scatter(self._service.partitions, _ERASE, query_for, deadline)
-        while self._requests.loop.time() < deadline:
-            parts = await self._forwarder.scatter(self._service.partitions, _CHECK, query_for, deadline)
-            if not any(part.is_removing for part in parts):
-                await self._worker.submit(lambda: self._engine.store.clear_flag(intent.flag), Phase.WRITE)
-                return
-            await asyncio.sleep(HEARTBEAT_S)
 
     async def _resume(self, intent: Intent) -> None:
         if time.time() > intent.due_at + RESUME_AFTER_S:
@@ -310,7 +296,8 @@ class SubjectApi:
             await asyncio.sleep(HEARTBEAT_S)
         response: Response = {"complete": not pending, "confirmed": sorted({own, *labels} - pending), "pending": sorted(pending)}
         user_only = any(part.user_only for part in parts)
-        response["not_covered"] = [*NOT_COVERED, NAMESAKE] if user_only else list(NOT_COVERED)
+        copies = sorted({copy for part in parts for copy in part.safety_copies})
+        response["not_covered"] = [*NOT_COVERED, *copies, *([NAMESAKE] if user_only else [])]
         if not pending and await self._has_data(call, subject, user_only=user_only):
             response |= {"complete": False, "written_again": True}
         return response
@@ -352,7 +339,14 @@ class SubjectApi:
         is_done = all(step.is_done for step in steps)
         is_removing = any(step.is_removing for step in steps)
         user_only = any(step.user_only for step in steps)
-        part = ErasurePart(is_known, is_done, sorted(pending), is_removing, user_only)
+        part = ErasurePart(is_known, is_done, sorted(pending), is_removing, user_only, self._safety_copies())
         if part.is_done and self._service.copies_are_current and not await self._service.copies_are_current(query.partitions):
-            return ErasurePart(part.is_known, is_done=False, pending=part.pending, user_only=user_only)
+            return replace(part, is_done=False)
         return part
+
+    def _safety_copies(self) -> list[str]:
+        """Describe the former stores that restores have kept, on every replica's volume."""
+        service = self._service
+        copies = [(f"{service.region}/{service.agent}", path) for path in service.database.safety_copies]
+        copies += [(known.label(), path) for known in service.replicas for path in known.progress.safety_copies]
+        return [f"the store that a restore replaced, until you delete {path} at {name}" for name, path in copies]

@@ -16,11 +16,14 @@ from msgspec.structs import replace
 
 from agent.core.clocks.vector import Vector, descends
 from agent.core.stored_names import IndexName
+from agent.documents.damage import DAMAGE
+from agent.documents.keys import DocumentKey
 from agent.documents.replica import ERASURES, decode_version
 from agent.documents.storage.batches import name_hash
 from agent.documents.storage.database import Row
 
 Query = Callable[..., list[Row]]
+OnDamage = Callable[[DocumentKey, Exception], None]
 NAME: Final = name_hash(IndexName.ARCHIVED_ERASURES)
 PAGE_ROWS: Final = 128
 _TIME_BYTES: Final = 8
@@ -66,12 +69,29 @@ def _has_unseen_copy(data: bytes, partition: int, seen: Vector) -> bool:
 
 def add(query: Query, execute: Callable[..., None], subject: str, copies: list[Copy], changed_at: float) -> None:
     """Store copies, and drop the rows that they supersede."""
+    drop_damaged(query, execute, subject)
     partitions = {copy.partition for copy in copies}
     for (data,) in query(f"SELECT data {_OF_SUBJECT}", subject, NAME):
         if all(copy.partition in partitions for copy in unpack(data)):
             execute(f"DELETE {_OF_SUBJECT} AND data = ?", subject, NAME, data)
     time = round(changed_at * 1000).to_bytes(_TIME_BYTES)
     execute("INSERT INTO @partition_terms VALUES (-1, '', ?, ?, ?, ?)", subject, NAME, time, _pack(copies))
+
+
+def drop_damaged(query: Query, execute: Callable[..., None], subject: str) -> None:
+    """Delete a subject's rows that cannot be decoded."""
+    for (data,) in query(f"SELECT data {_OF_SUBJECT}", subject, NAME):
+        try:
+            check(data)
+        except DAMAGE:
+            execute(f"DELETE {_OF_SUBJECT} AND data = ?", subject, NAME, data)
+
+
+def check(data: bytes) -> None:
+    """Raise one of `DAMAGE` unless both parts of a row match their checksums."""
+    packed = _decode_packed(data)
+    zlib.decompress(packed.versions)
+    zlib.decompress(packed.copies)
 
 
 def find(query: Query, partition: int, subject: str) -> Copy | None:
@@ -90,29 +110,39 @@ def latest(query: Query, count: int) -> list[tuple[str, float]]:
     return [(subject, int.from_bytes(time) / 1000) for subject, time in rows]
 
 
-def entries(query: Query, partition: int) -> Iterator[tuple[str, bytes]]:
-    """The encoded entries of a partition's archived records, each with its subject."""
-    for page in pages(query, partition):
-        for subject, copy in page.items():
-            yield from ((subject, bytes(entry)) for entry in copy.entries)
+def row_pages(query: Query) -> Iterator[list[Row]]:
+    """Read the whole archive. Each row has a time, a subject and the data."""
+    after: Row = b"", ""
+    while rows := query(_PAGE, NAME, *after, PAGE_ROWS):
+        after = rows[-1][:2]
+        yield rows
 
 
-def pages(query: Query, partition: int, seen: Vector | None = None) -> Iterator[dict[str, Copy]]:
+def pages(
+    query: Query,
+    partition: int,
+    seen: Vector | None = None,
+    on_damage: OnDamage = lambda key, error: None,
+) -> Iterator[dict[str, Copy]]:
     """By subject, the partition's records that are only in the archive, except those that `seen` covers.
 
-    Each appears once, and a page may be empty.
+    Each appears once, and a page may be empty. Damaged ones are left out.
     """
-    after: Row = b"", ""
     listed: set[str] = set()
-    while partition and (rows := query(_PAGE, NAME, *after, PAGE_ROWS)):
-        after = rows[-1][:2]
-        unseen = {subject for _, subject, data in rows if _has_unseen_copy(data, partition, seen or {})}
+    for rows in row_pages(query) if partition else ():
+        unseen = set()
+        for _, subject, data in rows:
+            try:
+                if not seen or _has_unseen_copy(data, partition, seen):
+                    unseen.add(subject)
+            except DAMAGE as error:
+                on_damage(DocumentKey(ERASURES, subject), error)
         subjects = sorted(unseen - listed)
         listed.update(subjects)
-        yield _current_copies(query, partition, subjects) if subjects else {}
+        yield _current_copies(query, partition, subjects, on_damage) if subjects else {}
 
 
-def _current_copies(query: Query, partition: int, subjects: list[str]) -> dict[str, Copy]:
+def _current_copies(query: Query, partition: int, subjects: list[str], on_damage: OnDamage) -> dict[str, Copy]:
     among = ", ".join("?" * len(subjects))
     documents = query(
         f"SELECT id FROM @partition_documents WHERE part = ? AND collection = ? AND id IN ({among})", partition, ERASURES, *subjects
@@ -120,7 +150,11 @@ def _current_copies(query: Query, partition: int, subjects: list[str]) -> dict[s
     rows = query(f"SELECT document, data FROM @partition_terms WHERE document IN ({among}) AND name + 0 = ?", *subjects, NAME)
     current = {}
     for subject, group in groupby(sorted(rows), lambda row: row[0]):
-        copy = _newest((data for _, data in group), partition)
+        try:
+            copy = _newest((data for _, data in group), partition)
+        except DAMAGE as error:
+            on_damage(DocumentKey(ERASURES, subject), error)
+            continue
         if copy is not None and (subject,) not in documents:
             own_entries = [entry.copy() for entry in copy.entries]  # a view would keep all partitions' copies in memory
             current[subject] = replace(copy, entries=own_entries)

@@ -2,22 +2,47 @@
 
 A replica removes what it holds when it receives a request, and then acknowledges it. This reaches restricted collections and writes made
 during a partition, and spares writes that follow the erasure. Each partition has its own copy of the record.
+
+A restore *replays* the erasures that its backup lacks. A replay removes only what was written up to the erasure's
+original time, and needs no acknowledgement. It has a field of its own, which versions before 0.7 ignore: they would
+erase as of its arrival.
 """
 
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 from msgspec import Struct
+from msgspec.structs import replace
 
-from agent.core.clocks.hybrid import physical_ms
+from agent.core.clocks.hybrid import make, physical_ms
 from agent.core.clocks.vector import Vector
 from agent.core.crdt.document import Document, Field
 from agent.core.crdt.entries import Entry
 from agent.core.replication.messages import Progress
 from agent.core.replication.roster import KnownReplica
+from agent.documents import damage
+from agent.documents.erasure import archive
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import ERASURES, Replica, Write
+
+REQUEST: Final = "request"
+REPLAY: Final = "replay"
+
+
+class Extent(NamedTuple):
+    """What one erasure removes: the subject's data up to a Unix time."""
+
+    time: float
+    user_only: bool
+
+    @property
+    def stamp(self) -> int:
+        """The first stamp that it spares."""
+        return make(int(self.time * 1000) + 1)
+
+    def covers(self, other: "Extent") -> bool:
+        return self.time >= other.time and (other.user_only or not self.user_only)
 
 
 class ErasureRequest(Struct, frozen=True, omit_defaults=True):
@@ -26,13 +51,49 @@ class ErasureRequest(Struct, frozen=True, omit_defaults=True):
     """The stores known to the requester. Others are concerned only if they existed at the time."""
     user_only: bool = False
     """It spares a persona with the subject's name. Version 0.5 ignores this."""
+    whole_at: float = 0.0
+    """With `user_only`, the time of an earlier request without it, which this one has replaced."""
+
+    @property
+    def extent(self) -> Extent:
+        return Extent(self.time, self.user_only)
+
+    def extents(self) -> list[Extent]:
+        """Its own extent, and that of a wider request which it has replaced."""
+        earlier = [Extent(self.whole_at, user_only=False)] if self.whole_at else []
+        return [self.extent, *earlier]
 
     def concerns(self, lineage: str, created: float) -> bool:
         return lineage in self.lineages or created <= self.time
 
 
+_decode_request = msgspec.json.Decoder(ErasureRequest).decode
+
+
+def is_replay(entry: Entry) -> bool:
+    return entry.path[0] == REPLAY
+
+
+def request_in(entry: Entry) -> ErasureRequest | None:
+    """Decode a request or a replay. Returns None for a record's other entries."""
+    return _decode_request(entry.value) if entry.path[:1] in ((REQUEST,), (REPLAY,)) else None
+
+
 def requests_of(record: Document) -> list[tuple[Entry, ErasureRequest]]:
-    return [(entry, msgspec.json.decode(entry.value, type=ErasureRequest)) for entry in record.field(("request",)).walk()]
+    """Return the record's requests, and the replays that none of them covers."""
+    found = [(entry, _decode_request(entry.value)) for entry in record.field((REQUEST,)).walk()]
+    originals = [request.extent for _, request in found]
+    for entry in record.field((REPLAY,)).walk():
+        replay = _decode_request(entry.value)
+        if not any(original.covers(replay.extent) for original in originals):
+            found.append((entry, replay))
+    return found
+
+
+def extents_of(replica: Replica, subject: str) -> list[Extent]:
+    """Return the extents of the subject's erasures that this partition knows."""
+    requests = requests_of(replica.document(DocumentKey(ERASURES, subject)))
+    return [extent for _, request in requests for extent in request.extents()]
 
 
 class ErasureState(NamedTuple):
@@ -69,8 +130,9 @@ def request_erasure(
     *,
     user_only: bool = False,
 ) -> None:
-    """Cells pass one `time` to all partitions, by which a move recognizes the same erasure."""
+    """Erase the subject. All partitions get one `time`, by which a move or a restore recognizes the erasure."""
     store = replica.store
+    discard_if_damaged(replica, subject)
     if time is None:
         time = store.environment.wall_time()
     else:
@@ -85,11 +147,39 @@ def repeat_erasure(replica: Replica, subject: str, time: float) -> None:
         _store_request(replica, subject, ErasureRequest(time, [], user_only=True), "")
 
 
+def replay_erasure(replica: Replica, subject: str, extent: Extent) -> None:
+    """Erase as of an earlier time, unless this partition already has."""
+    discard_if_damaged(replica, subject)
+    if any(known.covers(extent) for known in extents_of(replica, subject)):
+        return
+    path = REPLAY, "user" if extent.user_only else "whole"
+    replay = ErasureRequest(extent.time, [], extent.user_only)
+    _write_record(replica, subject, Write(lambda editor: editor.set(path, replay), stamp=extent.stamp))
+
+
+def discard_if_damaged(replica: Replica, subject: str) -> None:
+    """Drop the unreadable parts of a record that this batch is about to renew."""
+    key = DocumentKey(ERASURES, subject)
+    try:
+        replica.document(key)
+    except damage.DAMAGE:
+        if replica.partition:
+            archive.drop_damaged(replica.query, replica.execute, subject)
+        damage.delete(replica, key, damage.read_rows(replica, key)[1])
+
+
 def _store_request(replica: Replica, subject: str, request: ErasureRequest, idempotency_key: str) -> None:
+    if request.user_only:
+        wider = [extent.time for extent in extents_of(replica, subject) if not extent.user_only]
+        request = replace(request, whole_at=max(wider, default=0.0))
+    write = Write(lambda editor: editor.set((REQUEST,), request), request=idempotency_key)
+    _write_record(replica, subject, write)
+
+
+def _write_record(replica: Replica, subject: str, write: Write) -> None:
     replica.check_merged()  # its cutoff must cover every stored entry
     replica.begin()
     before = replica.clock(ERASURES).seen
-    write = Write(lambda editor: editor.set(("request",), request), request=idempotency_key)
     replica.write(DocumentKey(ERASURES, subject), write)
     replica.on_erasure(subject, before)
 
@@ -121,7 +211,7 @@ def _has_acknowledged(record: Document, progress: Progress, copies: int) -> bool
         return sum(list(request.id) in msgspec.json.decode(entry.value) for entry in field.walk())
 
     for entry, request in requests_of(record):
-        if request.concerns(progress.lineage, progress.created):
+        if not is_replay(entry) and request.concerns(progress.lineage, progress.created):
             expected = min(copies, request.lineages.count(progress.lineage))
             if not count(record.field(("done", progress.lineage)), entry):
                 return False

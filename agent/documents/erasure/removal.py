@@ -11,6 +11,7 @@ from typing import Final
 
 from msgspec import Struct
 from msgspec.msgpack import Decoder, encode
+from msgspec.structs import replace
 
 from agent.core.clocks.vector import Vector
 from agent.core.crdt import owners
@@ -18,11 +19,11 @@ from agent.core.crdt.document import Document
 from agent.core.crdt.editor import PLAIN, Editor, encode_value
 from agent.core.crdt.entries import Entry, EntryId, Kind, is_covered
 from agent.core.crdt.partial import Selection
-from agent.core.stored_names import IndexName
+from agent.core.stored_names import FlagPrefix, IndexName
 from agent.documents import damage
 from agent.documents.erasure.deletion import STEP_EVENTS, drop_derived, events_per_step, needs_steps
 from agent.documents.erasure.ownership import is_content, owned_documents, share_of
-from agent.documents.erasure.records import requests_of
+from agent.documents.erasure.records import Extent, is_replay, requests_of
 from agent.documents.erasure.scrubbing import scrub_subject
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import ERASURES, Replica, Write
@@ -47,8 +48,15 @@ class Cutoff(Struct, frozen=True, array_like=True):
     time: float
     applied: dict[str, dict[str, int]]
     stamp: int
+    """0 if the erasure removes only what `dated` covers."""
     origin: str
     user_only: bool = False
+    dated: list[Extent] = []
+    """The erasures that apply as of their original times, whatever the partition has stored since."""
+
+    @property
+    def spares_namesake(self) -> bool:
+        return self.user_only and all(extent.user_only for extent in self.dated)
 
 
 _decode_cutoff = Decoder(Cutoff | None).decode
@@ -58,18 +66,31 @@ def carry_out(replica: Replica, subject: str, before: Vector) -> None:
     """Erase for the requests beyond `before`. An acknowledgement is no reason to skip one: it may come from a copy of this store."""
     store = replica.store
     requests = requests_of(replica.document(DocumentKey(ERASURES, subject)))
-    new_requests = [request for entry, request in requests if not is_covered(entry, before)]
-    if not any(request.concerns(store.lineage, store.created) for request in new_requests):
+    restored_at = float(store.flags.get(FlagPrefix.RESTORED, 0))
+    current: list[Extent] = []
+    dated: list[Extent] = []
+    for entry, request in requests:
+        if is_covered(entry, before):
+            continue
+        if is_replay(entry):
+            dated.append(request.extent)
+        elif request.concerns(store.lineage, store.created):
+            if request.time < restored_at:  # the subject may have returned since the restore
+                dated += request.extents()
+            else:
+                current.append(request.extent)
+    if not current and not dated:
         scrub_log(replica, subject)
         return
+    unfinished = _stored_cutoff(replica, subject) if subject in replica.erasing else None
+    cutoff = unfinished or Cutoff([], 0.0, {}, 0, "", user_only=True)
+    if current:
+        applied = {collection: clock.seen for collection, clock in replica.clocks.items()}
+        user_only = cutoff.user_only and all(extent.user_only for extent in current)
+        cutoff = Cutoff([], 0.0, applied, store.stamp_now(), replica.origin, user_only, cutoff.dated)
+    request_ids = [entry.id for entry, _ in requests if not is_replay(entry)]
     time = max(request.time for _, request in requests)
-    applied = {collection: clock.seen for collection, clock in replica.clocks.items()}
-    user_only = all(request.user_only for request in new_requests)
-    if user_only and subject in replica.erasing:
-        replaced = _stored_cutoff(replica, subject)
-        user_only = replaced is None or replaced.user_only
-    request_ids = [entry.id for entry, _ in requests]
-    _begin(replica, subject, Cutoff(request_ids, time, applied, store.stamp_now(), replica.origin, user_only))
+    _begin(replica, subject, replace(cutoff, requests=request_ids, time=time, dated=cutoff.dated + dated))
 
 
 def scrub_log(replica: Replica, subject: str) -> None:
@@ -98,8 +119,7 @@ def due_for_erasure(replica: Replica, key: DocumentKey, document: Document) -> l
     for subject in replica.erasing:
         concerned = _entries_of(replica, subject, key, mixable)
         if concerned and (cutoff := _stored_cutoff(replica, subject)) is not None:
-            concerned = _entries_of(replica, subject, key, concerned, user_only=cutoff.user_only)
-            due.update((entry.id, entry) for entry in concerned if _precedes(replica, cutoff, key, entry))
+            due.update((entry.id, entry) for entry in _due(replica, subject, cutoff, key, concerned))
     return list(due.values())
 
 
@@ -118,6 +138,23 @@ def _stored_cutoff(replica: Replica, subject: str) -> Cutoff | None:
 def _entries_of(replica: Replica, subject: str, key: DocumentKey, entries: list[Entry], *, user_only: bool = False) -> list[Entry]:
     share = share_of(replica, subject, key, user_only=user_only)
     return [entry for entry in entries if share.includes(subject, entry.subject)]
+
+
+def _due(replica: Replica, subject: str, cutoff: Cutoff, key: DocumentKey, entries: list[Entry]) -> list[Entry]:
+    """Select the entries that the erasure removes."""
+    due: set[EntryId] = set()
+    if cutoff.stamp:
+        concerned = _entries_of(replica, subject, key, entries, user_only=cutoff.user_only)
+        due.update(entry.id for entry in concerned if _precedes(replica, cutoff, key, entry))
+    for extent in cutoff.dated:
+        concerned = _entries_of(replica, subject, key, entries, user_only=extent.user_only)
+        due.update(entry.id for entry in concerned if _first_written(entry) < extent.stamp)
+    return [entry for entry in entries if entry.id in due and is_content(entry)]
+
+
+def _first_written(entry: Entry) -> int:
+    """Return the stamp of the entry's oldest data. A counter's `since` may be that of another subject's share."""
+    return entry.stamp if entry.kind == Kind.COUNTER else entry.since
 
 
 def _precedes(replica: Replica, cutoff: Cutoff, key: DocumentKey, entry: Entry) -> bool:
@@ -186,7 +223,7 @@ class Eraser:
 
     def run(self) -> Iterator[int]:
         replica = self._replica
-        owned = owned_documents(replica, self._subject, user_only=self._cutoff.user_only)
+        owned = owned_documents(replica, self._subject, user_only=self._cutoff.spares_namesake)
         yield len(owned) // DOCUMENT_COST
         for key in self._prefetched(owned):
             if self._is_long(key):
@@ -195,8 +232,10 @@ class Eraser:
                 yield from self._erase_in(key, [])
         yield from self._erase_matching("subject = ?", self._subject)
         record = DocumentKey(ERASURES, self._subject)
-        if not self._is_acknowledged(record):
-            replica.write(record, Write(self._acknowledge))
+        if self._cutoff.requests and not self._is_acknowledged(record):
+            # Repairs and moves take whatever is older than the acknowledgement for erased.
+            stamp = None if self._cutoff.stamp else max(self._cutoff.dated).stamp
+            replica.write(record, Write(self._acknowledge, stamp=stamp))
 
     def _prefetched(self, keys: list[DocumentKey]) -> Iterator[DocumentKey]:
         """Yields the keys, and loads their documents several to a statement."""
@@ -249,7 +288,7 @@ class Eraser:
 
     def _erase_in_damaged(self, key: DocumentKey) -> None:
         replica = self._replica
-        share = share_of(replica, self._subject, key, user_only=self._cutoff.user_only)
+        share = share_of(replica, self._subject, key, user_only=self._cutoff.spares_namesake)
         with damage.left_out(replica, key) as rows:
             damage.delete(replica, key, [row for row in rows if share.includes(self._subject, row.subject)])
             self._erase(key, list(replica.document(key).entries.values()))
@@ -274,8 +313,7 @@ class Eraser:
             yield DOCUMENT_COST + STEP_COST * len(selection.ids) // count
 
     def _erase(self, key: DocumentKey, entries: list[Entry]) -> None:
-        concerned = _entries_of(self._replica, self._subject, key, entries, user_only=self._cutoff.user_only)
-        due = [entry for entry in concerned if is_content(entry) and _precedes(self._replica, self._cutoff, key, entry)]
+        due = _due(self._replica, self._subject, self._cutoff, key, entries)
         for start in range(0, len(due), REMOVES_PER_CHANGE):
             edit = partial(self._edit, key, due[start : start + REMOVES_PER_CHANGE])
             self._replica.write(key, Write(edit, unlimited=True))

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from agent.core.crdt.entries import Change, Kind
 from agent.core.replication.partitions import partition_of
+from agent.documents.damage import DAMAGE
 from agent.documents.erasure.ownership import extension_documents
 from agent.documents.keys import range_below
 from agent.documents.replica import ERASURES, SEVERAL_SUBJECTS, Replica, decode_change
@@ -79,7 +80,10 @@ def _scrub_changes(replica: Replica, found: list[Row]) -> Iterator[int]:
         select = f"SELECT revision, data, ({_LIVE_COUNT}) FROM $changes AS c WHERE {{scope}} AND revision IN ({among})"
         cost = 0
         for position, data, live_count in replica.query(select, *positions):
-            _scrub_change(replica, position, decode_change(data), live_count)
+            try:
+                _scrub_change(replica, position, decode_change(data), live_count)
+            except DAMAGE:
+                replica.execute("DELETE FROM $changes WHERE {scope} AND revision = ?", position)
             cost += CHANGE_COST + len(data) // BYTES_PER_COST
         yield cost
 

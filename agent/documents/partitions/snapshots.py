@@ -13,6 +13,7 @@ from msgspec.msgpack import Decoder, encode
 
 from agent.core.clocks.vector import descends
 from agent.core.replication.messages import DocumentState, SnapshotEnd
+from agent.documents import damage
 from agent.documents.erasure.removal import scrub_log
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import ERASURES, Replica
@@ -126,7 +127,15 @@ def _prefetched(replica: Replica, states: Iterator[DocumentState]) -> Iterator[D
     """Load our own copies with one statement for many documents."""
     while some := list(islice(states, PREFETCH_DOCUMENTS)):
         replica.store.prefetch(DocumentKey(state.collection, state.document) for state in some)
-        yield from some
+        for state in some:
+            key = DocumentKey(state.collection, state.document)
+            try:
+                replica.document(key)
+            except damage.DAMAGE:
+                with damage.left_out(replica, key):
+                    yield state
+            else:
+                yield state
 
 
 def _finish(replica: Replica, end: SnapshotEnd, erased: list[str]) -> None:

@@ -9,6 +9,7 @@ An entry ID can occur in both branches, so a replica must reissue its branch bef
 """
 
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
 from zlib import crc32
@@ -19,6 +20,7 @@ from agent.core.crdt.editor import Editor
 from agent.core.crdt.entries import Change, Entry, Kind
 from agent.core.replication.messages import Fingerprint, LogSample
 from agent.core.stored_names import RequestPrefix
+from agent.documents.damage import DAMAGE
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import ERASURES, Replica, Write, decode_change
 
@@ -83,7 +85,8 @@ def _look_up(replica: Replica, sequences: Mapping[Source, int]) -> Iterator[Chan
         select = " UNION ALL ".join([_CHANGES + "sequence = ?"] * len(group))
         parameters = [value for source, sequence in group for value in (source.collection, source.origin, sequence)]
         for (data,) in replica.query(select, *parameters):
-            yield decode_change(data)
+            with suppress(*DAMAGE):
+                yield decode_change(data)
 
 
 def _changes_between(replica: Replica, source: Source, after: int, end: int) -> Iterator[Change]:

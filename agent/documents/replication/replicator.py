@@ -128,6 +128,11 @@ class Replicator(ABC):
             times += (at for name, at in known.behind.items() if allows(name, region))
         return min(times)
 
+    def has_caught_up_with(self, replica_ids: set[str]) -> bool:
+        """Whether this store holds what each of these replicas had when they met."""
+        synced = {known.progress.replica for known in self.roster.active() if self._has_synced(known)}
+        return replica_ids <= synced and not self._store.has_snapshots_to_install
+
     def _has_synced(self, known: KnownReplica) -> bool:
         allows = self._store.config.allows
         region = self._store.region
@@ -165,6 +170,7 @@ class Replicator(ABC):
             holds=[progress.replica for progress in others if progress.leaving and self._holds(progress, clocks)],
             protocol=min(self.protocols().values(), default=PROTOCOL),
             behind_s=now - self.complete_before(now) if is_complete else None,
+            safety_copies=store.database.safety_copies,
         )
         previous = self._announced
         self._announced = own

@@ -15,6 +15,7 @@ from agent.core.crdt.entries import Change
 from agent.core.replication.clock import is_next
 from agent.core.replication.messages import Changes, SnapshotChunk, SnapshotEnd, Subscribe
 from agent.core.replication.positions import Cut
+from agent.documents.damage import DAMAGE
 from agent.documents.replica import Replica, decode_change
 from agent.documents.replication.snapshot_reader import SnapshotReader
 
@@ -154,7 +155,12 @@ class Sender:
             if position != self._cursor + 1 or size >= BATCH_BYTES:
                 break
             data = data or replica.query("SELECT data FROM $changes WHERE {scope} AND revision = ?", position)[0][0]
-            change = change or decode_change(data)
+            try:
+                change = change or decode_change(data)
+            except DAMAGE:
+                self._cursor = None
+                self._needs_snapshot = True  # the documents hold the change's effect
+                break
             seen = self._seen.setdefault(change.collection, {})
             if change.collection not in self._excluded and is_next(seen, change):
                 seen[change.origin] = change.sequence

@@ -2,6 +2,7 @@
 
 from collections.abc import Generator, Iterator, Mapping
 from contextlib import closing
+from functools import partial
 from typing import Final
 
 from msgspec import Raw, Struct
@@ -13,7 +14,8 @@ from agent.core.crdt.entries import EntryId
 from agent.core.replication.positions import Cut
 from agent.documents import damage
 from agent.documents.erasure import archive
-from agent.documents.replica import ERASURES, Replica
+from agent.documents.keys import DocumentKey
+from agent.documents.replica import ERASURES, Replica, decode_entry
 from agent.documents.storage.database import Database
 from agent.runtime.garbage_collection import trim_heap
 
@@ -70,7 +72,7 @@ class SnapshotReader:
     def _archived_erasures(self, reader: Database) -> Iterator[list[RawDocumentState]]:
         """Records are small, so they travel whole. The peer ignores the entries that it has seen."""
         seen = self._seen.get(ERASURES, {})
-        for page in archive.pages(reader.query, self._replica.partition or 0, seen):
+        for page in archive.pages(reader.query, self._replica.partition or 0, seen, partial(damage.report, self._replica)):
             yield [RawDocumentState(ERASURES, subject, copy.entries) for subject, copy in page.items()]
 
     def _changed_documents(self, reader: Database, collection: str) -> Iterator[list[str]]:
@@ -101,13 +103,23 @@ class SnapshotReader:
                 origin, sequence, _ = entry_id
                 if sequence > seen.get(origin, 0):
                     data = data or large_entry(self._replica, reader, collection, name, entry_id)
-                    chunk[-1].entries.append(Raw(data))
+                    self._add_entry(chunk[-1], entry_id, data)
                     size += len(data)
                 else:
                     chunk[-1].unchanged.append(entry_id)
                     size += ENTRY_ID_BYTES
                 entry = next(entries, None)
         yield chunk
+
+    def _add_entry(self, state: RawDocumentState, entry_id: EntryId, data: bytes) -> None:
+        """Add an entry, or only name a damaged one, so that a peer with an intact copy keeps that."""
+        try:
+            decode_entry(data)
+        except damage.DAMAGE as error:
+            damage.report(self._replica, DocumentKey(state.collection, state.document), error)
+            state.unchanged.append(entry_id)
+        else:
+            state.entries.append(Raw(data))
 
 
 def stored_entries(replica: Replica, reader: Database, collection: str, names: list[str]) -> Iterator[tuple[str, EntryId, bytes | None]]:

@@ -115,6 +115,8 @@ class Database(ABC):
         """As of the latest connection."""
         self.started = 0.0
         """When the server started, or 0 without a server. Behind a pooler, nothing else reveals a failover."""
+        self.safety_copies: list[str] = []
+        """The directories in which a restore has kept the former store. Erasures do not reach them."""
         self.waiting_since: float | None = None
         """When the call to a server or disk began that has not returned yet, by `time.monotonic`."""
         self._clock_offset = time.time() - time.monotonic()

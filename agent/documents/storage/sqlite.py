@@ -3,7 +3,6 @@
 import fcntl
 import os
 import sqlite3
-import tempfile
 import time
 from contextlib import closing, suppress
 from pathlib import Path
@@ -13,9 +12,11 @@ from agent.documents.storage.batches import PREFETCH_BYTES_MAX, Found, Lookup, R
 from agent.documents.storage.database import PARTITIONED, UNPARTITIONED, Database, FencedError, RejectedError, Row, StorageError
 from agent.documents.storage.formats import FormatNumber
 from agent.documents.storage.reserve import Reserve
+from agent.runtime import scratch
 from agent.runtime.atomic_file import sync_directory
 
 FILE_NAME: Final = "documents.sqlite"
+REPLACED_PREFIX: Final = "replaced-"
 NEW_FILE_SETTINGS: Final = """
 PRAGMA page_size = 1024;  -- a small write touches about 15 pages, and each is flushed whole
 PRAGMA auto_vacuum = INCREMENTAL;
@@ -68,6 +69,9 @@ class SqliteDatabase(Database):
             if self._lock is not None:
                 self._lock.close()
             raise StorageError(f"{self._path}: {error}") from None
+        if not read_only:
+            scratch.sweep(directory)
+            self.safety_copies = [str(file.parent) for file in replaced_stores(directory)]
         self._reserve = None if read_only else Reserve(directory)
         if self._reserve is not None:
             self._limit_log(self._reserve.size)
@@ -197,6 +201,7 @@ class SqliteDatabase(Database):
         return self._reserve is not None and self._reserve.release()
 
     def reclaim(self) -> None:
+        self.safety_copies = list(filter(os.path.exists, self.safety_copies))
         ((unused, pages, page_bytes, shrinks),) = self.query(
             "SELECT * FROM pragma_freelist_count, pragma_page_count, pragma_page_size, pragma_auto_vacuum"
         )
@@ -277,6 +282,11 @@ def lock(directory: Path) -> BinaryIO:
     return file
 
 
+def replaced_stores(directory: Path) -> list[Path]:
+    """Return the files that restores have moved aside in a data directory."""
+    return sorted(directory.glob(f"{REPLACED_PREFIX}*/{FILE_NAME}"))
+
+
 def backup(directory: Path, target: Path) -> None:
     """Write a consistent copy of a store, which may be in use, to a new file. Raises OSError."""
     _copy(directory / FILE_NAME, target)
@@ -292,8 +302,8 @@ def _copy(source: Path, target: Path) -> None:
     for existing in (target, Path(f"{target}-wal")):
         if existing.exists():
             raise StorageError(f"{existing} already exists")
-    with tempfile.TemporaryDirectory(dir=target.parent) as scratch:
-        partial = Path(scratch, FILE_NAME)
+    with scratch.directory(target.parent) as folder:
+        partial = folder / FILE_NAME
         partial.touch(0o600)
         try:
             uri = f"{source.resolve().as_uri()}?mode=ro"

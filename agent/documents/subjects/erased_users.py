@@ -13,13 +13,12 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
 
-import msgspec
 from msgspec import Struct
 
 from agent.core.backoff import Backoff
 from agent.core.replication.partitions import PARTITIONS
 from agent.documents import damage
-from agent.documents.erasure.records import ErasureRequest, erasure_state
+from agent.documents.erasure.records import erasure_state, request_in
 from agent.documents.forwarding.forwarder import Forwarder, Operation
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import ERASURES, Replica, decode_entry
@@ -211,9 +210,7 @@ def _request_times(replica: Replica, subjects: list[str]) -> dict[str, float]:
     times: dict[str, float] = {}
     for subject, data in replica.query(select, ERASURES, *subjects):
         with suppress(*damage.DAMAGE):
-            entry = decode_entry(data)
-            if entry.path == ("request",):
-                request = msgspec.json.decode(entry.value, type=ErasureRequest)
+            if request := request_in(decode_entry(data)):
                 times[subject] = max(request.time, times.get(subject, 0.0))
     return times
 

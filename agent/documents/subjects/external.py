@@ -17,6 +17,7 @@ from agent.core.crdt.document import Document
 from agent.core.crdt.editor import Editor
 from agent.core.crdt.entries import Entry, EntryId
 from agent.core.stored_names import DocumentPrefix
+from agent.documents import damage
 from agent.documents.engine.jobs import Phase
 from agent.documents.erasure import records as erasure
 from agent.documents.forwarding.forwarder import Forwarder, Operation
@@ -175,7 +176,13 @@ class ExternalStores:
         select = "SELECT id, revision FROM $documents WHERE {scope} AND collection = ? AND revision > 0 AND revision > ?"
         due: list[Due] = []
         for subject, revision in replica.query(select + " ORDER BY revision LIMIT ?", ERASURES, self._examined.get(cursor, 0), RECORDS_MAX):
-            if requests := _owed(replica.document(DocumentKey(ERASURES, subject)), store, since):
+            key = DocumentKey(ERASURES, subject)
+            try:
+                requests = _owed(replica.document(key), store, since)
+            except damage.DAMAGE as error:
+                damage.report(replica, key, error)
+                requests = []
+            if requests:
                 due.append(Due(subject, requests))
             elif not due:
                 self._examined[cursor] = revision

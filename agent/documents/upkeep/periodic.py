@@ -11,7 +11,7 @@ from typing import Final
 from agent.core.replication.messages import PROTOCOL
 from agent.documents.engine import backfill
 from agent.documents.engine.jobs import Phase
-from agent.documents.erasure import intents, sweeper
+from agent.documents.erasure import sweeper
 from agent.documents.partitions.leases import RENEW_S, Candidate, LeaseKeeper, Leases, sole_lease
 from agent.documents.replica import ERASURES
 from agent.documents.replication.network import Advertisement
@@ -22,7 +22,7 @@ from agent.documents.service import DocumentService
 from agent.documents.status import Status
 from agent.documents.storage.database import ReadOnlyError, StorageError
 from agent.documents.storage.formats import has_partitions
-from agent.documents.store import FAILOVER, JOINING, NotOwnerError
+from agent.documents.store import DEPARTURE, FAILOVER, JOINING, NotOwnerError
 from agent.documents.upkeep.format_choice import FormatChoice
 from agent.documents.upkeep.size import stored_bytes
 from agent.runtime.api.errors import ApiError
@@ -232,16 +232,20 @@ class Upkeep:
         await self.format_choice.advance(stores, is_first=is_first)
         if JOINING not in service.state.flags:
             return
-        if is_first or self._has_waited_enough() or self._shares_with_old_agents():
-            service.owes_erasures = not await self._worker.submit(self._join_alone, Phase.WRITE)
+        has_failed_over = service.state.flags[JOINING] == FAILOVER
+        if (has_failed_over and self._has_waited_enough()) or self._shares_with_old_agents():
+            await self._worker.submit(partial(self._join, set()), Phase.WRITE)
+        elif is_first:
+            # Another starting replica may have been restored. An empty one never serves without knowing.
+            gives_up = bool(service.state.flags[JOINING]) and self._has_waited_enough()
+            awaited = set() if gives_up else {store.replica for store in stores}
+            await self._worker.submit(partial(self._join, awaited), Phase.WRITE)
 
-    def _join_alone(self) -> bool:
-        """End the joining state, unless the store must first repeat erasures. It runs on the storage thread."""
+    def _join(self, awaited: set[str]) -> None:
+        """End the joining state if the store has these replicas' data. It runs on the storage thread."""
         store = self._engine.store
-        if any(intent.follows_restore for intent in intents.read(store)):
-            return False
-        store.clear_flag(JOINING)
-        return True
+        if self._engine.replicator.has_caught_up_with(awaited - {store.id}):
+            store.clear_flag(JOINING)
 
     def _may_bootstrap(self, stores: list[Advertisement]) -> bool:
         """Whether this agent has seen enough of the cluster to start it without data."""
@@ -257,7 +261,7 @@ class Upkeep:
             self._joining_since = None
         elif self._joining_since is None:
             self._joining_since = self._loop.time()
-            if cause:
+            if cause not in ("", DEPARTURE):
                 text = (
                     "after a failover, restore, copy or change of agent.id, the store may lack recent writes, "
                     "so it has a new replica ID and catches up before it serves"
@@ -265,11 +269,9 @@ class Upkeep:
                 self._service.log.warning("documents_store_replaced", cause=cause, text=text)
 
     def _has_waited_enough(self) -> bool:
-        """A failover loses little or nothing, so it must not stop the region for as long as a partition lasts."""
+        """A store that has data must not stop its region for as long as a partition lasts."""
         since = self._joining_since
-        if self._service.state.flags.get(JOINING) != FAILOVER or since is None:
-            return False
-        return self._loop.time() - since > FAILOVER_WAIT_S
+        return since is not None and self._loop.time() - since > FAILOVER_WAIT_S
 
     def _shares_with_old_agents(self) -> bool:
         """Version 0.2 does not advertise its database. Its agents in this region are taken to use ours if none has reported."""
@@ -391,7 +393,7 @@ class Upkeep:
             self._engine.replicator.leaving = True
 
         def retire() -> None:
-            self._engine.store.set_flag(JOINING)  # if it returns, it accepts no write before the others wait for it again
+            self._engine.store.set_flag(JOINING, DEPARTURE)  # if it returns, it accepts no write before the others wait for it again
             self._engine.replicator.left = True
 
         with suppress(ApiError, NotOwnerError):

@@ -4,7 +4,6 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -58,12 +57,20 @@ class BackupApi(AdminApi):
         config = self.agent.settings.documents
         if config is None or not (config.data or config.servers):
             raise RequestError(404, "this agent stores no documents")
-        from agent.backup.erasures import read_postgres, read_store, to_lines
-        from agent.documents.storage.sqlite import FILE_NAME
+        from agent.backup import store_reader
 
         def read() -> bytes:
-            found = read_postgres(config) if config.servers else read_store(Path(config.data, FILE_NAME))
-            return msgspec.json.encode({"erasures": to_lines(found)})
+            with store_reader.of_config(config) as reader:
+                found = reader.installation()
+            return msgspec.json.encode(
+                {
+                    "erasures": [line for line in found.lines() if line.time],
+                    "revocations": found.revocations,
+                    "replicas": sorted(found.replicas),
+                    "damaged": sorted(reader.damaged),
+                    "joining": reader.is_catching_up,
+                }
+            )
 
         try:
             return web.json_response(body=await asyncio.to_thread(read))

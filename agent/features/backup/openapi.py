@@ -22,6 +22,14 @@ class ErasedSubject(TypedDict):
 
 class ErasureList(TypedDict):
     erasures: list[ErasedSubject]
+    revocations: dict[str, float]
+    """By user, the Unix time up to which API keys are revoked."""
+    replicas: list[str]
+    """The IDs by which a restore recognizes this installation."""
+    damaged: list[str]
+    """The records that could not be read."""
+    joining: bool
+    """The replica has not caught up, so the list may be incomplete."""
 
 
 _ERASURES: Final = operation(

@@ -83,7 +83,8 @@ def erase_and_list(agent, job, backups):
             sidecar.persona("mira").add_message(f"{user}/inn", user, "Hello")
             assert sidecar.documents.erase(user, wait_s=60).complete
             job.run()
-            assert sorted(erased.subject for erased in erasures.read_list(backups / erasures.FILE_NAME)) == users[:count]
+            (listed,) = erasures.read_list(backups / erasures.FILE_NAME).values()
+            assert sorted(erased.subject for erased in listed.erasures) == users[:count]
 
 
 def test_the_platforms_backups_and_erasures_are_saved_from_sqlite(tmp_path, backups):

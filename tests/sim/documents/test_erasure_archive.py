@@ -5,11 +5,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from agent.backup import erasures as backup_list
+from agent.backup import store_reader
 from agent.core.replication.messages import PROTOCOL, READS_ARCHIVE
 from agent.core.stored_names import FlagPrefix
 from agent.documents.erasure import archive, recent
-from agent.documents.erasure.records import request_erasure
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import ERASURES
 from agent.documents.storage.database import PARTITIONED
@@ -128,12 +127,12 @@ def test_store_of_an_earlier_release_can_still_be_rolled_back(world):
 
 def test_restoring_a_backup_does_not_repeat_an_archived_erasure(world):
     eu = world.nodes["eu/1"]
-    for number in reversed(range(32)):
-        eu.transact(lambda number=number: request_erasure(eu.store.replica(number), "zoe", []))
-        world.now += 0.001
-    path = eu.database.folder / FILE_NAME
-    listed = backup_list.read_store(path)
+    erase(eu, "zoe")
+    with store_reader.of_file(eu.database.folder / FILE_NAME) as reader:
+        listed = reader.installation().erasures
     run(world, 2)
     assert row_counts(eu) == (1, 1)
-    assert backup_list.read_store(path) == listed
-    assert backup_list.schedule(path, listed) == 0
+    later = {erased: at + 0.001 for erased, at in listed.items()}
+    with store_reader.of_file(eu.database.folder / FILE_NAME) as reader:
+        assert reader.installation().erasures == listed != {}
+        assert (reader.lacking(listed), reader.lacking(later)) == ({}, later)

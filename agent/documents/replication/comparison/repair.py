@@ -17,8 +17,8 @@ from agent.core.crdt.editor import Editor
 from agent.core.crdt.entries import Entry
 from agent.core.stored_names import RequestPrefix
 from agent.documents import damage
-from agent.documents.erasure.ownership import is_content, owns
-from agent.documents.erasure.records import erasure_state
+from agent.documents.erasure.ownership import is_content, owns, share_of
+from agent.documents.erasure.records import Extent, erasure_state, extents_of
 from agent.documents.keys import DocumentKey, public
 from agent.documents.replica import Replica, Write
 from agent.documents.replication.comparison.checksums import checksum
@@ -72,15 +72,27 @@ def _groups(entries: list[Entry]) -> Iterator[list[Entry]]:
 
 def _not_erased(replica: Replica, key: DocumentKey, entries: list[Entry]) -> list[Entry]:
     """Leave out what an erasure should have removed, so that a repair cannot spread it."""
-    state_of = cache(partial(erasure_state, replica))
+    erasures_of = cache(partial(_carried_out, replica))
     owners = [name for name in _names_in(key) if owns(replica, name, key)]
 
     def is_erased(entry: Entry) -> bool:
-        states = [state_of(subject) for subject in (entry.subject, *owners) if subject]
         written_at = physical_ms(entry.stamp) / 1000
-        return any(written_at < max(state.requested_at, state.done_at) for state in states)
+        for subject in filter(None, (entry.subject, *owners)):
+            for extent in erasures_of(subject):
+                share = share_of(replica, subject, key, user_only=extent.user_only)
+                if written_at < extent.time and share.includes(subject, entry.subject):
+                    return True
+        return False
 
     return [entry for entry in entries if not (is_content(entry) and is_erased(entry))]
+
+
+def _carried_out(replica: Replica, subject: str) -> list[Extent]:
+    """Return the subject's erasures. The latest also covers what was written until it arrived here."""
+    extents = extents_of(replica, subject)
+    if extents:
+        extents.append(Extent(erasure_state(replica, subject).done_at, max(extents).user_only))
+    return extents
 
 
 def _names_in(key: DocumentKey) -> set[str]:

@@ -1,0 +1,232 @@
+"""Reads a document store's tables without its agent, which may be running. All calls block, and raise BackupError."""
+
+import sqlite3
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final, TypeVar
+
+from msgspec import json, msgpack
+
+from agent.backup.archive import BackupError
+from agent.backup.erasures import Erased, Installation, Line
+from agent.chat.turns import api_keys
+from agent.core.crdt.entries import Kind, Summary
+from agent.core.replication.clock import CausalClock
+from agent.core.replication.partitions import PARTITIONS, REPLICA_ID_LENGTH
+from agent.core.replication.roster import KnownReplica
+from agent.core.stored_names import FlagPrefix
+from agent.documents.config import DocumentsConfig
+from agent.documents.damage import DAMAGE
+from agent.documents.erasure import archive, intents
+from agent.documents.erasure.records import Extent, request_in
+from agent.documents.keys import DocumentKey
+from agent.documents.partitions.partition import decode_position
+from agent.documents.replica import ERASURES, decode_change, decode_entry, decode_version
+from agent.documents.storage.database import Database, Row, StorageError
+from agent.documents.storage.formats import ARCHIVE_RELEASE, FormatNumber, has_partitions
+from agent.documents.storage.sqlite import FILE_NAME
+from agent.documents.store import DEPARTURE, JOINING
+
+T = TypeVar("T")
+PAGE_ROWS: Final = 256
+REVOKED_AT: Final = ("revoked_at",)
+_JSON_KINDS: Final = (Kind.REGISTER, Kind.MULTI_VALUE, Kind.LOG)
+
+
+@dataclass
+class Inventory:
+    """What a store holds."""
+
+    installation: Installation
+    documents: Counter[str]
+    """By collection, including deleted ones."""
+    damaged: list[str]
+    is_catching_up: bool
+
+
+def _extents_in(data: bytes) -> list[Extent]:
+    request = request_in(decode_entry(data))
+    return request.extents() if request else []
+
+
+def _revocation_in(data: bytes) -> float:
+    entry = decode_entry(data)
+    return json.decode(entry.value, type=float) if entry.path == REVOKED_AT else 0.0
+
+
+def _check_entry(data: bytes) -> None:
+    entry = decode_entry(data)
+    if entry.kind in _JSON_KINDS and entry.value.startswith(b'{"'):
+        json.decode(entry.value)
+
+
+class StoreReader:
+    """Reads one replica, given a function that runs a statement on each of its servers."""
+
+    def __init__(self, servers: Sequence[archive.Query], *, has_flags: bool) -> None:
+        self.damaged: set[str] = set()
+        """The documents with rows that could not be decoded, and were left out."""
+        self._servers = servers
+        first = servers[0]
+        ((number, self.region, self.created),) = first("SELECT format, region, created FROM @replica")
+        oldest_release, store_format = FormatNumber.decode(number)
+        if not store_format:
+            raise BackupError("name the servers in the order of documents.postgres")
+        self.has_partitions = has_partitions(store_format)
+        self._has_archive = oldest_release >= ARCHIVE_RELEASE
+        self._partitions = range(PARTITIONS if self.has_partitions else 1)
+        rows = first("SELECT name, value FROM @flags") if has_flags else []  # version 0.2 has none
+        self._flags: dict[str, str] = dict(rows)
+
+    @property
+    def is_catching_up(self) -> bool:
+        """Whether the store is new or restored, and may lack what other replicas hold."""
+        return self._flags.get(JOINING, DEPARTURE) != DEPARTURE
+
+    def installation(self) -> Installation:
+        """Read the erasures and revocations. Partition 0 has every erasure, and archives none."""
+        found = Installation(self._replica_ids())
+        for subject, data in self._entries(ERASURES, 0):
+            for extent in self._decoded(_extents_in, ERASURES, subject, data) or ():
+                found.add(Line(subject, extent.time, extent.user_only))
+        for flag, value in self._flags.items():
+            intent = intents.from_flag(flag, value) if flag.startswith(FlagPrefix.ERASURE) else None
+            if intent is not None and intent.due_at <= time.time():
+                found.add(Line(intent.subject, intent.due_at, intent.user_only))
+        for partition in self._partitions:
+            for user, data in self._entries(api_keys.COLLECTION, partition):
+                if revoked_at := self._decoded(_revocation_in, api_keys.COLLECTION, user, data):
+                    found.add(Line(user, 0, keys_revoked_at=revoked_at))
+        return found
+
+    def lacking(self, erasures: dict[Erased, float]) -> dict[Erased, float]:
+        """Select the erasures that some partition does not have."""
+        holders = dict.fromkeys(erasures, 0)  # one bit for each partition
+        for partition, subject, data in self._erasure_entries():
+            for extent in self._decoded(_extents_in, ERASURES, subject, data) or ():
+                for user_only in {True, extent.user_only}:
+                    erased = Erased(subject, user_only)
+                    if erased in erasures and extent.time >= erasures[erased]:
+                        holders[erased] |= 1 << partition
+        return {erased: at for erased, at in erasures.items() if holders[erased].bit_count() < len(self._partitions)}
+
+    def inventory(self) -> Inventory:
+        """Decode every row of a SQLite store."""
+        (query,) = self._servers
+        prefix = "partition_" if self.has_partitions else ""
+        self._check_rows(f"{prefix}entries", "document, data", _check_entry)
+        self._check_rows(f"{prefix}changes", "document, data", decode_change)
+        self._check_rows(f"{prefix}documents", "id, version", decode_version)
+        if self.has_partitions:
+            self._check_rows("partition_documents", "id, summary", msgpack.Decoder(Summary).decode)
+        for subject, data in self._archived():
+            self._decoded(archive.check, ERASURES, subject, data)
+        counts = query(f"SELECT collection, count(*) FROM {prefix}documents GROUP BY collection")
+        documents = Counter({name: count for name, count in counts if not name.startswith("_")})
+        return Inventory(self.installation(), documents, sorted(self.damaged), self.is_catching_up)
+
+    def _check_rows(self, table: str, columns: str, decode: Callable[[bytes], object]) -> None:
+        select = f"SELECT rowid, collection, {columns} FROM {table} WHERE rowid > ? ORDER BY rowid LIMIT ?"
+        last = -1
+        while rows := self._servers[0](select, last, PAGE_ROWS):
+            last = rows[-1][0]
+            for _, collection, name, data in rows:
+                self._decoded(decode, collection, name, data)
+
+    def _decoded(self, decode: Callable[[bytes], T], collection: str, name: str, data: bytes) -> T | None:
+        try:
+            return decode(data)
+        except (*DAMAGE, TypeError):
+            self.damaged.add(DocumentKey(collection, name).label)
+            return None
+
+    def _query_all(self, statement: str, *parameters: object) -> list[Row]:
+        return [row for query in self._servers for row in query(statement, *parameters)]
+
+    def _entries(self, collection: str, partition: int) -> list[Row]:
+        if not self.has_partitions:
+            return self._servers[0]("SELECT document, data FROM @entries WHERE collection = ?", collection)
+        select = "SELECT document, data FROM @partition_entries WHERE collection = ? AND part = ?"
+        return self._query_all(select, collection, partition)
+
+    def _archived(self) -> Iterator[tuple[str, bytes]]:
+        for query in self._servers if self._has_archive else ():
+            for rows in archive.row_pages(query):
+                yield from ((subject, data) for _, subject, data in rows)
+
+    def _erasure_entries(self) -> Iterator[tuple[int, str, bytes]]:
+        for partition in self._partitions:
+            yield from ((partition, subject, data) for subject, data in self._entries(ERASURES, partition))
+        for subject, data in self._archived():
+            for copy in self._decoded(archive.unpack, ERASURES, subject, data) or ():
+                yield from ((copy.partition, subject, bytes(entry)) for entry in copy.entries)
+
+    def _replica_ids(self) -> set[str]:
+        """Return the first IDs of this replica and its peers, and the ID of every writer."""
+        first = self._servers[0]
+        ((lineage, roster),) = first("SELECT lineage, roster FROM @replica, @replicator")
+        peers = msgpack.decode(roster, type=dict[str, KnownReplica]) if roster else {}
+        writers = {origin[:REPLICA_ID_LENGTH] for clock in self._clocks() for origin in clock.seen}
+        return {lineage, *writers, *(known.progress.lineage for known in peers.values())}
+
+    def _clocks(self) -> list[CausalClock]:
+        if not self.has_partitions:
+            rows = self._servers[0]("SELECT data FROM @clocks")
+            return [msgpack.decode(data, type=CausalClock) for (data,) in rows]
+        positions = [decode_position(data) for (data,) in self._query_all("SELECT data FROM @positions")]
+        if any(position.server >= len(self._servers) for position in positions):
+            raise BackupError("the store has more servers: name each one of documents.postgres")
+        return [clock for position in positions for clock in position.applied.values()]
+
+
+@contextmanager
+def of_file(path: Path) -> Iterator[StoreReader]:
+    """Read a SQLite file in one transaction."""
+
+    def query(statement: str, *parameters: object) -> list[Row]:
+        return database.execute(statement.replace("@", ""), parameters).fetchall()
+
+    try:
+        with closing(sqlite3.connect(f"{path.resolve().as_uri()}?mode=ro", uri=True)) as database:
+            database.execute("BEGIN")
+            has_flags = bool(query("SELECT 1 FROM sqlite_master WHERE name = 'flags'"))
+            yield StoreReader([query], has_flags=has_flags)
+    except (sqlite3.Error, ValueError, *DAMAGE) as error:
+        raise BackupError(f"cannot read the document store {path}: {error}") from None
+
+
+@contextmanager
+def connected(config: DocumentsConfig) -> Iterator[Sequence[Database]]:
+    """Connect to a region's PostgreSQL servers."""
+    try:
+        from agent.documents.storage.postgres import PostgresDatabase
+    except ImportError:
+        raise BackupError("this needs psycopg: install Pilotfish with its `postgres` extra") from None
+    try:
+        databases = [PostgresDatabase(dsn, config.password_file_of(index)) for index, dsn in enumerate(config.servers)]
+        with ExitStack() as stack:
+            for database in databases:
+                stack.callback(database.close)
+                database.connect()
+            yield databases
+    except (StorageError, ValueError, *DAMAGE) as error:
+        raise BackupError(f"cannot use the document store: {error}") from None
+
+
+def of_databases(databases: Sequence[Database]) -> StoreReader:
+    return StoreReader([database.query for database in databases], has_flags=databases[0].has_table("flags"))
+
+
+@contextmanager
+def of_config(config: DocumentsConfig) -> Iterator[StoreReader]:
+    """Read the store that an agent with these settings uses."""
+    if config.servers:
+        with connected(config) as databases:
+            yield of_databases(databases)
+    else:
+        with of_file(Path(config.data, FILE_NAME)) as reader:
+            yield reader
