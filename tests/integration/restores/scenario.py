@@ -1,0 +1,271 @@
+"""Draws users' and operators' steps, runs each on a deployment and on the model, and compares the two.
+
+A round is some ordinary steps and then a disaster. A subclass adds steps by extending `ORDINARY` or `DISASTERS`.
+"""
+
+import re
+import signal
+import threading
+from contextlib import suppress
+from random import Random
+
+import httpx
+
+from pilotfish import SidecarError
+from tests.harness.wait import BOUND_S, wait_until
+from tests.integration.restores.model import Model, lasting, messages
+
+PERSONA = "mira"
+USERS = ("ann", "bob", "cy", PERSONA)
+"""The last one is named like the persona."""
+TEXT = re.compile(r"secret\d+x")
+KILLED_SHARE = 0.15
+
+
+class Scenario:
+    ORDINARY = ("write", "delete", "erase", "sign_up_again", "revoke", "erase_elsewhere", "back_up", "cut_link")
+    DISASTERS = ("restore_one", "restore_everything", "restore_alone", "lose_volume", "fail_over", "repair")
+
+    def __init__(self, deployment, seed):
+        self.deployment = deployment
+        self.random = Random(seed)
+        self.model = Model(deployment.names)
+        self.backups = {name: [] for name in deployment.names}
+        """Each with the events that it holds."""
+        self.is_cut = False
+
+    def run(self, disasters):
+        for name in self.deployment.names:
+            for user in USERS:
+                self.write(name, user)
+            self.back_up(name)
+        for disaster in self.shuffled(disasters):
+            for step in (*self.shuffled(self.ORDINARY), disaster):
+                name = self.random.choice(self.deployment.names)
+                print(step, "at", name)
+                getattr(self, step)(name)
+            self.heal()
+            for name in self.deployment.names:
+                self.check_api(name)
+                self.check_exports_and_files(name)
+
+    def shuffled(self, items):
+        return self.random.sample(items, len(items))
+
+    # -- users
+
+    def request(self, name, send):
+        """Send a request. Sometimes the agent is killed during a first attempt."""
+        deployment = self.deployment
+        if self.random.random() < KILLED_SHARE:
+            print("  killed halfway")
+            killer = threading.Timer(self.random.uniform(0, 0.05), deployment.agents[name].kill)
+            with deployment.impatient_client(name) as client, suppress(SidecarError):
+                killer.start()
+                send(client)
+            killer.join()
+            deployment.start(name)
+        send(deployment.clients[name])
+
+    def await_erasures(self, name, user):
+        if not self.model.knows_erasures(name, user):
+            self.heal()
+
+    def write(self, name, user=None):
+        user = user or self.random.choice(USERS)
+        self.await_erasures(name, user)
+        text = f"secret{len(self.model.history)}x"
+        # In a chat that is not named for her, the namesake's messages would be the persona's.
+        chat = f"{user}/inn" if user == PERSONA else self.random.choice((f"{user}/inn", user.encode().hex(), "hall"))
+        self.request(name, lambda client: client.persona(PERSONA).add_message(chat, user, text, id=text[6:], user=user))
+        self.model.record(name, "write", user, chat, text)
+
+    def delete(self, name):
+        self.settle()
+        for write in self.shuffled(messages(self.model.held[name]))[:1]:
+            self.request(name, lambda client, write=write: client.persona(PERSONA).delete_message(write.chat, write.text[6:]))
+            self.model.record(name, "delete", write.user, write.chat, write.text)
+
+    def erase(self, name, user=None):
+        user = user or self.random.choice(USERS)
+        user_only = user == PERSONA or self.random.random() < 0.5
+        self.issue_key(name, user)
+        self.request(name, lambda client: client.documents.erase(user, wait_s=0, user_only=user_only))
+        self.model.record(name, "erase", user)
+
+    def sign_up_again(self, name):
+        user = self.random.choice(USERS)
+        self.erase(name, user)
+        self.write(name, user)
+
+    def issue_key(self, name, user):
+        key = self.deployment.clients[name].user_token(user, conversations={PERSONA: "write"}, api_key=True, ttl_s=86_400)
+        self.model.record(name, "key", user, text=key)
+
+    def revoke(self, name):
+        user = self.random.choice(USERS)
+        self.await_erasures(name, user)
+        self.issue_key(name, user)
+        self.request(name, lambda client: client.revoke_api_keys(user))
+        self.model.record(name, "revoke", user)
+        self.issue_key(name, user)
+
+    def erase_elsewhere(self, name):
+        self.deployment.erase_in_other_installation(self.random.choice(USERS))
+
+    # -- the network
+
+    def settle(self):
+        if not self.is_cut:
+            self.deployment.settle()
+            for name in self.deployment.names:
+                self.model.replicate(self.deployment.replicas_of(name))
+
+    def cut_link(self, name):
+        self.settle()
+        self.deployment.cut()
+        self.is_cut = True
+
+    def heal(self):
+        self.deployment.heal()
+        self.is_cut = False
+        self.settle()
+
+    # -- operators
+
+    def maybe_interrupt_next_command(self):
+        if self.random.random() < 0.5:
+            number = self.random.choice((signal.SIGKILL, signal.SIGTERM))
+            self.deployment.operator.interruption = number, self.random.uniform(0, 0.3)
+
+    def back_up(self, name):
+        self.settle()
+        self.maybe_interrupt_next_command()
+        backup = self.deployment.stores[name].back_up(self.deployment.agents[name])
+        self.backups[name].append((backup, set(self.model.held[name])))
+        self.model.listed |= lasting(self.model.held[name])
+
+    def stop(self, *names):
+        self.settle()
+        for name in names:
+            self.deployment.agents[name].kill()
+
+    def destroy(self, name):
+        """Lose a stopped replica's store, just after the job that saves the list has run."""
+        self.deployment.stores[name].save_list()
+        self.deployment.stores[name].lose()
+        self.model.listed |= lasting(self.model.held[name])
+        self.model.held[name] = set()
+
+    def restore(self, name):
+        """Restore any backup for a stopped replica, sometimes after trying another."""
+        store = self.deployment.stores[name]
+        if not store.keeps_replaced or self.random.random() < 0.5:
+            self.destroy(name)
+        for backup, events in self.random.choices(self.backups[name], k=self.random.randint(1, 2)):
+            self.maybe_interrupt_next_command()
+            store.restore(backup)
+            self.model.held[name] = events | self.model.listed | lasting(self.model.held[name])
+
+    def rejoin(self, *names):
+        """Start replicas that must catch up. Even their first responses must be right."""
+        self.deployment.cut()
+        for name in self.shuffled(names):
+            self.deployment.start(name)
+        self.model.replicate(self.deployment.replicas_of(names[0]))
+        healer = threading.Timer(self.random.uniform(0, 4), self.deployment.heal)
+        healer.start()
+        try:
+            for name in names:
+                self.check_api(name)
+        finally:
+            healer.join()
+
+    def others(self, name):
+        return [other for other in self.deployment.replicas_of(name) if other != name]
+
+    def lose_volume(self, name):
+        self.heal()
+        self.stop(name)
+        self.destroy(name)
+        self.rejoin(name)
+
+    def restore_one(self, name):
+        self.stop(name)
+        self.restore(name)
+        self.rejoin(name)
+
+    def restore_everything(self, name):
+        """All volumes are lost. One replica is restored, and the others start empty."""
+        self.stop(name, *self.others(name))
+        for other in self.others(name):
+            self.destroy(other)
+        self.restore(name)
+        self.rejoin(*self.others(name), name)
+
+    def restore_alone(self, name):
+        """The restored replica serves returning users before the survivors are back."""
+        self.heal()
+        self.stop(name, *self.others(name))
+        self.restore(name)
+        self.deployment.start(name, alone=True)
+        self.check_api(name)
+        for user in USERS:
+            self.write(name, user)
+        for other in self.others(name):
+            self.deployment.start(other)
+
+    def fail_over(self, name):
+        self.heal()
+        self.stop(name)
+        self.deployment.stores[name].fail_over()
+        self.rejoin(name)
+
+    def repair(self, name):
+        """A message that is older than the namesake's erasure is damaged, and an intact replica repairs it."""
+        deployment = self.deployment
+        intact = self.random.choice(self.others(name))
+        self.heal()
+        self.write(name, self.random.choice(USERS[:-1]))
+        text = self.model.history[-1].text
+        self.erase(name, PERSONA)
+        self.stop(name)
+        deployment.stores[name].damage(text)
+        deployment.start(name)
+        wait_until(lambda: deployment.status(intact)["differing"], "the comparison", interval_s=0.2)
+        self.maybe_interrupt_next_command()
+        deployment.operator.run("documents", "repair", "--api", deployment.agents[intact].addresses["api"][0])
+        wait_until(lambda: not deployment.status(intact)["differing"], "the repair", interval_s=0.2)
+
+    # -- checks
+
+    def check_api(self, name):
+        persona = self.deployment.clients[name].persona(PERSONA)
+        chats = sorted({write.chat for write in self.model.all("write")})
+        shown = sorted((chat, message.content) for chat in chats for message in persona.history(chat))
+        assert shown == sorted((write.chat, write.text) for write in messages(self.model.held[name])), name
+        url = f"http://{self.deployment.agents[name].addresses['rooms'][0]}/v1/chat/completions"
+        body = {"model": PERSONA, "messages": [{"role": "user", "content": "Hello"}]}
+        with httpx.Client(trust_env=False, timeout=BOUND_S, headers={"Pilotfish-Store": "false"}) as client:
+            for key in self.model.all("key"):
+                status = client.post(url, json=body, headers={"Authorization": f"Bearer {key.text}"}).status_code
+                assert status == (200 if self.model.accepts(name, key) else 401), (name, key.number, key.user)
+
+    def check_exports_and_files(self, name):
+        documents = self.deployment.clients[name].documents
+        store = self.deployment.stores[name]
+        for user in USERS:
+            exported = set(TEXT.findall(str(documents.export(user, user_only=True).documents)))
+            assert exported == {write.text for write in messages(self.model.held[name]) if write.user == user}
+        copies = [copy for other in self.deployment.stores.values() for copy in other.copies()]
+        for user in sorted({event.user for event in self.model.all("erase")}):
+            report = documents.erasure(user, wait_s=30)
+            assert not report.pending, user
+            assert all(copy in str(report.not_covered) for copy in copies)
+        erased = self.model.erased_texts(name)
+        wait_until(
+            lambda: erased.isdisjoint(TEXT.findall(store.stored_bytes().decode("latin-1"))),
+            f"erased text to leave the files of {name}",
+            interval_s=0.2,
+        )
+        assert not self.deployment.operator.leftovers()
