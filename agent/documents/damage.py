@@ -38,7 +38,7 @@ def left_out(replica: Replica, key: DocumentKey) -> Iterator[list[DamagedRow]]:
 
 def report(replica: Replica, key: DocumentKey, error: Exception) -> None:
     """Name the document in the status and the log."""
-    replica.store.stats.record_failure(f"reading a row of {key.label}", error)
+    replica.store.stats.record_damage(key.label, error)
 
 
 def read_rows(replica: Replica, key: DocumentKey) -> tuple[list[Entry], list[DamagedRow]]:

@@ -160,6 +160,9 @@ class DocumentStats:
         self.storage_errors += 1
         self.failures.record(work, error)
 
+    def record_damage(self, label: str, error: BaseException) -> None:
+        self.record_failure(f"reading a row of {label}", error)
+
     def record_skew(self, clock: str, ahead_s: float) -> None:
         self.skewed_writes += 1
         self.skew = clock, ahead_s

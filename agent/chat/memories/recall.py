@@ -168,7 +168,7 @@ class Recall:
         rankings = [Ranking(query.persona, user, query.now, self._config.half_life) for user in users]
         # The shared document is read first, so that a memory which is leaving it is found in at least one place.
         first = [shared_key(query.persona)] if ids.home_partition(query.persona) in query.partitions else []
-        shared = await service.inspect_each(first, read_stored)
+        shared = await service.inspect_each(first, read_stored, if_damaged=lambda _: [])
         shared_memories = [stored for found in shared.value for stored in found]
         names: list[str] = []
         text_scores: dict[str, float] = {}
@@ -186,7 +186,7 @@ class Recall:
             names += candidates.documents
             text_scores |= candidates.text_scores
         keys = [DocumentKey(COLLECTION, name) for name in dict.fromkeys(names)]
-        own = await service.inspect_each(keys, read_stored)
+        own = await service.inspect_each(keys, read_stored, if_damaged=lambda _: [])
         found = list(shared_memories)
         for memories in own.value:
             found += memories
@@ -293,7 +293,7 @@ class Recall:
         keys = [DocumentKey(COLLECTION, rank.document) for ranks in by_server for rank in ranks]
         if len(keys) > UNINDEXED_MAX:
             raise ApiError(503, "index_building", "the index of the memories' words is still being built", NO)
-        read = await self._service.inspect_each(keys, read_stored)
+        read = await self._service.inspect_each(keys, read_stored, if_damaged=lambda _: [])
         return [stored for found in read.value for stored in found]
 
     async def _nearest(self, ranking: Ranking, query: PartQuery, count: int, among: set[str] | None = None) -> list[str]:

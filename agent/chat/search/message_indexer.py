@@ -9,7 +9,7 @@ from agent.chat.search.postings import Pages, Searched, Wanted
 from agent.core.clocks.vector import merge
 from agent.core.crdt.entries import Entry, EntryId
 from agent.documents.interface import terms
-from agent.documents.interface.jobs import decode_entry
+from agent.documents.interface.jobs import DAMAGE, decode_entry
 from agent.documents.interface.terms import Rows, Term
 from agent.documents.keys import DocumentKey
 
@@ -99,6 +99,8 @@ class Indexer:
         self._is_gapless = stored.version is not None and self._segments == stored.segments
         """No entry lies between two segments of one origin."""
         self._validations = 0
+        self.damage: Exception | None = None
+        """Why the search leaves this conversation out."""
         self.is_current = stored.version == conversation.version and self._segments == stored.segments
 
     def searched(self) -> list[Searched]:
@@ -107,7 +109,14 @@ class Indexer:
     def advance(self, rows: Rows) -> int:
         """Take one step towards `is_current`. Returns its cost in bytes."""
         if self._gap <= len(self._segments):
-            return self._index_gap(rows)
+            try:
+                return self._index_gap(rows)
+            except DAMAGE as error:
+                self.damage = error
+                self._segments = []
+                self._stored = None
+                self.is_current = True
+                return 0
         indexed = sum(segment.messages for segment in self._segments)
         if indexed == self._conversation.messages or self._validations == 2:
             self.is_current = True

@@ -28,7 +28,7 @@ from agent.core.crdt.document import Document
 from agent.core.crdt.entries import Entry, EntryId
 from agent.core.crdt.partial import Selection
 from agent.core.words import query_words
-from agent.documents.interface.jobs import PREFETCH_DOCUMENTS, Need, Phase, Replica
+from agent.documents.interface.jobs import DAMAGE, PREFETCH_DOCUMENTS, Need, Phase, Replica
 from agent.documents.interface.scans import Scanner
 from agent.documents.interface.service import DocumentService, NotOwnerError, Versioned
 from agent.documents.keys import DocumentKey
@@ -153,7 +153,7 @@ class MessageSearch:
         while earlier := {self._indexing[key] for key in keys if key in self._indexing}:
             await asyncio.wait(earlier)
         (loaded,) = await self._scanner.run([partition], partial(message_indexer.load, keys=keys, wanted=wanted))
-        read = await self._service.inspect_each(list(loaded.outdated), _version_and_count, Selection())
+        read = await self._service.inspect_each(list(loaded.outdated), _version_and_count, Selection(), if_damaged=lambda _: ({}, 0))
         indexers = [
             message_indexer.Indexer(message_indexer.Conversation(key, version, count), manifest, loaded.pages, wanted)
             for (key, manifest), (version, count) in zip(loaded.outdated.items(), read.value, strict=True)
@@ -189,6 +189,8 @@ class MessageSearch:
                 is_committed = False
             for indexer in advanced:
                 indexer.end_step(is_committed=is_committed)
+                if indexer.damage is not None:
+                    self._service.stats.record_damage(indexer.key.label, indexer.damage)
 
     async def _best_matches(self, hits: "Iterator[Hit]", limit: int) -> list[Match]:
         matches: dict[tuple[str, bytes], Match] = {}  # concurrent versions of a message are separate hits
@@ -220,7 +222,13 @@ class MessageSearch:
             needs.append(Need(key, selection))
 
         def read(first: Replica) -> dict[DocumentKey, dict[EntryId, Shown]]:
-            replicas = {key: first.store.replica(key.partition) for key in entry_ids}
-            return {key: replicas[key].inspect(key, partial(_shown, entry_ids=wanted)) for key, wanted in entry_ids.items()}
+            shown = {}
+            for key, wanted in entry_ids.items():
+                try:
+                    shown[key] = first.store.replica(key.partition).inspect(key, partial(_shown, entry_ids=wanted))
+                except DAMAGE as error:
+                    first.store.stats.record_damage(key.label, error)
+                    shown[key] = {}
+            return shown
 
         return await self._service.on_replica(needs[0].key.partition, read, need=needs)

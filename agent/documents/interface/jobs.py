@@ -6,6 +6,7 @@ a long one raises `UnfinishedError`, and runs again in the next batch.
 """
 
 from agent.documents.cache import DocumentCache
+from agent.documents.damage import DAMAGE
 from agent.documents.engine.jobs import Phase, UnfinishedError
 from agent.documents.queries import PREFETCH_DOCUMENTS
 from agent.documents.replica import Replica, Write, decode_entry

@@ -7,10 +7,11 @@ from operator import itemgetter
 from typing import Final, Protocol, TypeVar
 
 from agent.core.crdt.entries import EntryId
+from agent.documents.damage import readable_version
 from agent.documents.engine import backfill
 from agent.documents.indexes.definitions import CollectionIndex
 from agent.documents.keys import DocumentKey
-from agent.documents.replica import Replica, decode_version
+from agent.documents.replica import Replica
 from agent.documents.storage.batches import Term, name_hash
 from agent.documents.storage.database import Row
 
@@ -134,7 +135,7 @@ def versions(rows: Rows, collection: str, document_ids: list[str]) -> dict[str, 
     for some in _batches(document_ids):
         statement = f"SELECT id, version FROM $documents WHERE {{scope}} AND collection = ? AND id IN ({_placeholders(some)})"
         found += rows.query(statement, collection, *some)
-    return {document_id: decode_version(version) for document_id, version in found}
+    return {document_id: readable_version(version) or {} for document_id, version in found}
 
 
 def entries_after(rows: Rows, key: DocumentKey, after: EntryId, limit: int) -> list[bytes]:
