@@ -152,10 +152,14 @@ def _refusal_message(reason: str) -> str:
     return f"the leading region refused: {reason}" if reason else ""
 
 
+def not_a_member(region: str) -> str:
+    return f"{region!r} is not a member of the global group"
+
+
 def _id(members: Members, region: str) -> int:
     found = [peer.id for peer in members.peers if peer.name == region]
     if not found:
-        raise RegionCommandError(f"{region!r} is not a member of the global group")
+        raise RegionCommandError(not_a_member(region))
     return found[0]
 
 

@@ -7,8 +7,10 @@ from aiohttp import web
 
 from agent.admin.api import AdminApi, RequestError, json_response
 from agent.consensus.status import MODE_SETTINGS
+from agent.features.cluster.spec import CLUSTER
 from agent.features.consensus import bodies
 from agent.features.consensus.spec import CONSENSUS, GLOBAL_STATE, HIERARCHY
+from agent.features.documents.spec import DOCUMENTS
 from agent.runtime.api.errors import ApiError
 from agent.runtime.bodies import read_json
 
@@ -81,6 +83,7 @@ class ConsensusApi(AdminApi):
 
     async def _change_region(self, hierarchy: "Hierarchy", action: str, region: str) -> None:
         """The membership changes last, so that an interrupted command can be repeated."""
+        from agent.consensus.hierarchy.admin_commands import not_a_member
         from agent.state.retired_regions import RetiredRegions
 
         commands = hierarchy.admin_commands
@@ -96,10 +99,18 @@ class ConsensusApi(AdminApi):
         await retired.add(region)
         try:
             await commands.execute("remove", region)
-        except commands.Error:
+        except commands.Error as error:
+            if str(error) == not_a_member(region) and (was_retired or region in self._known_regions()):
+                return  # it has been removed before
             if not was_retired:
                 await retired.discard(region)
             raise
+
+    def _known_regions(self) -> set[str]:
+        """The regions that gossip or the document store remembers. Any other name may be a typing error."""
+        regions = self.agent.require(CLUSTER).regions
+        documents = self.agent.get(DOCUMENTS)
+        return {*regions.round_trips(), *regions.unreachable(), *(documents.regions if documents else ())}
 
     async def snapshot(self, request: web.Request) -> web.StreamResponse:
         consensus = self._consensus()

@@ -60,6 +60,7 @@ def test_only_a_retired_region_is_no_longer_awaited(tmp_path, capsys):
         change("retire", "ap", {"eu", "us"})
         change("add", "ap", {"eu", "us", "ap"})
         change("remove", "ap", {"eu", "us"})
+        change("remove", "us", {"eu"})
         change("retire", "us", {"eu"})
         regions.agents["ap"].stop()
         regions.agents["us"].stop()
