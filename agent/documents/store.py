@@ -269,7 +269,7 @@ class Store(ABC):
     def _note_start(self, server: int) -> bool:
         """Record when a server started, in the transaction that opens the store. Returns whether it has restarted since the last record.
 
-        A restore that keeps the timeline looks like any other restart, so each one needs a new replica ID.
+        A restore that keeps the timeline looks like any other restart, so only one that is known to be lossless does not count.
         """
         database = self.environment.databases[server]
         name = f"{FlagPrefix.STARTED}{server}"
@@ -279,7 +279,11 @@ class Store(ABC):
             return False
         self.database.execute(_SET_FLAG, name, started)
         self.flags = {**self.flags, name: started}
-        return recorded is not None
+        return recorded is not None and not self._has_lost_nothing(server, recorded)
+
+    def _has_lost_nothing(self, server: int, last_start: str) -> bool:
+        """Whether this agent can tell that a restarted server still has every commit."""
+        return False
 
     def _needs_id_after_restart(self) -> bool:
         """False for an unpartitioned store without other replicas, whose listing cursors would not survive a new ID."""

@@ -3,7 +3,7 @@
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec import DecodeError
 from msgspec.msgpack import Decoder
@@ -59,6 +59,14 @@ POLL_MAX_S: Final = 0.2
 _decode_summary = Decoder(Summary).decode
 
 
+class Witnessed(NamedTuple):
+    """What an owner knew when it lost its connection."""
+
+    id: str
+    flags: dict[str, str]
+    positions: list[Position]
+
+
 class PartitionedStore(Store):
     """The store of format 2.
 
@@ -101,6 +109,7 @@ class PartitionedStore(Store):
         self._order = 0.0
         self._rolled_back = ""
         """The replica ID under which this agent saw positions go backwards."""
+        self._witnessed = Witnessed("", {}, [])
 
     # -- opening
 
@@ -121,6 +130,8 @@ class PartitionedStore(Store):
                 self._open_server(index)
         if self._rolled_back == self.id:
             self._recover(RESTORE)
+        elif self._has_lost_commits():
+            self.change_identity()
         if self.id != stored_id:
             self._fetch([])
             revisions = [position.revision for position in self.view.positions]
@@ -132,6 +143,40 @@ class PartitionedStore(Store):
             self._serve_all_partitions()
         self.is_open = True
         super().commit()
+
+    def abort(self) -> None:
+        if self.is_open and self.owned:
+            self._witnessed = Witnessed(self.id, self.flags, list(self.view.positions))
+        super().abort()
+
+    def _positions_around_restart(self, server: int) -> list[tuple[Position, Position]]:
+        """Pair each position that this agent last saw on a server with the one that is stored now."""
+        rows = self.servers[server].database.query("SELECT part, data FROM @positions")
+        stored = {part: decode_position(data) for part, data in rows}
+        seen = enumerate(self._witnessed.positions)
+        return [(before, stored.get(part, Position(0))) for part, before in seen if before.server == server]
+
+    def _has_lost_nothing(self, server: int, last_start: str) -> bool:
+        """Whether the server has every commit that this owner saw. Each new ID stays in the vectors for good.
+
+        Had this owner been cut off before the restart, others would have taken its partitions.
+        """
+        witnessed = self._witnessed
+        if witnessed.id != self.id or witnessed.flags.get(f"{FlagPrefix.STARTED}{server}") != last_start:
+            return False
+        pairs = self._positions_around_restart(server)
+        return all(now.number >= before.number and now.owner == before.owner for before, now in pairs)
+
+    def _has_lost_commits(self) -> bool:
+        """Whether a restart that another owner took for lossless has lost a commit that this one saw."""
+        if self._witnessed.id != self.id or self.database.is_read_only:
+            return False
+        for index, _ in self._working_servers():
+            started = f"{FlagPrefix.STARTED}{index}"
+            has_restarted = self._witnessed.flags.get(started) != self.flags.get(started)
+            if has_restarted and any(now.number < before.number for before, now in self._positions_around_restart(index)):
+                return True
+        return False
 
     def _serve_all_partitions(self) -> None:
         """Nobody can write or hold a lease, so any agent may read. Each batch checks the positions, and so notices a new writer."""
