@@ -6,8 +6,10 @@ Records name their target, but hold no credentials or values.
 import asyncio
 import time
 from collections import Counter
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from agent.access.readers import returns_data, users_in
 from agent.access.targets import target_of, target_of_document
 from agent.coordinator.access_control import ANONYMOUS, Caller
 from agent.core.access import Operation
@@ -59,6 +61,11 @@ def _record(decision: str, caller: Caller, peer: str, action: str, target: dict[
     return {"decision": decision, "caller": caller.name, "peer": peer, "action": action, "target": named, **implied, "status": status}
 
 
+def _add_users(record: dict[str, Any], response: bytes) -> None:
+    if users := users_in(response):
+        record["users"] = users
+
+
 def _request_line(head: RequestHead) -> str:
     """Without the query, which may hold a token."""
     path = head.target.partition(b"?")[0]
@@ -100,6 +107,17 @@ class AuditLog:
         """Add something allowed to the trail, without waiting for its outcome."""
         self._add_to_trail(_record("allowed", caller, peer, action, target, None), time.time())
 
+    def admitted_read(self, caller: Caller, peer: str, action: str, target: dict[str, str]) -> Callable[[bytes], None]:
+        """Return a function that adds a member's read to the trail, with the users in the given response."""
+        record = _record("allowed", caller, peer, action, target, None)
+        began = time.time()
+
+        def finish(response: bytes) -> None:
+            _add_users(record, response)
+            self._add_to_trail(record, began)
+
+        return finish
+
     def follow(self, caller: Caller, peer: str, call: Call, *, may_log: bool = True) -> None:
         """Record an allowed request with its response's status, which is None if the client leaves first."""
         self._wait_for(_Followed(caller, peer, call, time.time(), may_log and _is_administrative(call)))
@@ -127,6 +145,8 @@ class AuditLog:
         record = _record("allowed", followed.caller, followed.peer, call.plan.route.label, target, status)
         if followed.is_logged:
             self._log.info("audit", **record)
+        if self.trail is not None and call.output and returns_data(record["action"]):
+            _add_users(record, call.output.partition(b"\r\n\r\n")[2])
         self._add_to_trail(record, followed.began)
 
     def _name_chatting_user(self, target: dict[str, str], caller: Caller) -> None:

@@ -4,15 +4,15 @@ import sqlite3
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
-from msgspec.json import decode, encode
+from msgspec.json import decode
+
+from agent.access.readers import Ownership, Record, names
 
 FILE_NAME: Final = "audit.sqlite"
 BYTES_MAX: Final = 256 * 1024 * 1024
 TRIMMED_RECORDS: Final = 100
-USER_FIELDS: Final = ("user", "author", "subject", "player")
-"""The fields of a record's target that name a user."""
 _SCHEMA: Final = """
     PRAGMA journal_mode = WAL;
     PRAGMA synchronous = NORMAL;
@@ -72,13 +72,18 @@ def _as_os_error(path: Path) -> Iterator[None]:
         raise OSError(f"{path}: {error}") from None
 
 
-def records_about(user: str, directory: Path) -> Iterator[dict[str, Any]]:
-    """The records of what the user did, and of what others did with the user's data, oldest first. The agent may be running."""
+def read_records(directory: Path) -> Iterator[Record]:
+    """Yield a journal's records, oldest first. The agent may be running."""
     path = directory.resolve() / FILE_NAME
-    ending = encode(user)[1:]  # of a JSON string, which spares decoding most records
     with _as_os_error(path), closing(sqlite3.connect(f"{path.as_uri()}?mode=ro", uri=True)) as database:
-        for (encoded,) in database.execute("SELECT record FROM records WHERE instr(record, ?) ORDER BY position", (ending,)):
-            record = decode(encoded)
-            named = [record.get("owner"), *map(record["target"].get, USER_FIELDS)]
-            if user in named or record["caller"] == f"user {user}":
-                yield record
+        for (encoded,) in database.execute("SELECT record FROM records ORDER BY position"):
+            yield decode(encoded)
+
+
+def records_about(user: str, directory: Path, ownership: Ownership | None = None) -> Iterator[Record]:
+    """Yield the records that name the user. With `ownership`, also the reads that may have returned their data."""
+    for record in read_records(directory):
+        if names(record, user):
+            yield record
+        elif ownership is not None and ownership.may_have_read(record, user):
+            yield {**record, "possible": True}

@@ -7,12 +7,13 @@ from agent.access.api_guard import needs_of
 from agent.access.audit import AuditLog
 from agent.access.member_rules import RULES, UNRECORDED, ApiRequest, equivalent, on_document
 from agent.access.policy import Policy
+from agent.access.readers import returns_data
 from agent.access.targets import target_of, target_of_document
 from agent.coordinator.access_control import ANONYMOUS, Caller
 from agent.core.access import RequiredGrant
 from agent.core.identity.policy import identity_matches
 from agent.documents.api.requests import sender_of
-from agent.documents.replication.members import member_identity
+from agent.documents.replication.members import OnResponse, member_identity
 from agent.framework.config import Settings
 from agent.runtime.api.call import BufferedCall, Call
 from agent.runtime.api.errors import NO, ApiError
@@ -62,17 +63,19 @@ class GrantGuard:
         workload = self._workload()
         return self._has_store and workload is not None and not self.is_data_agent(workload.identity)
 
-    def check(self, peer: str, operation: str, query: Any) -> None:
+    def check(self, peer: str, operation: str, query: Any) -> OnResponse | None:
         rule = RULES.get(operation)
         if rule is None:
             self.record_refusal(peer, operation)
             raise ApiError(403, "forbidden", f"{operation} is only for access.members.data_agents", NO)
         is_recorded = operation not in UNRECORDED
+        on_response = None
         for demand in rule(query):
             if isinstance(demand, ApiRequest):
-                self._check_request(peer, self._call_of(demand), is_recorded=is_recorded)
+                on_response = self._check_request(peer, self._call_of(demand), is_recorded=is_recorded)
             else:
                 self._check_document(peer, operation, demand, is_recorded=is_recorded)
+        return on_response
 
     def may_read(self, peer: str, collection: str, name: str) -> bool:
         return not self.is_strict or self._first_unmet(self._caller(peer), [on_document("read", collection, name)]) is None
@@ -96,12 +99,16 @@ class GrantGuard:
         call.body = request.body
         return call
 
-    def _check_request(self, peer: str, call: Call, *, is_recorded: bool) -> None:
+    def _check_request(self, peer: str, call: Call, *, is_recorded: bool) -> OnResponse | None:
         caller = self._caller(peer)
         if (unmet := self._first_unmet(caller, needs_of(call))) is not None:
             self._deny(peer, call.plan.route.label, unmet, target_of(call))
         elif is_recorded and self._audit.trail is not None and self._audit.covers(call):
-            self._audit.admitted(caller, _agent_name(peer), call.plan.route.label, target_of(call))
+            action = call.plan.route.label
+            if returns_data(action) and "wait" not in call.plan.parameters:
+                return self._audit.admitted_read(caller, _agent_name(peer), action, target_of(call))
+            self._audit.admitted(caller, _agent_name(peer), action, target_of(call))
+        return None
 
     def _check_document(self, peer: str, operation: str, need: RequiredGrant, *, is_recorded: bool) -> None:
         caller = self._caller(peer)

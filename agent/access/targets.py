@@ -57,7 +57,7 @@ def _has_names_in_body(endpoint: Endpoint[Any], resource: str) -> bool:
     return endpoint.body is not None and (is_update or resource in _NAMES_IN_BODY)
 
 
-def _owner_of_document(label: str) -> str:
+def owner_of_document(label: str) -> str:
     """The subject that `COLLECTION/ID` is named for. A persona's documents are `NAME/SECTION/USER/…`."""
     collection, _, name = label.partition("/")
     if collection == "personas":
@@ -71,7 +71,7 @@ def _owner_of(resource: str, target: dict[str, str]) -> str:
     name = target.get("name", "")
     if resource == "documents":
         within = "" if "/" in name else "/" + (target.get("id") or target.get("prefix", ""))
-        return _owner_of_document(name + within)
+        return owner_of_document(name + within)
     if resource in _NAMED_FOR_USERS:
         return _first_segment(name)
     below_user = {
@@ -105,4 +105,4 @@ def target_of(call: Call) -> dict[str, str]:
 
 def target_of_document(label: bytes) -> dict[str, str]:
     name = _text(label)
-    return _with_owner({"name": name}, _owner_of_document(name)) if name else {}
+    return _with_owner({"name": name}, owner_of_document(name)) if name else {}

@@ -79,9 +79,15 @@ def _export(args: argparse.Namespace) -> int:
 
 
 def _user(args: argparse.Namespace) -> int:
-    from agent.access.journal import records_about
+    from agent.access.journal import read_records, records_about
+    from agent.access.readers import Ownership
 
-    trails = [records_about(args.user, directory) for directory in args.directories]
+    for directory in args.directories:
+        times = [record["timestamp"] for record in read_records(directory)]
+        period = f"{min(times)} to {max(times)}" if times else "no period"
+        print(f"{directory} covers {period}, with {len(times):,} records", file=sys.stderr)
+    ownership = Ownership(record for directory in args.directories for record in read_records(directory))
+    trails = [records_about(args.user, directory, ownership) for directory in args.directories]
     for record in heapq.merge(*trails, key=lambda record: record["timestamp"]):
         print(json.dumps(record))
     return 0

@@ -18,6 +18,7 @@ from agent.core.replication.partitions import PARTITIONS, rank
 from agent.documents.forwarding import relay
 from agent.documents.forwarding.directory import Directory
 from agent.documents.forwarding.rpc import PeerLostError, Rpc
+from agent.documents.replication.members import OnResponse
 from agent.documents.replication.network import CONGESTED_BYTES, Network
 from agent.documents.replication.partitioned import NO_OWNERS
 from agent.documents.service import DocumentService
@@ -314,10 +315,11 @@ class Forwarder:
             raise ApiError(status, code, detail, applied, **more)
         return operation.decode_result(outcome.result)
 
-    def _authorize(self, peer: str, operation: str, query: object) -> None:
+    def _authorize(self, peer: str, operation: str, query: object) -> OnResponse | None:
         """Raises ApiError if `access.members` does not let the peer run the operation."""
         if self._network is not None and (guard := self._network.guard_for(peer)):
-            guard.check(peer, operation, query)
+            return guard.check(peer, operation, query)
+        return None
 
     async def _serve(self, peer: str, name: str, payload: bytes) -> bytes:
         if name == relay.OPERATION and self._relay is not None:
@@ -333,8 +335,9 @@ class Forwarder:
                 raise NotOwnerError  # the caller retries
             operation, handler = self.handler_of(name)
             query = operation.decode_query(payload)
-            self._authorize(peer, name, query)
+            on_response = self._authorize(peer, name, query)
             run = partial(handler, query, peer)
+            result = None
             try:
                 result = await self._run_here(run)
             except NotOwnerError:
@@ -342,6 +345,9 @@ class Forwarder:
                     raise
                 await self._run_here(service.refresh)  # the partition may just have been handed to this agent
                 result = await self._run_here(run)
+            finally:
+                if on_response is not None:
+                    on_response(getattr(result, "body", b""))
             return encode(Outcome(Raw(encode(result))))
         except NotOwnerError:
             return encode(Outcome(redirect=self._directory.redirect()))

@@ -18,6 +18,8 @@ from agent.runtime.peers.wire import TLS_HANDSHAKE, PeerError
 if TYPE_CHECKING:
     from agent.runtime.transport.tls import MutualTls
 
+OnResponse = Callable[[bytes], None]
+"""Completes the audit record of a read. It takes the JSON response, which is empty after a failure."""
 _SCHEME: Final = "spiffe://"
 _MARK: Final = f" as {_SCHEME}"
 
@@ -49,7 +51,7 @@ class MemberGuard(Protocol):
     def is_unlisted_store(self) -> bool:
         """Whether this agent has a store, but not the identity of a data agent."""
 
-    def check(self, peer: str, operation: str, query: Any) -> None:
+    def check(self, peer: str, operation: str, query: Any) -> OnResponse | None:
         """Raises ApiError (403) unless the member may run the operation."""
 
     def may_read(self, peer: str, collection: str, name: str) -> bool: ...

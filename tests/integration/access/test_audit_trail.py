@@ -11,7 +11,7 @@ import uvloop
 from standardwebhooks import Webhook
 from websockets.sync.client import connect
 
-from agent.access import journal, trail
+from agent.access import journal, readers, trail
 from agent.cli.main import main
 from agent.framework.access_config import AccessAudit
 from agent.runtime.log import Logger
@@ -189,3 +189,22 @@ def test_one_command_lists_who_read_or_acted_as_a_user(tmp_path, capsys):
         ("user ada", "GET /v1/rooms/{name}", "denied"),
         ("user eve", "GET /v1/personas/{name}/messages", "denied"),
     ]
+
+
+def test_readers_are_found_by_the_data_that_they_got(tmp_path, capsys):
+    with audited_agent(tmp_path / "data", directory=str(tmp_path / "audit"), requests="all") as agent, sdk(agent, "game") as sidecar:
+        persona = sidecar.persona("mira")
+        for chat, author, user in (("7f3a", "ada", "ada"), ("greeted", "mira", "ada"), ("9c1b", "bob", "bob")):
+            persona.add_message(chat, author, "a private thought", user=user)
+            persona.history(chat)
+        persona.remember("a private thought", user="ada")
+        for body in ({"query": "thought"}, {"user": "bob"}):
+            assert send(agent, "game", "POST /v1/personas/mira/recall", body)[0] == 200
+        assert send(agent, "game", "GET /v1/documents/personas")[0] == 200
+    assert main(["audit", "user", "ada", str(tmp_path / "audit")]) == 0
+    output = capsys.readouterr()
+    reads = [record for record in map(json.loads, output.out.splitlines()) if readers.returns_data(record["action"])]
+    found = [(record["target"].get("conversation", record["target"]["name"]), "possible" in record) for record in reads]
+    assert sorted(found) == [("7f3a", False), ("greeted", True), ("mira", False), ("personas", True)]
+    assert "thought" not in output.out
+    assert f"to {max(record['timestamp'] for record in reads)}" in output.err

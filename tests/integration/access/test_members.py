@@ -142,6 +142,14 @@ def test_the_data_agent_records_which_workload_read_a_users_chat(region):
     wait_until(lambda: readers() == [spiffe_id("game")], "the record")
 
 
+def test_the_data_agent_takes_the_user_of_an_opaque_chat_from_its_response(region):
+    persona = region.client(GAME).persona("mira")
+    persona.add_message("7f3a", "dora", "Hello")
+    persona.history("7f3a")
+    found = wait_until(lambda: [record for record in region.records("allowed") if record.get("users") == ["dora"]], "the record")
+    assert found[0]["caller"] == spiffe_id("game")
+
+
 @pytest.mark.parametrize(
     ("line", "body", "is_about_user"),
     [
