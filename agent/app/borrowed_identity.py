@@ -1,4 +1,4 @@
-"""Lets a command that runs in an agent's container reach servers with sidecars, using that agent's certificate."""
+"""Lets a command reach servers with sidecars. It uses the certificate of the agent in its container, or obtains one."""
 
 import asyncio
 import threading
@@ -30,7 +30,7 @@ async def _join(settings: Settings) -> asyncio.Task[None]:
     from agent.features.discovery.client import DiscoveryClient
     from agent.features.discovery.mesh import MeshDialer
     from agent.features.discovery.routes import Routes
-    from agent.features.identity.renewal import Renewal
+    from agent.features.identity.renewal import FAILURES, Renewal
     from agent.proxy.upstream.dialer import Connector
     from agent.runtime.log import Logger
     from agent.runtime.tls.contexts import WorkloadTls
@@ -40,7 +40,13 @@ async def _join(settings: Settings) -> asyncio.Task[None]:
     assert config is not None
     connector.log = Logger("warning", "text")
     if config.issuer is not None:
-        trust = Renewal(config.issuer, config.trust_domain, connector).issuer_context  # loads the agent's current certificate
+        renewal = Renewal(config.issuer, config.trust_domain, connector)  # loads the agent's current certificate
+        trust = renewal.issuer_context
+        if connector.workload is None:
+            try:
+                await renewal.obtain()
+            except FAILURES as error:  # servers without sidecars can still be reached
+                connector.log.warning("certificate renewal failed", issuer=config.issuer.url, error=str(error))
     else:
         connector.workload = WorkloadTls(TlsFiles(config.certificate, config.key, config.authorities), config.trust_domain)
     client = DiscoveryClient(settings.discovery, connector.log, lambda: None)

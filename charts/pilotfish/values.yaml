@@ -285,12 +285,14 @@ platform:
     origins: []
     # NetworkPolicy `from` entries for an ingress controller without a sidecar. If set, the Service does not use mTLS.
     plaintextFrom: []
-  # Without `postgresSecret`: each data pod's volume.
+  # Each data pod's volume, for its SQLite documents and its audit journal.
   persistence:
     # Size of each volume.
     size: "4Gi"
     # Storage class. Empty uses the cluster default.
     storageClass: ""
+    # With `postgresSecret` and `access.audit`: create the volumes for the journal alone, so that it survives a rollout.
+    audit: false
   # Secret mounted at `/etc/pilotfish/secret` in the data pods. Its keys also supply `${NAME}` in `config`, such as a
   # webhook's secret.
   secretName: ""
@@ -372,7 +374,7 @@ cells:
 backup:
   # Create the CronJobs.
   enabled: false
-  # Their cron schedule.
+  # Their cron schedule. With the default, the platform's documents are saved half an hour later.
   schedule: "7 * * * *"
   # Number of backups to keep.
   keep: 48
@@ -383,12 +385,12 @@ backup:
   # A Secret whose `ca.crt` verifies the coordinator's HTTPS certificate. Empty uses the system's CAs.
   caSecret: ""
   # Resources of the backup container.
-  resources: {"requests": {"cpu": "50m", "memory": "64Mi"}, "limits": {"cpu": "1", "memory": "128Mi"}}
+  resources: {"requests": {"cpu": "50m", "memory": "64Mi"}, "limits": {"cpu": "1", "memory": "256Mi"}}
   # Sidecars to back up, each with [its own CronJob](../../docs/operations/backup.md#applications).
   applications: []
   # Renders a Job that restores this file from the claim. Set it only with `helm template`.
   restoreFile: ""
-  # The entry of `applications` that the Job restores, or `platform` for its SQLite documents. Empty: the coordinator.
+  # The entry of `applications` that the Job restores, or `platform` for its documents. Empty: the coordinator.
   restoreApplication: ""
   # The age public keys to which the files are encrypted. Backups must then be downloaded over HTTPS.
   recipients: []
@@ -397,7 +399,8 @@ backup:
   # How often the list of erased users is saved beside the backups. Empty: with each backup of the platform's SQLite
   # documents, and never with PostgreSQL.
   erasuresSchedule: ""
-  # The `name` of an existing ServiceAccount for these pods, which need no permissions.
+  # The `name` of an existing ServiceAccount for these pods, which need no permissions. By default, those that connect to
+  # PostgreSQL use the data pods' account.
   serviceAccount: {}
 # Network access to the chart's pods.
 networkPolicy:

@@ -21,17 +21,20 @@ SMALL = {
 }
 
 
-def start_stores():
+def postgres_container():
     variables = {"POSTGRES_USER": "app", "POSTGRES_PASSWORD": "secret", "POSTGRES_DB": "app"}
-    postgres = {
+    return {
         "image": "postgres:17-alpine",
         "args": ["postgres", "-c", "max_prepared_transactions=100", "-c", "wal_level=logical"],
         "env": [{"name": name, "value": value} for name, value in variables.items()],
         "securityContext": {},
     }
+
+
+def start_stores():
     run("kubectl create namespace stores")
     eventually("kubectl --namespace stores get serviceaccount default")
-    apply("stores", pod("db", postgres), service("db", 5432, 5432))
+    apply("stores", pod("db", postgres_container()), service("db", 5432, 5432))
     apply("stores", pod("redis", {"image": "redis:7.4-alpine", "securityContext": {}}), service("redis", 6379, 6379))
     eventually("kubectl --namespace stores exec db -- pg_isready --host 127.0.0.1")
 

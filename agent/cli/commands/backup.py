@@ -7,7 +7,7 @@ import sys
 import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack
+from contextlib import AbstractContextManager, ExitStack, nullcontext
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
@@ -85,6 +85,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     restore.add_argument("--global", dest="restore_global", action="store_true", help="also recreate the global group; in one region only")
     restore.add_argument("--only", action="append", choices=SECTIONS, help="restore only this section; repeatable")
     restore.add_argument("--erasures", type=Path, metavar="FILE", help="the erasures to repeat (default: erasures.jsonl beside the backup)")
+    for client in (listing, repeat):
+        client.add_argument("-c", "--config", type=Path, help="a configuration whose `identity` reaches servers that have sidecars")
     for replayer in (repeat, restore):
         replayer.add_argument(
             "--installation", action="append", default=[], metavar="NAME", help="also apply this installation's part of the list"
@@ -241,6 +243,19 @@ def _update_directory(args: argparse.Namespace, saved: Path, inventory: "Invento
             print(f"delete {leftover} if an interrupted backup left it: it may hold users' data", file=sys.stderr)
 
 
+def _mesh(config: Path | None) -> AbstractContextManager[None]:
+    """Use mTLS where an agent with this configuration would."""
+    if config is None:
+        return nullcontext()
+    from agent.app.borrowed_identity import borrowed_identity
+    from agent.app.settings import ConfigError, load_and_warn
+
+    try:
+        return borrowed_identity(load_and_warn(config, os.environ))
+    except ConfigError as error:
+        raise BackupError(str(error)) from None
+
+
 def _save_erasures(args: argparse.Namespace) -> int:
     if not args.directory.is_dir():
         raise BackupError(f"{args.directory}: expected an existing directory")
@@ -250,7 +265,7 @@ def _save_erasures(args: argparse.Namespace) -> int:
         from agent.documents.config import DocumentsConfig
 
         config = DocumentsConfig(data=str(args.documents or ""), postgres=tuple(args.postgres or ()))
-        with store_reader.of_config(config) as reader:
+        with _mesh(args.config), store_reader.of_config(config) as reader:
             found = reader.installation()
         damaged, is_catching_up = sorted(reader.damaged), reader.is_catching_up
     else:
@@ -273,7 +288,7 @@ def _repeat_erasures(args: argparse.Namespace) -> int:
     from agent.documents.config import DocumentsConfig
 
     listed = erasures.read_list(args.file)
-    with store_reader.connected(DocumentsConfig(postgres=tuple(args.postgres))) as databases:
+    with _mesh(args.config), store_reader.connected(DocumentsConfig(postgres=tuple(args.postgres))) as databases:
         _replay(databases, listed, set(args.installation))
     return 0
 

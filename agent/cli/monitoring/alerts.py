@@ -48,6 +48,16 @@ def _burn_alert(burn: Burn, budget: str, expr: str, symptom: str, do: tuple[str,
     )
 
 
+def _unsuccessful(job: str) -> str:
+    """Select the chart's CronJobs of a kind that are suspended, or have not succeeded since they were last due."""
+    named = f'{{cronjob=~".*pilotfish.*-{job}(-.+)?"}}'
+    due, succeeded, suspended = (
+        f"max by (namespace, cronjob) (kube_cronjob_{metric}{named})"
+        for metric in ("status_last_schedule_time", "status_last_successful_time", "spec_suspend")
+    )
+    return f"({due} unless {succeeded} >= {due}) or {suspended} == 1"
+
+
 def _error_burn(burn: Burn) -> Alert:
     symptom = (
         f"The error ratio is too high for the service's availability objective over both {burn.long} and {burn.short}, "
@@ -498,6 +508,26 @@ _SECURITY: Final = (
             "Find the caller in the log event `access denied`.",
             "If it is legitimate, give it a sidecar, or add it to `pilotfish.io/allow-callers`.",
         ),
+    ),
+    Alert(
+        "PilotfishBackupTooOld",
+        _unsuccessful("backup"),
+        "{1h}",
+        "ticket",
+        "The backup of {{ $labels.cronjob }} is over an hour late",
+        "The CronJob is failing, stuck or suspended. It also fails if the store is damaged or has not caught up. "
+        "This alert needs kube-state-metrics.",
+        ("Read the log of its latest Job.", "If the Job's pod is pending, check that its node can attach the backups' claim."),
+    ),
+    Alert(
+        "PilotfishErasureListTooOld",
+        _unsuccessful("erasures"),
+        "{30m}",
+        "ticket",
+        "The list of erasures of {{ $labels.cronjob }} is over half an hour late",
+        "If every replica were lost now, a restore would undo the latest erasures and key revocations. "
+        "This alert needs kube-state-metrics.",
+        ("Read the log of the CronJob's latest Job.", "`pilotfish backup erasures` updates the list by hand."),
     ),
     Alert(
         "PilotfishAuditRecordsDropped",

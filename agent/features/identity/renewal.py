@@ -23,6 +23,7 @@ from agent.runtime.trust import trust_intermediates
 RETRY_MIN_S: Final = 0.25
 RETRY_MAX_S: Final = 15.0
 TIMEOUT_S: Final = 15.0
+FAILURES: Final = (OSError, ValueError, aiohttp.ClientError, msgspec.DecodeError)
 
 
 class Renewal:
@@ -46,10 +47,8 @@ class Renewal:
         backoff = Backoff(RETRY_MIN_S, RETRY_MAX_S)
         while True:
             try:
-                key, request = new_request()
-                issued = await self._request(request)
-                workload = self._connector.workload = await asyncio.to_thread(self._store, key, issued)
-            except (OSError, ValueError, aiohttp.ClientError, msgspec.DecodeError) as error:
+                issued, workload = await self.obtain()
+            except FAILURES as error:
                 self.reload_failures += 1
                 self.error = str(error) or type(error).__name__
                 log.warning("certificate renewal failed", issuer=self._config.url, error=self.error)
@@ -61,6 +60,13 @@ class Renewal:
                 wait_s = issued.renew_after_s
                 backoff.reset()
             await asyncio.sleep(wait_s * uniform(0.7, 1.0))
+
+    async def obtain(self) -> tuple[IssuedCertificate, WorkloadTls]:
+        """Request one certificate, and put it to use. Raises one of `FAILURES`."""
+        key, request = new_request()
+        issued = await self._request(request)
+        workload = self._connector.workload = await asyncio.to_thread(self._store, key, issued)
+        return issued, workload
 
     async def _request(self, request: bytes) -> IssuedCertificate:
         token, context = await asyncio.to_thread(self._credentials)

@@ -6,6 +6,7 @@ coordinator: { enabled: true }
 platform:
   enabled: true
   postgresSecret: documents
+  persistence: { audit: true }
   redisSecret: redis
   rooms: { secret: rooms, origins: ["https://app.example.com"] }
 database:

@@ -81,7 +81,9 @@ metadata:
   name: {{ $name }}-{{ base $path | trimSuffix ".yaml" }}
   namespace: {{ $.Release.Namespace }}
   labels: {{- merge (deepCopy ($.Values.monitoring.labels | default dict)) (include "pilotfish.labels" $ | fromYaml) | toYaml | nindent 4 }}
-spec: {{- include "pilotfish.routedRules" (list $ ($.Files.Get $path)) | nindent 2 }}
+{{- /* The rules find the backups' CronJobs by name. A long release name is cut short there. */}}
+{{- $rules := $.Files.Get $path | replace `cronjob=~".*pilotfish` (print `cronjob=~".*` (trunc 20 $name | trimSuffix "-")) }}
+spec: {{- include "pilotfish.routedRules" (list $ $rules) | nindent 2 }}
 {{- end }}
 {{- end }}
 {{- if .dashboards }}

@@ -113,3 +113,19 @@ def test_production_values_refuse_an_applications_backup_over_http():
         rendered(values)
     released = values | {"access": {"anonymous": "viewer"}}
     assert "pilotfish-backup-game" in [item["metadata"]["name"] for item in rendered(released)]
+
+
+def test_a_job_applies_the_list_to_postgresql_with_the_data_pods_identity(monkeypatch):
+    monkeypatch.setenv("DOCUMENTS_URL", "postgresql://db/game")
+    objects = rendered(PRODUCTION | {"backup": BACKUP | {"restoreFile": "erasures.jsonl", "restoreApplication": "platform"}})
+    (pod,) = (item["spec"]["template"] for item in objects if item["metadata"]["name"] == "pilotfish-restore")
+    assert (arguments(pod).action, arguments(pod).config.name) == ("repeat-erasures", "jobs.yaml")
+    assert pod["spec"]["serviceAccountName"] == "pilotfish-data"
+
+
+@pytest.mark.parametrize("audit", [{}, {"audit": {"requests": "all"}}])
+def test_production_values_keep_an_audit_journal_on_a_claim(audit):
+    objects = rendered(PRODUCTION | {"access": PRODUCTION["access"] | audit})
+    (data,) = (item["spec"] for item in objects if (item["kind"], item["metadata"]["name"]) == ("StatefulSet", "pilotfish-data"))
+    assert ("volumeClaimTemplates" in data) == bool(audit)
+    assert "data" not in [volume["name"] for volume in data["template"]["spec"]["volumes"]]

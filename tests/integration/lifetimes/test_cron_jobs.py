@@ -6,6 +6,7 @@ from functools import partial
 
 import httpx
 import pytest
+import yaml
 from msgspec.structs import replace
 
 from agent.backup import erasures
@@ -19,6 +20,8 @@ from tests.harness.command import pilotfish
 from tests.harness.coordinator.processes import Coordinators, ask
 from tests.harness.kubernetes.chart import rendered
 from tests.harness.kubernetes.injector import InjectorProcess
+from tests.harness.kubernetes.mesh import Mesh
+from tests.harness.net.addresses import loopback_address
 from tests.harness.postgres.server import PostgresServer
 from tests.harness.traffic import Traffic
 from tests.harness.wait import wait_until
@@ -95,10 +98,23 @@ def test_the_platforms_backups_and_erasures_are_saved_from_sqlite(tmp_path, back
         rotate(CronJob(values, "pilotfish-backup-platform", places), backups, "documents")
 
 
-def test_erasures_are_saved_from_postgresql(backups):
-    with PostgresServer() as server, AgentProcess({"api": API, "documents": {"postgres": server.url()}}) as agent, writing_to(agent):
-        job = CronJob(PRODUCTION | {"backup": SCHEDULED}, "pilotfish-erasures-platform", {"/var/lib/backups": backups}, server.url())
-        erase_and_list(agent, job, backups)
+def test_erasures_are_saved_from_postgresql_under_strict_mtls(tmp_path, backups):
+    values = PRODUCTION | {"backup": SCHEDULED}
+    (files,) = (item["data"] for item in rendered(values) if "jobs.yaml" in item.get("data", ()))
+    config = yaml.safe_load(files["jobs.yaml"])
+    with PostgresServer() as server, Mesh(tmp_path) as mesh:
+        host = loopback_address()
+        mesh.register("postgres", host)
+        mesh.start("postgres", {}, expose=[f"{host}:{server.port}"])
+        url = server.url().replace("127.0.0.1", host)
+        local = mesh.agent_config("job", {})
+        config["identity"]["issuer"] = local["identity"]["issuer"]
+        config["discovery"] |= local["discovery"]
+        (tmp_path / "jobs.yaml").write_text(yaml.safe_dump(config))
+        places = {"/var/lib/backups": backups, "/etc/pilotfish/config": tmp_path}
+        with AgentProcess({"api": API, "documents": {"postgres": server.url()}}) as agent, writing_to(agent):
+            erase_and_list(agent, CronJob(values, "pilotfish-erasures-platform", places, url), backups)
+            assert pilotfish("backup", "erasures", str(backups), "--postgres", url).returncode == 1
 
 
 def test_an_applications_backups_rotate(tmp_path, backups):

@@ -140,6 +140,12 @@ def declared(service: str, availability: float, bound: str = "1.0") -> dict[str,
     }
 
 
+def cron_job(name: str, succeeded: int | None, suspended: int = 0) -> dict[str, str]:
+    """The series of a CronJob that was last due at the time 100."""
+    values = {"status_last_schedule_time": 100, "status_last_successful_time": succeeded, "spec_suspend": suspended}
+    return {f'kube_cronjob_{metric}{{cronjob="{name}"}}': f"{value}x240" for metric, value in values.items() if value is not None}
+
+
 FIRES: list[tuple[list[str], dict[str, str]]] = [
     (LATENCY_BUDGET, traffic("quick", slow=2000)),
     (LATENCY_BUDGET[2:], traffic("quick", slow=200)),
@@ -150,6 +156,10 @@ FIRES: list[tuple[list[str], dict[str, str]]] = [
     (BUDGET[2:], traffic("web", failed=30) | declared("web", 0.9)),
     (LATENCY_BUDGET, traffic("web", slow=2000) | declared("web", 0.9) | declared("web", 0.9, "2.5")),
     ([], traffic("lenient", failed=2000) | declared("lenient", 0.9999) | traffic("quick") | declared("quick", 0.9, "0.5")),
+    (["PilotfishBackupTooOld"], cron_job("pilotfish-backup", 50)),
+    (["PilotfishBackupTooOld"], cron_job("eu-pilotfish-backup-platform", 110, suspended=1)),
+    (["PilotfishErasureListTooOld"], cron_job("pilotfish-erasures-platform", None)),
+    ([], cron_job("pilotfish-backup", 110) | cron_job("other-backup", 50)),
     (["PilotfishAccessDenied"], {'pilotfish_access_denials_total{instance="a"}': "0+1x240"}),
     (["PilotfishAuditRecordsDropped"], {'pilotfish_audit_records_dropped_total{instance="a"}': "0+1x240"}),
     (["PilotfishIdentityDenied"], {'pilotfish_identity_denials_total{reason="rule",instance="a"}': "0+1x240"}),

@@ -425,6 +425,22 @@ groups:
     annotations:
       summary: '{{ $labels.instance }} keeps denying inbound traffic: {{ $labels.reason }}'
       description: A client without a sidecar calls a strict pod (`plaintext`), or a workload calls a pod that does not allow it (`rule`). Find the caller in the log event `access denied`.
+  - alert: PilotfishBackupTooOld
+    expr: (max by (namespace, cronjob) (kube_cronjob_status_last_schedule_time{cronjob=~".*pilotfish.*-backup(-.+)?"}) unless max by (namespace, cronjob) (kube_cronjob_status_last_successful_time{cronjob=~".*pilotfish.*-backup(-.+)?"}) >= max by (namespace, cronjob) (kube_cronjob_status_last_schedule_time{cronjob=~".*pilotfish.*-backup(-.+)?"})) or max by (namespace, cronjob) (kube_cronjob_spec_suspend{cronjob=~".*pilotfish.*-backup(-.+)?"}) == 1
+    for: 1h
+    labels:
+      severity: ticket
+    annotations:
+      summary: The backup of {{ $labels.cronjob }} is over an hour late
+      description: The CronJob is failing, stuck or suspended. It also fails if the store is damaged or has not caught up. This alert needs kube-state-metrics. Read the log of its latest Job.
+  - alert: PilotfishErasureListTooOld
+    expr: (max by (namespace, cronjob) (kube_cronjob_status_last_schedule_time{cronjob=~".*pilotfish.*-erasures(-.+)?"}) unless max by (namespace, cronjob) (kube_cronjob_status_last_successful_time{cronjob=~".*pilotfish.*-erasures(-.+)?"}) >= max by (namespace, cronjob) (kube_cronjob_status_last_schedule_time{cronjob=~".*pilotfish.*-erasures(-.+)?"})) or max by (namespace, cronjob) (kube_cronjob_spec_suspend{cronjob=~".*pilotfish.*-erasures(-.+)?"}) == 1
+    for: 30m
+    labels:
+      severity: ticket
+    annotations:
+      summary: The list of erasures of {{ $labels.cronjob }} is over half an hour late
+      description: If every replica were lost now, a restore would undo the latest erasures and key revocations. This alert needs kube-state-metrics. Read the log of the CronJob's latest Job.
   - alert: PilotfishAuditRecordsDropped
     expr: increase(pilotfish_audit_records_dropped_total[30m]) > 0
     for: 1m

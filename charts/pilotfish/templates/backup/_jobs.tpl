@@ -19,6 +19,16 @@
 {{- $arguments = append $arguments "--identity=/etc/pilotfish-age/identity" }}
 {{- $_ := set $volumes "/etc/pilotfish-age" (dict "name" "age" "secret" (dict "secretName" $b.identitySecret "defaultMode" 0440)) }}
 {{- end }}
+{{- $account := ($b.serviceAccount).name }}
+{{- if .usesDatabase }}
+{{- /* The database may have a sidecar, which admits the data pods' identity. */}}
+{{- $account = $account | default (include "pilotfish.accountName" (list .root "data")) }}
+{{- $url := dict "secretKeyRef" (dict "name" .root.Values.platform.postgresSecret "key" "url") }}
+{{- $env = append $env (dict "name" "DOCUMENTS_URL" "valueFrom" $url) }}
+{{- $arguments = concat $arguments (list "--postgres=${DOCUMENTS_URL}" "--config=/etc/pilotfish/config/jobs.yaml") }}
+{{- $config := dict "name" (print (include "pilotfish.name" .root) "-data") }}
+{{- $_ := set $volumes "/etc/pilotfish/config" (dict "name" "config" "configMap" $config) }}
+{{- end }}
 {{- $claim := required "backup.existingClaim: expected a PersistentVolumeClaim" .target.existingClaim -}}
 metadata:
   labels:
@@ -28,7 +38,7 @@ metadata:
   {{- end }}
 spec:
   restartPolicy: Never
-  {{- with ($b.serviceAccount).name }}
+  {{- with $account }}
   serviceAccountName: {{ . }}
   {{- end }}
   automountServiceAccountToken: false
@@ -51,12 +61,14 @@ spec:
         {{- range $path, $source := $volumes }}
         - { name: {{ $source.name }}, mountPath: {{ $path }}{{ if hasPrefix "/etc/" $path }}, readOnly: true{{ end }} }
         {{- end }}
+        {{- if .usesDatabase }}{{ include "pilotfish.identityMounts" .root | nindent 8 }}{{ end }}
         {{- include "pilotfish.entries" $pod.extraVolumeMounts | nindent 8 }}
   volumes:
     - { name: backups, persistentVolumeClaim: { claimName: {{ $claim | quote }} } }
     {{- range $volumes }}
     - {{ toJson . }}
     {{- end }}
+    {{- if .usesDatabase }}{{ include "pilotfish.identityVolumes" .root | nindent 4 }}{{ end }}
     {{- include "pilotfish.entries" $pod.extraVolumes | nindent 4 }}
 {{- end }}
 
@@ -104,8 +116,9 @@ spec:
   jobTemplate:
     spec:
       backoffLimit: 3
-      activeDeadlineSeconds: 3000
-      {{- $pod := dict "root" .root "component" "backup" "target" $t "owner" .owner
+      {{- /* No run starts while one is stuck, and the list of erasures must stay recent. */}}
+      activeDeadlineSeconds: {{ eq (first .arguments) "erasures" | ternary 240 3000 }}
+      {{- $pod := dict "root" .root "component" "backup" "target" $t "owner" .owner "usesDatabase" .usesDatabase
         "arguments" .arguments "env" .env "volumes" .volumes "resources" $b.resources }}
       template: {{- include "pilotfish.backupPod" $pod | nindent 8 }}
 {{- end }}

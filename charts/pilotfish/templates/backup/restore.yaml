@@ -20,6 +20,23 @@ spec:
     "env" (list (dict "name" "TMPDIR" "value" "/var/lib/scratch")) "volumes" $volumes
     "arguments" (list "restore" (print "/var/lib/backups/" $.Values.backup.restoreFile) "--force" "--config" "/etc/pilotfish/config/restore.yaml")) | nindent 4 }}
 {{- end }}
+{{- else if and (.Values.backup).restoreFile (eq ((.Values.backup).restoreApplication | default "") "platform") (.Values.platform).enabled }}
+{{- /* PostgreSQL's own tools restore the documents. The file is the list of erasures. */}}
+{{- if ((.Values.platform.config).documents).postgres }}
+{{- fail "backup.restoreFile: with platform.config.documents.postgres, run `pilotfish backup repeat-erasures` in a Job of your own" }}
+{{- end }}
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ include "pilotfish.name" . }}-restore
+  namespace: {{ .Release.Namespace | quote }}
+  labels: {{- include "pilotfish.labels" . | nindent 4 }}
+spec:
+  backoffLimit: 0
+  template: {{- include "pilotfish.backupPod" (dict "root" . "component" "restore" "owner" (omit .Values.platform "affinity")
+    "target" (dict "name" "platform" "existingClaim" .Values.backup.existingClaim) "resources" .Values.platform.resources
+    "env" list "volumes" dict "usesDatabase" true
+    "arguments" (list "repeat-erasures" (print "/var/lib/backups/" .Values.backup.restoreFile))) | nindent 4 }}
 {{- else if (.Values.backup).restoreFile }}
 {{- $name := include "pilotfish.name" . }}
 {{- $b := .Values.backup }}

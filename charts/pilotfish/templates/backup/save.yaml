@@ -14,6 +14,8 @@
 {{- $job := dict "root" . "owner" (set (deepCopy .Values.platform) "affinity" $affinity) "env" list
   "volumes" (dict "/var/lib/pilotfish" (dict "name" "data" "persistentVolumeClaim" (dict "claimName" (print "data-" $first))))
   "target" (dict "name" "platform" "existingClaim" $b.existingClaim) }}
+{{- /* A ReadWriteOnce claim attaches to one node at a time, so by default the two backups take turns. */}}
+{{- if eq ($b.schedule | default "7 * * * *") "7 * * * *" }}{{ $_ := set $job.target "schedule" "37 * * * *" }}{{ end }}
 {{- $store := "--documents=/var/lib/pilotfish/documents" }}
 ---
 {{ include "pilotfish.saveCronJob" (set $job "arguments" (list "save" "/var/lib/backups" (printf "--keep=%d" ($b.keep | default 48 | int)) $store)) }}
@@ -28,10 +30,8 @@
 {{- if ((.Values.platform.config).documents).postgres }}
 {{- fail "backup.erasuresSchedule: with platform.config.documents.postgres, run `pilotfish backup erasures` in a CronJob of your own" }}
 {{- end }}
-{{- $url := dict "secretKeyRef" (dict "name" .Values.platform.postgresSecret "key" "url") }}
 {{- $job := dict "root" . "suffix" "-erasures" "owner" (omit .Values.platform "affinity") "volumes" dict
-  "env" (list (dict "name" "DOCUMENTS_URL" "valueFrom" $url))
-  "arguments" (list "erasures" "/var/lib/backups" "--postgres=${DOCUMENTS_URL}")
+  "env" list "usesDatabase" true "arguments" (list "erasures" "/var/lib/backups")
   "target" (dict "name" "platform" "existingClaim" $b.existingClaim "schedule" $b.erasuresSchedule) }}
 ---
 {{ include "pilotfish.saveCronJob" $job }}

@@ -51,5 +51,8 @@ data:
   {{- if not $p.postgresSecret }}
   restore.yaml: |
     documents: { data: /var/lib/pilotfish/documents }
+  {{- else }}
+  jobs.yaml: |
+    {{- include "pilotfish.identityConfig" (list . list) | nindent 4 }}
   {{- end }}
 {{- end }}

@@ -4,6 +4,11 @@
 {{- $name := printf "%s-data" (include "pilotfish.name" .) }}
 {{- $account := include "pilotfish.accountName" (list . "data") }}
 {{- $pod := include "pilotfish.podValues" (list . "data" .Values $p) | fromJson }}
+{{- $hasClaim := or (not $p.postgresSecret) (and (.Values.access).audit ($p.persistence).audit) }}
+{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- if and $running (ne (empty $hasClaim) (empty $running.spec.volumeClaimTemplates)) }}
+{{- fail (printf "these values add or remove the data pods' volumes, which Kubernetes cannot do in place: first run `kubectl -n %s delete statefulset %s --cascade=orphan`, which leaves the pods running" .Release.Namespace $name) }}
+{{- end }}
 {{ include "pilotfish.serviceAccount" (list . $account $p.serviceAccount) }}
 ---
 apiVersion: apps/v1
@@ -113,7 +118,7 @@ spec:
         - name: documents
           secret: { secretName: {{ quote . }}, items: [{ key: url, path: url }], defaultMode: 0440 }
         {{- end }}
-        {{- if and $p.postgresSecret (.Values.access).audit }}
+        {{- if and (not $hasClaim) (.Values.access).audit }}
         - name: data
           emptyDir: {}
         {{- end }}
@@ -127,7 +132,7 @@ spec:
         {{- end }}
         {{- include "pilotfish.identityVolumes" . | nindent 8 }}
         {{- include "pilotfish.entries" $pod.extraVolumes | nindent 8 }}
-  {{- if not $p.postgresSecret }}
+  {{- if $hasClaim }}
   volumeClaimTemplates:
     - apiVersion: v1
       kind: PersistentVolumeClaim
