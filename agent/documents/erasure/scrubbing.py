@@ -28,8 +28,8 @@ _FIND_IN_RANGE: Final = (
     "SELECT revision, length(data) FROM (SELECT * FROM $changes WHERE {scope} AND revision >= ? AND revision < ? LIMIT ?) AS c WHERE "
 )
 """The inner limit keeps the engine from using the index of the condition."""
-_MENTIONS: Final = {"sqlite": "instr(data, ?) > 0", "postgres": "position(? IN data) > 0"}
-"""By engine, the condition that a logged change contains some bytes."""
+MENTIONS: Final = {"sqlite": "instr(data, ?) > 0", "postgres": "position(? IN data) > 0"}
+"""By engine, the condition that a row's data contains some bytes."""
 _ENTRIES_OF_CHANGE: Final = "FROM $entries WHERE {scope} AND collection = %s AND document = %s AND origin = %s AND sequence = %s"
 _LIVE_COUNT: Final = "SELECT count(*) " + _ENTRIES_OF_CHANGE % ("c.collection", "c.document", "c.origin", "c.sequence")
 _LIVE_ITEMS: Final = "SELECT item " + _ENTRIES_OF_CHANGE % ("?", "?", "?", "?")
@@ -47,7 +47,7 @@ def scrub_subject(replica: Replica, subject: str) -> Iterator[int]:
             done.update(position for position, _ in found)
 
     yield from scrub(_FIND, "subject = ?", subject)
-    yield from scrub(_FIND, f"subject = ? AND {_MENTIONS[replica.database.engine]}", SEVERAL_SUBJECTS, encode(subject))
+    yield from scrub(_FIND, f"subject = ? AND {MENTIONS[replica.database.engine]}", SEVERAL_SUBJECTS, encode(subject))
     if replica.partition in (None, partition_of(subject)):
         yield from scrub(by_document, "(document = ? OR (document >= ? AND document < ?))", subject, *range_below(subject))
     names = [key.id for key in extension_documents(replica, subject)]

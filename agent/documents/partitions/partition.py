@@ -24,6 +24,7 @@ from agent.documents.partitions.snapshots import install, staged_keys
 from agent.documents.replica import ERASURES, INDEX_BYTES_PER_ENTRY, Replica, decode_change, decode_entry, memory_size
 from agent.documents.storage.batches import Term, name_hash
 from agent.documents.storage.database import Database, FencedError, MergingError, ReopenError, Row, StorageError
+from agent.documents.store import JOINING
 
 if TYPE_CHECKING:
     from agent.documents.partitions.store import PartitionedStore
@@ -536,7 +537,8 @@ class Partition(Replica):
         staged = self.snapshots.pop(0)
         began_at = staged.began_at if staged.is_installing else self.revision
         resumed_from = began_at if staged.is_installing else None
-        remaining = install(self, staged.end, staged.chunks, limit=rows_max, began_at=resumed_from)
+        is_blank = JOINING in self._store.flags and not staged.before
+        remaining = install(self, staged.end, staged.chunks, limit=rows_max, began_at=resumed_from, is_blank=is_blank)
         if remaining:
             self.snapshots.insert(0, replace(staged, chunks=remaining, is_installing=True, began_at=began_at))
         else:

@@ -11,12 +11,17 @@ from typing import Final
 from msgspec import Struct
 from msgspec.msgpack import Decoder, encode
 
+from agent.core.clocks.hybrid import make
 from agent.core.clocks.vector import descends
+from agent.core.crdt.document import Document
 from agent.core.replication.messages import DocumentState, SnapshotEnd
 from agent.documents import damage
+from agent.documents.erasure.recent import SKEW_S
+from agent.documents.erasure.records import request_in
 from agent.documents.erasure.removal import scrub_log
+from agent.documents.erasure.scrubbing import MENTIONS
 from agent.documents.keys import DocumentKey
-from agent.documents.replica import ERASURES, Replica
+from agent.documents.replica import ERASURES, Replica, decode_entry
 
 PREFETCH_DOCUMENTS: Final = 256
 _decode_states = Decoder(list[DocumentState]).decode
@@ -50,7 +55,7 @@ def staged_keys(replica: Replica, stream: int, chunks: list[int]) -> set[Documen
 class StagedDocuments:
     """The documents of stored chunks, up to the first place after `limit` documents and entries at which an installation can pause."""
 
-    def __init__(self, replica: Replica, stream: int, chunks: list[int], limit: int | None) -> None:
+    def __init__(self, replica: Replica, stream: int, chunks: list[int], limit: int | None, *, is_blank: bool = False) -> None:
         self.chunks_read = 0
         self.next_collection = ""
         """The collection of the first document that was left out. Known once the iteration has ended."""
@@ -60,6 +65,7 @@ class StagedDocuments:
         self._stream = stream
         self._chunks = chunks
         self._limit = limit
+        self._is_blank = is_blank
 
     def __iter__(self) -> Iterator[DocumentState]:
         for (collection, name), parts in groupby(self._parts(), lambda part: (part.collection, part.document)):
@@ -76,7 +82,7 @@ class StagedDocuments:
             parts = _decode_states(_read_chunk(self._replica, self._stream, number))
             for index, part in enumerate(parts):
                 is_enough = self._limit is not None and rows >= self._limit
-                if is_enough and last is not None and _may_pause_between(last, part):
+                if is_enough and last is not None and _may_pause_between(last, part, is_blank=self._is_blank):
                     self.next_collection = part.collection
                     self.rest_of_chunk = parts[index:] if index else []
                     return
@@ -86,30 +92,34 @@ class StagedDocuments:
             self.chunks_read += 1
 
 
-def _may_pause_between(one: DocumentState, following: DocumentState) -> bool:
-    """Carrying out an erasure needs the whole clock of its collection."""
+def _may_pause_between(one: DocumentState, following: DocumentState, *, is_blank: bool) -> bool:
+    """Carrying out an erasure needs the whole clock of its collection. A blank partition has nothing to erase meanwhile."""
     if one.collection != following.collection:
         return True
-    return one.collection != ERASURES and one.document != following.document
+    return (is_blank or one.collection != ERASURES) and one.document != following.document
 
 
-def install(replica: Replica, end: SnapshotEnd, chunks: list[int], *, limit: int | None = None, began_at: int | None = None) -> list[int]:
+def install(
+    replica: Replica, end: SnapshotEnd, chunks: list[int], *, limit: int | None = None, began_at: int | None = None, is_blank: bool = False
+) -> list[int]:
     """Merge about `limit` documents and entries, or all, into the current batch. Returns the chunks that remain.
 
-    After an earlier step, `began_at` is the replica's revision before the first.
+    After an earlier step, `began_at` is the replica's revision before the first. `is_blank` tells that the
+    snapshot is the first thing that a new partition has received.
     """
-    staged = StagedDocuments(replica, end.stream, chunks, limit)
+    staged = StagedDocuments(replica, end.stream, chunks, limit, is_blank=is_blank)
     erased: list[str] = []
     for collection, states in groupby(staged, lambda state: state.collection):
         before = replica.clock(collection)
         if descends(before.seen, end.clocks[collection].heads):
             continue
-        revision = replica.revision
-        replica.join(collection, end.clocks[collection], end.stamp, _prefetched(replica, states))
+        revision = replica.revision if began_at is None else began_at
+        load = _as_new if is_blank and collection == ERASURES else _prefetched
+        replica.join(collection, end.clocks[collection], end.stamp, load(replica, states))
         if collection == staged.next_collection:
             replica.clocks[collection] = before
         elif collection == ERASURES:
-            erased = [subject for (subject,) in replica.query(_SELECT_ERASED, ERASURES, revision)]
+            erased = _to_acknowledge(replica) if is_blank else _erased_after(replica, revision)
             for subject in erased:
                 replica.on_erasure(subject, before.seen)
     discard_chunks(replica, end.stream, chunks[: staged.chunks_read])
@@ -117,10 +127,31 @@ def install(replica: Replica, end: SnapshotEnd, chunks: list[int], *, limit: int
     if staged.rest_of_chunk:
         replica.execute(f"UPDATE $snapshot_chunks SET data = ? {_CHUNK}", encode(staged.rest_of_chunk), end.stream, remaining[0])
     if not remaining:
-        if began_at is not None:  # an earlier step has merged the erasures
-            erased = [subject for (subject,) in replica.query(_SELECT_ERASED, ERASURES, began_at)]
+        if began_at is not None and not is_blank:  # an earlier step has merged the erasures
+            erased = _erased_after(replica, began_at)
         _finish(replica, end, erased)
     return remaining
+
+
+def _erased_after(replica: Replica, revision: int) -> list[str]:
+    return [subject for (subject,) in replica.query(_SELECT_ERASED, ERASURES, revision)]
+
+
+def _to_acknowledge(replica: Replica) -> list[str]:
+    """Return the subjects whose erasures wait for a new store. The others need no work at all."""
+    store = replica.store
+    select = "SELECT document, data FROM $entries WHERE {scope} AND collection = ? AND (stamp > ? OR %s)"
+    since = make(int((store.created - SKEW_S) * 1000))
+    rows = replica.query(select % MENTIONS[replica.database.engine], ERASURES, since, store.lineage.encode())
+    requests = ((subject, request_in(decode_entry(data))) for subject, data in rows)
+    return sorted({subject for subject, request in requests if request and request.concerns(store.lineage, store.created)})
+
+
+def _as_new(replica: Replica, states: Iterator[DocumentState]) -> Iterator[DocumentState]:
+    """Skip looking for our own copies."""
+    for state in states:
+        replica.substitute(DocumentKey(state.collection, state.document), Document())
+        yield state
 
 
 def _prefetched(replica: Replica, states: Iterator[DocumentState]) -> Iterator[DocumentState]:
