@@ -71,9 +71,13 @@ def replay(
     store.commit()
     if isinstance(store, PartitionedStore) and (wanted.erasures or revocations):
         _take_partitions(store)
+    revisions = {replica: replica.revision for replica in store.replicas()}
     for erased, at in erasures.items():
         for replica in store.replicas():
             replay_erasure(replica, erased.subject, Extent(at, erased.user_only))
+        _finish(store)
+    for replica, revision in revisions.items():
+        _drop_stale_terms(replica, revision)
         _finish(store)
     for user, at in revocations.items():
         _revoke(store, user, at)
@@ -119,6 +123,14 @@ def _defer_indexing(partition: Partition) -> None:
         if partition.index_states().get(collection) != state:
             revision = partition.revision if state.revision is None else state.revision
             partition.set_index_state(collection, IndexState(state.signature, revision))
+
+
+def _drop_stale_terms(replica: Replica, revision: int) -> None:
+    """Remove the declared indexes' rows of the documents that have changed since a revision. They quote values."""
+    select = "SELECT id FROM $documents WHERE {scope} AND collection = ? AND revision > 0 AND revision > ?"
+    for collection in replica.index_states().keys() - replica.store.indexes.keys():
+        for (name,) in replica.query(select, collection, revision):
+            replica.set_terms(DocumentKey(collection, name), [])
 
 
 def _apply_received(partition: Partition) -> None:

@@ -147,11 +147,18 @@ class StoreReader:
     def _query_all(self, statement: str, *parameters: object) -> list[Row]:
         return [row for query in self._servers for row in query(statement, *parameters)]
 
-    def _entries(self, collection: str, partition: int) -> list[Row]:
-        if not self.has_partitions:
-            return self._servers[0]("SELECT document, data FROM @entries WHERE collection = ?", collection)
-        select = "SELECT document, data FROM @partition_entries WHERE collection = ? AND part = ?"
-        return self._query_all(select, collection, partition)
+    def _entries(self, collection: str, partition: int) -> Iterator[Row]:
+        """Read each entry's document and data, some documents at a time."""
+        prefix, scope = ("@partition_", f"part = {partition}") if self.has_partitions else ("@", "TRUE")
+        where = f"WHERE {scope} AND collection = ?"
+        select_names = f"SELECT id FROM {prefix}documents {where} AND id > ? ORDER BY id LIMIT ?"
+        select_entries = f"SELECT document, data FROM {prefix}entries {where} AND document > ? AND document <= ?"
+        for query in self._servers:
+            after = ""
+            while names := query(select_names, collection, after, PAGE_ROWS):
+                (last,) = names[-1]
+                yield from query(select_entries, collection, after, last)
+                after = last
 
     def _archived(self) -> Iterator[tuple[str, bytes]]:
         for query in self._servers if self._has_archive else ():

@@ -107,9 +107,9 @@ def _has_entry_since(reader: Reader, collection: str, subject: str, stamp: int) 
     return bool(reader.query(f"{select} AND stamp >= ? LIMIT 1", subject, collection, stamp))
 
 
-def _has_request(replica: Replica, query: SubjectQuery) -> bool:
+def _has_request(replica: Replica, query: SubjectQuery, *, has_cells: bool) -> bool:
     """Whether an earlier attempt, or a move between cells, has brought the erasure to this partition."""
-    if query.since is None and query.time is None:
+    if query.since is None and not has_cells:
         return False
     erasure.discard_if_damaged(replica, query.subject)
     requested_at = erasure.erasure_state(replica, query.subject).requested_at
@@ -265,7 +265,7 @@ class SubjectApi:
             for replica in replicas:
                 replica.check_merged()  # before anything changes, so that only this job waits
             for replica in replicas:
-                if not _has_request(replica, query):
+                if not _has_request(replica, query, has_cells=self._service.residency is not None):
                     erasure.request_erasure(replica, query.subject, others, query.argument, query.time, user_only=query.user_only)
 
         await self._in_steps(query, request, Phase.WRITE)

@@ -99,11 +99,13 @@ class Scenario:
         self.write(name, user)
 
     def issue_key(self, name, user):
+        if user == PERSONA:
+            return  # the agent issues none
         key = self.deployment.clients[name].user_token(user, conversations={PERSONA: "write"}, api_key=True, ttl_s=86_400)
         self.model.record(name, "key", user, text=key)
 
     def revoke(self, name):
-        user = self.random.choice(USERS)
+        user = self.random.choice(USERS[:-1])
         self.await_erasures(name, user)
         self.issue_key(name, user)
         self.request(name, lambda client: client.revoke_api_keys(user))

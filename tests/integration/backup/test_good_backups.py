@@ -1,0 +1,123 @@
+"""Only a good backup displaces another, and no command leaves a copy behind."""
+
+import base64
+import shutil
+import sqlite3
+import textwrap
+from contextlib import closing
+
+import pyrage
+import pytest
+
+from agent.runtime import scratch
+from tests.harness.access import sdk, send
+from tests.harness.agent import AgentProcess
+from tests.harness.wait import BOUND_S, wait_until
+from tests.integration.backup.test_privacy import PRIVATE, agent_on, backup, restore, said, say
+
+DAMAGE = "UPDATE partition_entries SET data = substr(data, 1, 20) WHERE instr(data, CAST('garbled' AS BLOB))"
+
+
+@pytest.fixture(scope="module")
+def original(tmp_path_factory):
+    data = tmp_path_factory.mktemp("original")
+    with agent_on(data) as agent, sdk(agent) as sidecar:
+        say(sidecar, "ann")
+        for text in ("garbled", "anyone"):
+            sidecar.persona("mira").add_message("ann/old", "ann", text)
+    return data
+
+
+@pytest.fixture
+def data(original, tmp_path):
+    return shutil.copytree(original, tmp_path / "data")
+
+
+@pytest.fixture
+def good(data):
+    assert save(data) == 0
+    (file,) = data.parent.glob("*.backup")
+    return file
+
+
+def save(data, *options):
+    return backup("save", data.parent, "--documents", data, "--keep=1", *options)
+
+
+def change(data, statement):
+    with closing(sqlite3.connect(data / "documents.sqlite")) as database, database:
+        assert database.execute(statement).rowcount == 1
+
+
+def test_a_replica_that_is_catching_up_is_refused(data, good):
+    change(data, "INSERT INTO flags VALUES ('joining', '')")
+    assert save(data) == backup("erasures", data.parent, "--documents", data) == 1
+    assert save(data, "--stale") == 0
+    assert list(data.parent.glob("*.backup")) == [good]
+    assert backup("verify", *data.parent.glob("*.suspect")) == 1
+
+
+def test_a_new_store_rotates_only_its_own_backups(data, good):
+    shutil.rmtree(data)
+    with agent_on(data) as agent, sdk(agent) as sidecar:
+        assert save(data) == 0
+        say(sidecar, "bob")
+        assert save(data) == 0
+    assert good.exists() and len(list(data.parent.glob("*.backup"))) == 2
+
+
+def test_damage_is_named_and_affects_only_its_document(data, good, capsys):
+    change(data, DAMAGE)
+    assert save(data) == save(data) == 1
+    (suspect,) = data.parent.glob("*.suspect")
+    assert backup("verify", good) == 0
+    assert "encrypted: no" in capsys.readouterr().out
+    assert backup("verify", suspect) == 1
+    assert "ann/old" in capsys.readouterr().err
+    assert restore(suspect, data, "--force") == 0
+    with agent_on(data) as agent, sdk(agent) as sidecar:
+        agent.expected_errors = ("DecodeError",)
+        assert said(sidecar, "ann") == [PRIVATE]
+        status, context = send(agent, "", "POST /v1/personas/mira/context", {"user": "ann", "query": "told anyone", "bytes": 2000})
+        assert status == 200 and PRIVATE in str(context)
+        assert "ann/old" in str(agent.get("/status")["documents"]["failures"])
+
+
+def test_an_erasure_names_a_safety_copy_while_it_exists(data, good):
+    assert restore(good, data, "--force") == 0
+    (copy,) = data.glob("replaced-*")
+    with agent_on(data) as agent, sdk(agent) as sidecar:
+        assert str(copy) in str(sidecar.documents.erase("ann", wait_s=BOUND_S).not_covered)
+        shutil.rmtree(copy)
+        wait_until(lambda: str(copy) not in str(sidecar.documents.erasure("ann").not_covered), "the report", interval_s=0.2)
+
+
+def test_a_save_deletes_what_a_killed_one_left_but_spares_a_running_one(data):
+    with scratch.directory(data.parent) as running:
+        shutil.copytree(data, data.parent / f"{scratch.PREFIX}killed")
+        assert save(data) == 0
+        assert list(data.parent.glob(f"{scratch.PREFIX}*")) == [running]
+
+
+def test_declared_indexes_follow_a_replayed_erasure(tmp_path):
+    data, file = tmp_path / "data", tmp_path / "monday.backup"
+    documents = {"data": str(data), "collections": {"players": {"indexes": ["town"]}}}
+    config = {"api": {"listen": "127.0.0.1:0"}, "documents": documents}
+    with AgentProcess(config) as agent, sdk(agent) as sidecar:
+        for user in ("ann", "bob"):
+            sidecar.documents.document("players", user).put({"town": f"{user}sville"})
+        assert backup("save", file, "--documents", data) == 0
+        sidecar.documents.erase("ann")
+    assert restore(file, data, "--force") == 0
+    assert b"annsville" not in (data / "documents.sqlite").read_bytes()
+    with AgentProcess(config) as agent, sdk(agent) as sidecar:
+        assert [found.id for found in sidecar.documents.query("players", {"town": "bobsville"})] == ["bob"]
+
+
+def test_an_armored_file_opens_with_one_of_several_kinds_of_key(good, tmp_path, capsys):
+    identity = pyrage.x25519.Identity.generate()
+    encoded = base64.b64encode(pyrage.encrypt(good.read_bytes(), [identity.to_public()])).decode()
+    good.write_text(f"-----BEGIN AGE ENCRYPTED FILE-----\n{textwrap.fill(encoded, 64)}\n-----END AGE ENCRYPTED FILE-----\n")
+    (tmp_path / "keys").write_text(f"AGE-SECRET-KEY-PQ-1QQQQ\n{identity}\n")
+    assert backup("verify", good, "--identity", tmp_path / "keys") == 0
+    assert "encrypted: yes" in capsys.readouterr().out
