@@ -63,6 +63,7 @@ class Witnessed(NamedTuple):
     """What an owner knew when it lost its connection."""
 
     id: str
+    lease: str
     flags: dict[str, str]
     positions: list[Position]
 
@@ -109,7 +110,7 @@ class PartitionedStore(Store):
         self._order = 0.0
         self._rolled_back = ""
         """The replica ID under which this agent saw positions go backwards."""
-        self._witnessed = Witnessed("", {}, [])
+        self._witnessed = Witnessed("", "", {}, [])
 
     # -- opening
 
@@ -146,7 +147,7 @@ class PartitionedStore(Store):
 
     def abort(self) -> None:
         if self.is_open and self.owned:
-            self._witnessed = Witnessed(self.id, self.flags, list(self.view.positions))
+            self._witnessed = Witnessed(self.id, self.lease, self.flags, list(self.view.positions))
         super().abort()
 
     def _positions_around_restart(self, server: int) -> list[tuple[Position, Position]]:
@@ -165,7 +166,8 @@ class PartitionedStore(Store):
         if witnessed.id != self.id or witnessed.flags.get(f"{FlagPrefix.STARTED}{server}") != last_start:
             return False
         pairs = self._positions_around_restart(server)
-        return all(now.number >= before.number and now.owner == before.owner for before, now in pairs)
+        was_in_touch = not pairs or any(now.owner == witnessed.lease for _, now in pairs)
+        return was_in_touch and all(now.number >= before.number for before, now in pairs)
 
     def _has_lost_commits(self) -> bool:
         """Whether a restart that another owner took for lossless has lost a commit that this one saw."""

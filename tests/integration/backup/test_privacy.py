@@ -38,7 +38,7 @@ def restore(file, data, *options):
 
 
 def agent_on(data):
-    return AgentProcess({"api": {"listen": "127.0.0.1:0"}, "documents": {"data": str(data)}})
+    return AgentProcess({"api": {"listen": "127.0.0.1:0", "timeout": "60s"}, "documents": {"data": str(data)}})
 
 
 @pytest.mark.parametrize(

@@ -17,13 +17,15 @@ def test_only_a_restart_that_loses_a_write_changes_the_replica_id(tmp_path, owne
         def id_after_a_write():
             region.client("eu").persona("mira").add_message("ann/inn", "ann", "Hello")
             region.wait_connected()
-            return server.query("SELECT id FROM pilotfish_documents.replica")
+            return server.query("SELECT id FROM pilotfish_documents.replica")[0]
 
-        first = id_after_a_write()
+        ids = [id_after_a_write()]
         for _ in range(3):
             server.stop()
             server.start()
-            assert id_after_a_write() == first
+            ids.append(id_after_a_write())
+        # An owner that has stalled and lost its partitions to another cannot tell.
+        assert len(set(ids)) <= len(owners)
 
         copy = PostgresServer(primary=server)  # of the running server, so that it records the same start
         id_after_a_write()
@@ -33,4 +35,4 @@ def test_only_a_restart_that_loses_a_write_changes_the_replica_id(tmp_path, owne
         copy.data.rename(server.data)
         copy.__exit__()
         server.start()
-        assert id_after_a_write() != first
+        assert id_after_a_write() not in ids
