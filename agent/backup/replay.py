@@ -21,11 +21,11 @@ from agent.core.replication.positions import IndexState
 from agent.core.stored_names import FlagPrefix
 from agent.documents import damage
 from agent.documents.config import DocumentsConfig
+from agent.documents.engine.jobs import Engine
 from agent.documents.erasure import removal
 from agent.documents.erasure.records import Extent, replay_erasure
 from agent.documents.hooks import StorageHooks
 from agent.documents.keys import DocumentKey
-from agent.documents.legacy.store import UnpartitionedStore
 from agent.documents.partitions.leases import LEASE_S, RENEW_S
 from agent.documents.partitions.partition import Partition
 from agent.documents.partitions.store import PartitionedStore
@@ -63,8 +63,9 @@ def replay(
     environment = Environment(
         databases, DocumentsConfig(), "", reader.region, SystemRandom(), time.time, DocumentStats(), extensions=extensions
     )
-    store = PartitionedStore(environment) if reader.has_partitions else UnpartitionedStore(environment)
-    store.open()
+    engine = Engine(environment, on_received=lambda keys: None)
+    engine.open()
+    store = engine.store
     store.set_flag(FlagPrefix.RESTORED, repr(time.time()))
     if (erasures or revocations) and JOINING not in store.flags:
         store.set_flag(JOINING, FAILOVER)  # a reverted volume looks like a restart

@@ -209,7 +209,7 @@ class Engine:
         writes = not jobs or jobs[0].phase is not Phase.READ
         is_repeatable = False
         try:
-            self._open()
+            self.open()
             if self.store.database.is_read_only and any(job.phase in (Phase.RECEIVE, Phase.WRITE) for job in jobs):
                 return Outcome([ApiError(507, "full", READ_ONLY, NO) for _ in jobs], self._state(), self._take_changed())
             is_repeatable = True
@@ -324,7 +324,8 @@ class Engine:
         if isinstance(self.store, PartitionedStore):
             self.store.reopen_server(index)
 
-    def _open(self) -> None:
+    def open(self) -> None:
+        """Open the store in whichever format it has. Every batch does so if need be."""
         if not self.store.is_open:
             try:
                 self.store.open()
