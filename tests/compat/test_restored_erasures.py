@@ -18,7 +18,7 @@ def on(data):
 @each_release(since="0.3.0")
 def test_a_releases_backup_restores_onto_a_new_cluster_without_its_erased_users(release, tmp_path):
     file = tmp_path / "monday.backup"
-    with Agent(release, on(tmp_path / "old")) as agent, Sidecar(agent.api, timeout_s=60) as sidecar:
+    with Agent(release, on(tmp_path / "old")) as agent, Sidecar(agent.addresses["api"][0], timeout_s=60) as sidecar:
         for user in ("ann", "bob"):
             say(sidecar, user)
         release.run("-m", "agent", "backup", "save", str(file), "--admin", agent.addresses["admin"])
@@ -27,7 +27,7 @@ def test_a_releases_backup_restores_onto_a_new_cluster_without_its_erased_users(
         if not (tmp_path / "erasures.jsonl").exists():  # before 0.6
             assert backup("save", tmp_path, "--admin", agent.addresses["admin"]) == 0
     assert backup("verify", file) == restore(file, tmp_path / "new") == 0
-    with Agent(CURRENT, on(tmp_path / "new")) as agent, Sidecar(agent.api, timeout_s=60) as sidecar:
+    with Agent(CURRENT, on(tmp_path / "new")) as agent, Sidecar(agent.addresses["api"][0], timeout_s=60) as sidecar:
         assert (said(sidecar, "ann"), said(sidecar, "bob")) == ([], [PRIVATE])
 
 

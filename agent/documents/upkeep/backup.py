@@ -11,6 +11,8 @@ from agent.runtime.api.errors import ApiError
 
 ATTEMPTS: Final = 300
 RETRY_S: Final = 0.2
+JOIN_WAIT_S: Final = 15.0
+"""A store that has just started usually catches up within this time. Otherwise the command refuses the copy."""
 
 
 async def freeze(service: DocumentService) -> FrozenFile:
@@ -18,6 +20,7 @@ async def freeze(service: DocumentService) -> FrozenFile:
     database = service.database
     frozen = None
     assert isinstance(database, SqliteDatabase)
+    await service.wait_for(lambda: service.has_joined, asyncio.get_running_loop().time() + JOIN_WAIT_S)
     try:
         for _ in range(ATTEMPTS):
             if frozen := await service.worker.submit(database.freeze, Phase.ALONE):

@@ -128,7 +128,7 @@ def test_documents_are_saved_from_a_directory_in_use(tmp_path):
     with AgentProcess(config) as agent, Sidecar(agent.addresses["api"][0]) as sidecar:
         sidecar.documents.document("scenes", "tavern").update(Update().set("title", "Inn"))
         backup("save", tmp_path / "backups", "--documents", tmp_path / "data")
-    (file,) = (tmp_path / "backups").iterdir()
+    (file,) = (tmp_path / "backups").glob("*.backup")
     config["documents"]["data"] = str(tmp_path / "restored")
     (tmp_path / "restore.yaml").write_text(json.dumps({"documents": config["documents"]}))
     backup("restore", file, "--config", tmp_path / "restore.yaml")
@@ -165,7 +165,7 @@ def test_a_refused_restore_changes_nothing(tmp_path):
 def test_keep_deletes_only_older_backups(running, tmp_path):
     (tmp_path / "mine.backup").touch()
     saved = [save(running.agents["a"], tmp_path, "--keep", 2, "--json").splitlines()[0] for _ in range(3)]
-    assert set(map(str, tmp_path.iterdir())) == {str(tmp_path / "mine.backup"), *(json.loads(line)["file"] for line in saved[1:])}
+    assert set(map(str, tmp_path.glob("*.backup"))) == {str(tmp_path / "mine.backup"), *(json.loads(line)["file"] for line in saved[1:])}
 
 
 def test_writes_during_a_download_are_served_but_not_included(running, tmp_path):
