@@ -128,13 +128,25 @@ class Persona:
         body = _given(limit=limit, query=query, embedding=_floats(embedding), user=user, lore=lore or None, where=where)
         return list(map(Memory.of, (await self._request("POST", "recall", body))["memories"]))
 
-    async def context(self, user: str, query: str, *, size: int = 8000, story: str = "", conversation: str = "") -> Context:
+    async def context(
+        self,
+        user: str,
+        query: str,
+        *,
+        size: int = 8000,
+        story: str = "",
+        conversation: str = "",
+        remember: Literal["story", "all", "chat"] | None = None,
+    ) -> Context:
         """What a prompt for the user's message `query` should quote, with about `size` bytes of each kind, from the chats of `story`.
 
         A character that remembers only the current chat needs that `conversation`.
+        `remember` overrides the character's setting.
         """
         response = await self._request(
-            "POST", "context", _given(user=user, query=query, bytes=size, story=story or None, conversation=conversation or None)
+            "POST",
+            "context",
+            _given(user=user, query=query, bytes=size, story=story or None, conversation=conversation or None, remember=remember),
         )
         return Context.of(response)
 

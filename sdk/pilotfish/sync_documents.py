@@ -241,12 +241,24 @@ class Persona:
         """
         return self._portal.run(self.asynchronous.recall(limit, query=query, embedding=embedding, user=user, lore=lore, where=where))
 
-    def context(self, user: str, query: str, *, size: int = 8000, story: str = "", conversation: str = "") -> Context:
+    def context(
+        self,
+        user: str,
+        query: str,
+        *,
+        size: int = 8000,
+        story: str = "",
+        conversation: str = "",
+        remember: Literal["story", "all", "chat"] | None = None,
+    ) -> Context:
         """What a prompt for the user's message `query` should quote, with about `size` bytes of each kind, from the chats of `story`.
 
         A character that remembers only the current chat needs that `conversation`.
+        `remember` overrides the character's setting.
         """
-        return self._portal.run(self.asynchronous.context(user, query, size=size, story=story, conversation=conversation))
+        return self._portal.run(
+            self.asynchronous.context(user, query, size=size, story=story, conversation=conversation, remember=remember)
+        )
 
     def set_character(
         self,

@@ -408,7 +408,7 @@ class Scenario:
         question = self.question(chat)
         persona = self.deployment.client(name=await self.caught_up_agent(chat.user)).persona(chat.persona)
         for story in STORIES:
-            context = await persona.context(chat.user, question, story=story)
+            context = await persona.context(chat.user, question, story=story, remember="story")
             quoted = words_in([one.content for one in (*context.memories, *context.passages)])
             recallable = self.recallable(chat, story)
             assert recallable & words_in(question) <= quoted <= recallable
