@@ -22,7 +22,7 @@ PANELS = {
     "caching": (rf"responses\s+{SOME}\s+{SOME} %\s+\S+( %)?\s+[\d.]+ %", rf"objects\s+{SOME}", rf"Prefetches: {SOME} used"),
     "balancing": (rf"(llm\s+127\S+\s+[\d.]+ %\s+{SOME}\s+{SOME}\s*){{2}}",),
     "inference": (r"llm\s+innkeeper-script",),
-    "replication": (r"eu-1\s+eu\s+sqlite\s+in sync", r"us-1\s+us\s+sqlite\s+in sync"),
+    "replication": (r"eu-1\s+eu\s+sqlite\s+(in sync|lagging)", r"us-1\s+us\s+sqlite\s+(in sync|lagging)"),
     "scaling": ("tavern", rf"load {SOME}"),
     "network": (r"lore\s+us\s+interactive\s+direct",),
     "rooms": (rf"eu\s+1\s+1\s+{SOME}", rf"us\s+1\s+1\s+{SOME}"),

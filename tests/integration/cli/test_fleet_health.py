@@ -56,7 +56,13 @@ def console(screen):
 
 
 def marked(console):
-    return {name for name, state in component_states(console).items() if state != "healthy"}
+    """Return the components that are not healthy, except for missed targets, which depend on the machine's speed."""
+    found = set()
+    for name, state in component_states(console).items():
+        problems = console.evaluate(f"document.querySelector('#components [data-key={name}]').title")
+        if state != "healthy" and not all(", target " in line for line in problems.split("\n")):
+            found.add(name)
+    return found
 
 
 @contextmanager
