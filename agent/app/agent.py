@@ -14,6 +14,7 @@ from agent.app.config_env import redact_substitutions
 from agent.app.ineffective import ineffective_settings
 from agent.app.registry import FEATURES
 from agent.app.settings import fingerprint, redacted
+from agent.app.sidecar_auth import protect_application, services_of_application
 from agent.app.tick_rate import TickRate
 from agent.core.host_port import host_and_port
 from agent.core.routing.cluster import Cluster
@@ -64,6 +65,7 @@ class Agent(AgentContext):
         """Start the proxy, then the features. Raises PluginError, ListenError or OSError."""
         settings = self.settings
         self.plugins.load(settings.plugins)
+        protect_application(settings, [entry.plugin for entry in self.plugins.loaded])
         self.path.agent_id = self.agent_id
         self.path.connector.log = self.log
         self.path.zone = settings.agent.zone
@@ -131,6 +133,7 @@ class Agent(AgentContext):
         path.store.resize(settings.cache.size, settings.cache.object_bytes_max)
         self._install_services(settings)
         self.settings = settings
+        self.plugins.inbound_services = services_of_application(settings)
         plugins = [entry.plugin for entry in self.plugins.loaded]
         self.ineffective_settings = ineffective_settings(settings, plugins, is_complete=True)
         if self.ineffective_settings:

@@ -22,7 +22,7 @@ from agent.hooks import Plugin, Scope
 Findings = Iterator[tuple[str, str]]
 """Pairs of a configuration path and a message with the remedy."""
 
-_METHODS: Final = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS", "CONNECT", "TRACE")
+_METHODS: Final = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS", "CONNECT", "TRACE", "TRACK")
 _DISCOVERED: Final = re.compile(r"[a-z0-9-]+\.[a-z0-9-]+:\d+")
 _NOT_A_PATTERN: Final = re.compile(r"[?#^|{<\[\\]|\$\Z|./\.[*+]|\(\.[*+]\)|/:|,\s*/|\s\Z")
 
@@ -33,7 +33,7 @@ def ineffective_settings(settings: Settings, plugins: Sequence[Plugin], *, is_co
     Unless `is_complete`, a file without listeners may be for a pod, where the injector adds
     `application` and `discovery`.
     """
-    may_be_injected = not is_complete and settings.listen == Settings().listen
+    may_be_injected = not is_complete and settings.listen.egress == Settings().listen.egress and not settings.listen.ingress
     found = list(_of_settings(settings))
     for index, plugin in enumerate(plugins):
         found += _of_plugin(settings, plugin, f"plugins[{index}].config", may_be_injected)
@@ -97,6 +97,8 @@ def _of_service_name(settings: Settings, name: str, at: str, may_be_injected: bo
             return
         choices.append("a discovered NAME.NAMESPACE:PORT")
     remedy = f"write {' or '.join(choices)}" if choices else "add it to `services`"
+    if name == "application":
+        remedy += ", or send inbound requests through the agent with `listen.ingress` or the pod's inbound port"
     yield at, f"found {name!r}, which is no service; {remedy}"
 
 

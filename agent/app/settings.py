@@ -21,6 +21,7 @@ from agent.app.config_env import redact_substitutions, remember_templates, with_
 from agent.app.config_shorthand import normalize
 from agent.app.memory_defaults import container_limit, fit
 from agent.app.registry import FEATURES
+from agent.app.sidecar_auth import unchecked_calls
 from agent.app.validate import contradictions
 from agent.app.yaml_walk import Loader, Problem, Walker, hints_of
 from agent.core.identity.config import IdentityConfig
@@ -227,7 +228,8 @@ def _parse(text: str, environ: Mapping[str, str], source: str, memory_limit: int
                 problems.append(Problem(where, message + hint, _line(walker.lines, where)))
         if not problems:
             remember_templates(document, walker.templates)
-            walker.warnings += [Problem(where, message, _line(walker.lines, where)) for where, message in exposures(settings, FEATURES)]
+            exposed = [*exposures(settings, FEATURES), *unchecked_calls(settings)]
+            walker.warnings += [Problem(where, message, _line(walker.lines, where)) for where, message in exposed]
             settings = fit(settings, memory_limit, walker.lines, origins)
             return LoadedSettings(settings, walker.warnings, empty=node is None or node.tag.endswith(":null"))
     raise ConfigError(source, _explained(walker, text))

@@ -132,6 +132,12 @@ class RequestView(Struct, frozen=True, eq=False):
         return plain_path(self._head.path).decode("latin-1")
 
     @property
+    def relayed(self) -> bool:
+        """Whether a proxy seems to have passed the request on. By default, nginx shows that only by HTTP/1.0."""
+        names = ("forwarded", "x-forwarded-for", "x-forwarded-proto", "x-real-ip", "via")
+        return self._head.minor == 0 or any(self.header(name) is not None for name in names)
+
+    @property
     def content_length(self) -> int:
         """The body size in bytes: -1 if chunked, 0 if there is no body."""
         if self._head.chunked:

@@ -17,7 +17,7 @@ from agent.core.http.config import ClientTimeouts, HeaderPolicy, HttpLimits, Why
 from agent.core.http.dates import format_http_date, parse_http_date
 from agent.core.http.fields import REQUEST_ID, TRACEPARENT
 from agent.core.http.head import RequestHead, ResponseHead, parse_request_head
-from agent.core.inference.credentials import Sharing, inherited_edits
+from agent.core.inference.credentials import Sharing, inherited_edits, secret_names
 from agent.core.routing import endpoint as outcome
 from agent.core.routing.breaker import CircuitBreaker
 from agent.core.routing.cluster import Cluster
@@ -355,6 +355,11 @@ class DataPath:
         if joined is None:
             joined = source.served_by(route, inherited_edits(source, route, sharing))
             self._joined[key] = joined
+            config = route.scope.service.model_api
+            is_automatic = config is None or config.client_credentials == "auto"
+            if sharing.drops_client and is_automatic and not secret_names(joined):
+                remedy = "if it needs them, set its model_api.client_credentials to pass"
+                self.clusters[route.service].note(self.now, "credentials withheld from another provider", remedy=remedy)
         return joined
 
     def make_pool(self, cluster: Cluster, endpoint: Endpoint) -> Pool:

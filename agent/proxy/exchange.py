@@ -1,5 +1,6 @@
 """One request and its response, seen from the client's side."""
 
+from collections.abc import Callable
 from typing import Any, Final
 
 from agent.core.cache import cache_status
@@ -73,6 +74,8 @@ class Exchange(Reply):
         self.explain_requested = False
         self.body_copy: BodyTap | None = None
         """Buffers the request body for plugins and mirrors."""
+        self.after_limits: list[Callable[[], None]] | None = None
+        """Set while a token limit has yet to admit the request. These run once it has decided."""
         self.next_waiter: ExchangeWaiter | None = None
         """Notified when this exchange ends or, with `at_head`, when its response starts."""
         self.counted = False

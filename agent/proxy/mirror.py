@@ -62,6 +62,9 @@ def copy_request(exchange: Exchange, first: Destination, served: Destination) ->
 
 
 def _deliver(exchange: Exchange, source: Destination, services: list[str], body: bytes | None, size: int) -> None:
+    if exchange.after_limits is not None:
+        exchange.after_limits.append(partial(_deliver, exchange, source, services, body, size))
+        return
     if exchange.flag in (flags.RATE_LIMITED, flags.PLUGIN, flags.DENIED, flags.BODY_TOO_LARGE):
         return
     exchange.path.plugins.request_body(source.decision, body, size, partial(send_for_plugin, exchange.path, source))
@@ -128,6 +131,29 @@ def _send(destination: Destination, paid: list[Limiter], body: bytes) -> bool:
     limits = [limiter for limiter in policy.target.limits if limiter not in paid]
     if take_limits(limits, head, client, path.clock(), None) is not None:
         return False
+    buckets = [(limiter, limiter.key_of(head, client)) for limiter in limits if limiter.counts_tokens and may_use_tokens(head)]
+    shared = [bucket for bucket in buckets if bucket[0].shared]
+    _ask_shared_limits(destination, MirrorRequest(path, body, buckets), body, shared, None)
+    return True
+
+
+def _ask_shared_limits(
+    destination: Destination, sink: ResponseSink, body: bytes, buckets: list[tuple[Limiter, bytes]], wait_s: float | None
+) -> None:
+    """Forward a request unless one of these buckets is empty. `wait_s` is the previous bucket's reply."""
+    store = destination.origin.path.shared_limits
+    if wait_s is not None and wait_s != 0.0:
+        sink.on_failed(Failure(429, flags.RATE_LIMITED, "a shared token limit is exceeded"))
+    elif buckets and store is not None:
+        limiter, key = buckets[0]
+        store.reserve(limiter, key, 0, NO_HOLD, partial(_ask_shared_limits, destination, sink, body, buckets[1:]))
+    else:
+        _forward(destination, sink, body)
+
+
+def _forward(destination: Destination, sink: ResponseSink, body: bytes) -> None:
+    path, policy = destination.origin.path, destination.policy
+    head: RequestHead = destination.decision.head
     target, authority = destination.rewritten or (head.target, head.authority)
     sent, extra = destination.sent_head(head), destination.plugin_fields()
     edits, removed = policy.target.request_edits, destination.decision.removed
@@ -137,8 +163,7 @@ def _send(destination: Destination, paid: list[Limiter], body: bytes) -> bool:
     if is_grpc(head.get(b"content-type") or b""):
         head.http2 = head.grpc = True
         wire += b"TE: trailers\r\n"
-    buckets = [(limiter, limiter.key_of(head, client)) for limiter in limits if limiter.counts_tokens and may_use_tokens(head)]
-    forward = Forward(path, policy, policy.cluster, MirrorRequest(path, body, buckets), head, wire + b"\r\n")
+    forward = Forward(path, policy, policy.cluster, sink, head, wire + b"\r\n")
     forward.priority = PRIORITY
     if authenticates_connection(head):
         forward.private = PrivatePools(0)
@@ -149,7 +174,6 @@ def _send(destination: Destination, paid: list[Limiter], body: bytes) -> bool:
         forward.write_body(body)
     forward.body_done = True
     forward.start()
-    return True
 
 
 class MirrorRequest(ResponseSink):

@@ -338,7 +338,8 @@ def _view_of(exchange: Exchange) -> RequestView:
         routes = context.table.service_of(head.authority.decode("latin-1"))  # a verified header may yet select a route
         service = routes.name if routes is not None else ""
     route = target.route if target is not None else ""
-    is_outbound = plugins.has_ingress and context.kind != INGRESS and _is_from_pod(exchange)
+    is_inbound = context.kind == INGRESS or service in plugins.inbound_services
+    is_outbound = plugins.has_ingress and not is_inbound and _is_from_pod(exchange)
     return RequestView(head, connection.client.decode("latin-1"), service, route, KIND_NAMES[context.kind], is_outbound)
 
 

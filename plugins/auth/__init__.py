@@ -80,11 +80,22 @@ class Auth(Plugin):
 
     def _protects(self, request: RequestView) -> bool:
         services = self.config.services
-        is_listed = request.service in services if services else not request.outbound
-        return is_listed or bool(self._rules_of_service(request))
+        if services:
+            return request.service in services or bool(self._rules(request))
+        return not request.outbound or request.relayed or bool(self._rules(request)) or self._is_from_user(request)
 
-    def _rules_of_service(self, request: RequestView) -> list[Access]:
-        return [rule for rule in self.config.rules if rule.match.services and rule.match.covers(request)]
+    def _is_from_user(self, request: RequestView) -> bool:
+        """Return whether an outbound call has valid credentials. Any others are for its destination."""
+        try:
+            return self._caller(request) is not None
+        except TokenError:
+            return False
+
+    def _rules(self, request: RequestView) -> list[Access]:
+        """Return the rules that cover a request. Those that name no service apply only within `services`."""
+        config = self.config
+        is_listed = not config.services or request.service in config.services
+        return [rule for rule in config.rules if (is_listed or rule.match.services) and rule.match.covers(request)]
 
     def _is_exempt(self, request: RequestView) -> bool:
         return any(_exempt(scope, request) for scope in self.config.exempt)
@@ -96,8 +107,8 @@ class Auth(Plugin):
 
     def on_reroute(self, request: RequestView, original: RequestView) -> Answer | RequestChanges | None:
         """Apply the new service's rules to the client's credentials, for the path before and after any rewrite."""
-        addressed = replace(original, service=request.service)
-        rules = self._rules_of_service(request) + self._rules_of_service(addressed)
+        addressed = replace(original, service=request.service, outbound=request.outbound)
+        rules = self._rules(request) + self._rules(addressed)
         was_checked = self._protects(original) and not self._is_exempt(original)
         if not rules and (was_checked or not self._protects(addressed)):
             return None

@@ -106,7 +106,7 @@ def sharing_of(source: RouteTarget, owner: Cluster, route: RouteTarget, destinat
     """Decide what `destination`, whose own route is `route`, gets when it serves `owner`'s route `source`.
 
     Two versions of an application share everything, unless the second has other keys. Its users
-    must stay signed in even then. Between model APIs, the rules of a fallback apply.
+    must stay signed in even then. Model APIs share them only within one domain.
     """
     config = destination.service.model_api
     is_model = config is not None or owner.service.model_api is not None
@@ -114,13 +114,14 @@ def sharing_of(source: RouteTarget, owner: Cluster, route: RouteTarget, destinat
         return _EVERYTHING
     own = _secrets(route)
     has_other_keys = bool(own) and own != _secrets(source)
-    is_foreign = intended is not None and _provider(intended) != _provider(destination)
     if not is_model:
-        return Sharing(has_other_keys, has_other_keys and is_foreign)
+        is_elsewhere = intended is not None and _provider(intended) != _provider(destination)
+        return Sharing(has_other_keys, has_other_keys and is_elsewhere)
     mode = config.client_credentials if config is not None else "auto"
     if mode == "pass":
         return Sharing(has_other_keys)
-    leaves_owner = bool(owner.endpoints or owner.service.endpoints) and _provider(owner) != _provider(destination)
+    is_foreign = intended is not None and not _is_one_operator(intended, destination)
+    leaves_owner = bool(owner.endpoints or owner.service.endpoints) and not _is_one_operator(owner, destination)
     drops_client = mode == "drop" or has_other_keys or is_foreign
     return Sharing(has_other_keys or leaves_owner, drops_client, keeps_unknown=intended is None)
 
@@ -161,6 +162,20 @@ def intended_among(router: Cluster, destinations: list[tuple[Cluster, RouteTarge
 def _has_own_credentials(route: RouteTarget) -> bool:
     edits = route.request_edits
     return edits is not None and any(_is_credential(field.name) for field in edits.written())
+
+
+def _is_one_operator(first: Cluster, second: Cluster) -> bool:
+    """Return whether the second service's TLS hosts are the first one's, or lie beside or just below them."""
+    known, hosts = _provider(first), _provider(second)
+    domains = known | {_parent_domain(host) for host in known}
+    return bool(known) == bool(hosts) and all(host in domains or _parent_domain(host) in domains for host in hosts)
+
+
+def _parent_domain(host: str) -> str:
+    """Return the host without its first label, unless it is an address or that leaves a suffix such as `co.uk`."""
+    parent = host.rstrip(".").partition(".")[2]
+    is_suffix = "." not in parent or re.fullmatch(r"\w{2,3}\.\w\w", parent) is not None
+    return host if is_suffix or parent[-1].isdigit() else parent
 
 
 def _provider(cluster: Cluster) -> frozenset[str]:

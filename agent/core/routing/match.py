@@ -82,7 +82,8 @@ class Matcher:
 
     def covers(self, head: RequestHead, path: bytes) -> bool:
         """Return whether an application may take the request, with that raw path, for one that matches."""
-        if self._methods and head.method not in self._methods:
+        is_like_get = head.method == b"HEAD" and b"GET" in self._methods
+        if self._methods and head.method not in self._methods and not is_like_get:
             return False
         if self._pattern and not covers_path((self._pattern,), path.decode("latin-1")):
             return False
@@ -93,9 +94,11 @@ class Matcher:
         return not self._field_failure(head)
 
     def is_respelled_by(self, other: Match) -> bool:
-        """Return whether another route names a spelling of this one's path, to tell the two apart."""
+        """Return whether another route names a spelling of this one's path, or HEAD for its GET, to tell the two apart."""
+        if "HEAD" in other.methods and "GET" not in other.methods and self._methods and b"HEAD" not in self._methods:
+            return True
         written = other.path or other.prefix
-        return written not in ("", self._written) and covers_path((self._written,), written)
+        return self._written != "" and written not in ("", self._written) and covers_path((self._written,), written)
 
     def _field_failure(self, head: RequestHead) -> str:
         if self.hosts:

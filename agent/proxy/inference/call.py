@@ -168,11 +168,15 @@ class ModelCall(ResponseSink):
         """Call `proceed` if the target's token limits admit the call. Meanwhile, the exchange holds any further body."""
         output = self._accounting.expected_output(self._request.prompt)
         self._exchange.forward = None
+        self._exchange.after_limits = []
         self._accounting.reserve(target, output, partial(self._on_reserved, may_fall_back, proceed), body)
         if self._is_routing():  # a limit has yet to reply
             self._has_waited = True
 
     def _on_reserved(self, may_fall_back: bool, proceed: Callable[[], None], refusal: Failure | None) -> None:
+        for callback in self._exchange.after_limits or []:
+            self._exchange.path.loop.call_soon(callback)
+        self._exchange.after_limits = None
         if self._exchange.over:
             self._end("cancelled")
         elif refusal is None:

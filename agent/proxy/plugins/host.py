@@ -52,6 +52,8 @@ class PluginHost:
         self.sees_requests = False
         self.has_ingress = False
         """Whether the agent is a sidecar, so that local callers are its own application."""
+        self.inbound_services: frozenset[str] = frozenset()
+        """The services that lead to that application, so that calls to them are not outbound."""
         self.copy_sender: Sender | None = None
         """Sends copies of the request whose body the plugins are receiving."""
         self.watch: Watchdog | None = None
@@ -238,7 +240,8 @@ class PluginHost:
                 continue
             head = decision.head.with_fields(decision.head.fields)
             head.target = target
-            view = replace(original, _head=head, service=service, route="")
+            is_outbound = original.outbound and service not in self.inbound_services
+            view = replace(original, _head=head, service=service, route="", outbound=is_outbound)
             result = self.call(entry, entry.plugin.on_reroute, view, original)
             is_edited = result is not None and self._merge(decision, entry, "on_reroute", result, record)
             if is_edited and isinstance(result, RequestChanges):

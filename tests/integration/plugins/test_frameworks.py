@@ -72,5 +72,3 @@ def test_the_example_protects_the_application(application, example):
                 assert client.get(path, "test", admin, method=method).status == 200
                 for spelling in spellings(path):
                     assert client.get(spelling, "test", player, method=method).status == 403, spelling
-        with RawClient(agent.egress) as outbound:
-            assert outbound.get("/profile", "shadow", "X-User: bo").body == b"bo"

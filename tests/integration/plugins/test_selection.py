@@ -39,10 +39,11 @@ def test_routes_and_earlier_plugins_never_see_a_forged_identity(upstream):
     assert [(seen.header("x-user"), seen.header("x-copy")) for seen in upstream.requests] == [("bo", None), (None, None)]
 
 
-def test_an_open_service_leads_to_a_protected_one_only_with_credentials(upstream):
+@pytest.mark.parametrize("named", [["inner"], []])
+def test_an_open_service_leads_to_a_protected_one_only_with_credentials(upstream, named):
     route = {"match": {"prefix": "/v2"}, "rewrite": {"prefix": "/"}, "split": [{"service": "inner", "weight": 1}]}
     services = {"open": service(upstream, "test", routes=[route]), "inner": service(upstream)}
-    rule = {"match": {"services": ["inner"], "paths": ["/admin"]}, "identities": ["ann"]}
+    rule = {"match": {"services": named, "paths": ["/admin"]}, "identities": ["ann"]}
     plugins = [plugin("auth", api_keys=KEYS, services=["inner"], rules=[rule], strip_credentials=True)]
     with AgentProcess({"services": services, "plugins": plugins}) as agent, RawClient(agent.egress) as client:
         assert client.get("/v2/a").header("www-authenticate") == 'ApiKey realm="pilotfish"'
@@ -78,6 +79,14 @@ def test_no_spelling_or_reload_escapes_a_route_that_restricts(upstream):
             agent.write()
             agent.post("/reload")
             assert [client.get("/login").status for _ in statuses] == statuses
+
+
+def test_a_refusal_covers_head_and_holds_before_a_route_for_everything(upstream):
+    refusing = {"match": {"regex": "/secret.*", "methods": ["GET"]}, "respond": {"status": 403}}
+    routes = [refusing, {"match": {"path": "/secret/size", "methods": ["HEAD"]}}, {"match": {"prefix": "/"}}]
+    with AgentProcess({"services": {"web": service(upstream, "test", routes=routes)}}) as agent, RawClient(agent.egress) as client:
+        assert [client.get(path).status for path in ("/Secret", "/public")] == [403, 200]
+        assert [client.get(path, method="HEAD").status for path in ("/secret", "/secret/size")] == [403, 200]
 
 
 def test_reloads_start_and_stop_a_canary(upstream):

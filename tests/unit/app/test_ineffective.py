@@ -25,6 +25,7 @@ CASES = [
     (ROUTE % "prefix: '%s'", "/api/*/users", "/api/*", "without wildcards"),
     (ROUTE % "path: '%s'", "/users/:id", "/models/m:generate", "`regex`"),
     (ROUTE % "regex: '%s'", "api/.*", "/api/.*", "begin it with /"),
+    (ROUTE % "methods: [%s]", "PSOT", "TRACK", "write POST"),
     (ROUTE % "hosts: [%s]", "other", "web", "`hosts`"),
     (WEB % "routes: [{match: {prefix: /a}}, {match: {path: %s}}]", "/a/b", "/ab", "move it above"),
     (WEB % "rate_limits: [{requests: 1, key: '%s'}]", "path:/login", "path", "on a route"),
@@ -48,3 +49,4 @@ def test_the_remedy_is_named(template, wrong, right, remedy):
 
 def test_a_file_for_a_pod_may_name_what_the_injector_adds():
     assert problems(AUTH % "services: [application, 'cart.shop:80']", is_complete=False) == []
+    assert problems("listen: {backlog: 100}\n" + AUTH % "services: [application]", is_complete=False) == []
