@@ -158,7 +158,9 @@ class Alignment:
 
     def _known_scaffolding(self, history: list[KeptMessage], inherited: tuple[int, ...]) -> list[int]:
         """Return the suspected lines, without those that have stayed beside a reply after all."""
-        known = list(dict.fromkeys([*inherited, *self._latest.scaffolding]))
+        latest = self._latest
+        released = [key for key in latest.removed if latest.resends and key in latest.closing]
+        known = list(dict.fromkeys([*inherited, *released, *latest.scaffolding]))
         resent = self._messages[: newest_start(self._messages)] if known else []
         spoken: set[int] = set()
         for sent, kept in zip(reversed(resent), reversed(history[1:]), strict=False):  # a deep note waits at the start
