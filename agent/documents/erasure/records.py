@@ -4,8 +4,8 @@ A replica removes what it holds when it receives a request, and then acknowledge
 during a partition, and spares writes that follow the erasure. Each partition has its own copy of the record.
 
 A restore *replays* the erasures that its backup lacks. A replay removes only what was written up to the erasure's
-original time, and needs no acknowledgement. It has a field of its own, which versions before 0.7 ignore: they would
-erase as of its arrival.
+original time. It has a field of its own, which versions before 0.7 ignore: they would erase as of its arrival. So no
+report waits for its acknowledgements, which only make the other replicas scrub their logs.
 """
 
 from collections.abc import Sequence

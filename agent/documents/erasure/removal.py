@@ -88,7 +88,7 @@ def carry_out(replica: Replica, subject: str, before: Vector) -> None:
         applied = {collection: clock.seen for collection, clock in replica.clocks.items()}
         user_only = cutoff.user_only and all(extent.user_only for extent in current)
         cutoff = Cutoff([], 0.0, applied, store.stamp_now(), replica.origin, user_only, cutoff.dated)
-    request_ids = [entry.id for entry, _ in requests if not is_replay(entry)]
+    request_ids = [entry.id for entry, _ in requests]
     time = max(request.time for _, request in requests)
     _begin(replica, subject, replace(cutoff, requests=request_ids, time=time, dated=cutoff.dated + dated))
 
@@ -232,7 +232,7 @@ class Eraser:
                 yield from self._erase_in(key, [])
         yield from self._erase_matching("subject = ?", self._subject)
         record = DocumentKey(ERASURES, self._subject)
-        if self._cutoff.requests and not self._is_acknowledged(record):
+        if not self._is_acknowledged(record):
             # Repairs and moves take whatever is older than the acknowledgement for erased.
             stamp = None if self._cutoff.stamp else max(self._cutoff.dated).stamp
             replica.write(record, Write(self._acknowledge, stamp=stamp))

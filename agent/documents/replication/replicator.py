@@ -14,6 +14,7 @@ from agent.core.replication.clock import EMPTY
 from agent.core.replication.messages import PROTOCOL, Progress
 from agent.core.replication.positions import Clocks, combine
 from agent.core.replication.roster import KnownReplica, Roster
+from agent.core.stored_names import FlagPrefix
 from agent.documents.replication.sender import Sender
 from agent.documents.store import JOINING, UNDECIDED, Store
 
@@ -38,6 +39,9 @@ class Replicator(ABC):
         self._combined_from: list[Clocks] = []
         self._combined: Clocks = {}
         self._snapshotting: set[Sender] = set()
+        self._restored_erasures: dict[str, int] | None = None
+        self._confirmed_at: dict[str, float] = {}
+        """While a restored store is joining: the erasures that it began with, and when each replica had carried them out."""
 
     @property
     def name(self) -> str:
@@ -101,8 +105,10 @@ class Replicator(ABC):
             store.execute("DELETE FROM @retirements WHERE replica = ?", retired)
         roster.expire(self.name, store.region, store.config.retire_after, now)
         store.id_verified = store.id_verified or all(map(self._has_synced, roster.active()))
-        has_received_all = any(self._has_synced(known) and not known.progress.joining for known in roster.active())
-        if JOINING in store.flags and has_received_all and not store.has_snapshots_to_install:
+        serving = (known for known in roster.active() if not known.progress.joining)
+        if JOINING not in store.flags:
+            self._restored_erasures = None
+        elif any(map(self._has_caught_up, serving)) and not store.has_snapshots_to_install:
             store.clear_flag(JOINING)
             store.clear_flag(UNDECIDED)
         members = {known.progress.replica for known in roster.active()}
@@ -130,13 +136,28 @@ class Replicator(ABC):
 
     def has_caught_up_with(self, replica_ids: set[str]) -> bool:
         """Whether this store holds what each of these replicas had when they met."""
-        synced = {known.progress.replica for known in self.roster.active() if self._has_synced(known)}
+        synced = {known.progress.replica for known in self.roster.active() if self._has_caught_up(known)}
         return replica_ids <= synced and not self._store.has_snapshots_to_install
 
-    def _has_synced(self, known: KnownReplica) -> bool:
+    def _has_caught_up(self, known: KnownReplica) -> bool:
+        """Whether this joining store holds a replica's writes, and that replica's removals for our erasures.
+
+        A restored store may know an erasure that the other has missed, and then receives the erased data first.
+        """
+        store = self._store
+        if FlagPrefix.RESTORED not in store.flags:
+            return self._has_synced(known)
+        if self._restored_erasures is None:
+            self._restored_erasures = store.confirmed_erasures()
+            self._confirmed_at = {}
+        if not descends(known.progress.erasures, self._restored_erasures):
+            return False
+        return self._has_synced(known, self._confirmed_at.setdefault(known.progress.replica, store.database.now()))
+
+    def _has_synced(self, known: KnownReplica, since: float = 0.0) -> bool:
         allows = self._store.config.allows
         region = self._store.region
-        return known.synced_at > 0 and all(at > 0 for name, at in known.behind.items() if allows(name, region))
+        return known.synced_at > since and all(at > since for name, at in known.behind.items() if allows(name, region))
 
     def _holds(self, progress: Progress, clocks: Clocks) -> bool:
         allows = self._store.config.allows

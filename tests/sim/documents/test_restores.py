@@ -37,6 +37,7 @@ def test_a_replay_removes_only_older_writes_also_where_it_arrives_later(world):
     eu.transact(lambda: replay_erasure(eu.replica(KEY), "zoe", extent))
     world.heal(2)
     assert eu.read(KEY) == us.read(KEY) == {"new": "back", "gold": 11}
+    assert not eu.database.query("SELECT 1 FROM partition_changes WHERE instr(data, ?)", b"secret")
     assert us.transact(lambda: extents_of(us.replica(KEY), "zoe")) == [extent]
 
 
@@ -53,6 +54,21 @@ def test_an_erasure_from_before_a_restore_spares_what_was_written_since(world, i
     world.heal(2)
     assert eu.read(KEY) == us.read(KEY) == expected
     assert not pending(eu, "zoe")
+
+
+def test_a_restored_store_serves_only_once_a_survivor_has_erased_too(world):
+    eu, us = world.nodes.values()
+    world.isolate("us/1")
+    for number in range(200):  # more than one step erases
+        us.write(DocumentKey("notes", f"zoe/{number}"), Update().set("text", "secret"))
+    home = DocumentKey("notes", "zoe")
+    eu.transact(lambda: replay_erasure(eu.replica(home), "zoe", Extent(world.now, user_only=True)))
+    eu.transact(lambda: [eu.store.set_flag(FlagPrefix.RESTORED, repr(world.now)), eu.store.set_flag(JOINING)])
+    for _ in range(100):
+        world.heal(0.2)
+        if JOINING not in eu.store.flags:
+            break
+    assert JOINING not in eu.store.flags and eu.rows() == []
 
 
 def test_a_narrower_erasure_remembers_the_wider_one(world):
