@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Iterable
 from pathlib import Path
+from time import thread_time
 from typing import Final
 
 import msgspec
@@ -22,6 +23,8 @@ AGENTS_MAX: Final = 500
 """Maximum agent rows in the overview. Unhealthy agents come first."""
 FRESH_S: Final = 1.0
 """How long the overview is cached, so concurrent viewers share one computation."""
+CPU_SHARE_MAX: Final = 0.1
+"""A large fleet's overview is cached for longer, so viewers take at most this share of a core."""
 SAMPLE_S: Final = 2.0
 AGENTS_PER_STEP: Final = 50
 STEP_PAUSE_S: Final = 0.05
@@ -38,7 +41,7 @@ class ConsolePart(Part):
         self._bounds_s = bounds_s
         self._monitor = HealthMonitor(context.config, bounds_s)
         self._cached: object = None
-        self._cached_at = float("-inf")
+        self._expires_at = float("-inf")
 
     async def lead(self, term: Term) -> None:
         context = self.context
@@ -68,8 +71,11 @@ class ConsolePart(Part):
 
     async def overview(self, request: web.Request) -> web.Response:
         now = self.context.now()
-        if now - self._cached_at >= FRESH_S:
-            self._cached, self._cached_at = msgspec.to_builtins(self._make(now)), now
+        if now >= self._expires_at:
+            started = thread_time()
+            self._cached = msgspec.to_builtins(self._make(now))
+            cost_s = thread_time() - started
+            self._expires_at = now + max(FRESH_S, cost_s / CPU_SHARE_MAX)
         return web.json_response(self._cached)
 
     def _make(self, now: float) -> Overview:
