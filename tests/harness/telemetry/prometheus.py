@@ -34,16 +34,21 @@ class Prometheus:
 
 @contextmanager
 def prometheus(
-    folder: Path, agents: list[AgentProcess], rules: dict[str, Any], *options: str, alertmanagers: Sequence[str] = ()
+    folder: Path,
+    agents: list[AgentProcess],
+    rules: dict[str, Any],
+    *options: str,
+    alertmanagers: Sequence[str] = (),
+    jobs: Sequence[dict[str, Any]] = (),
 ) -> Iterator[Prometheus]:
-    """A server that scrapes the agents twice a second. `rules` is a rule file."""
+    """A server that scrapes the agents twice a second. `rules` is a rule file, and `jobs` are more scrape configs."""
     places = [f"{host}:{port}" for host, port in (agent.admin for agent in agents)]
     (folder / "rules.yaml").write_text(yaml.safe_dump(rules), encoding="utf-8")
     config = {
         "global": {"scrape_interval": "500ms", "scrape_timeout": "400ms", "evaluation_interval": "500ms"},
         "rule_files": ["rules.yaml"],
         "alerting": {"alertmanagers": [{"static_configs": [{"targets": list(alertmanagers)}]}]},
-        "scrape_configs": [{"job_name": "pilotfish", "static_configs": [{"targets": places}]}],
+        "scrape_configs": [{"job_name": "pilotfish", "static_configs": [{"targets": places}]}, *jobs],
     }
     (folder / "prometheus.yaml").write_text(yaml.safe_dump(config), encoding="utf-8")
     address = f"{loopback_address()}:9090"
