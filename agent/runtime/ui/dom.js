@@ -15,7 +15,7 @@ export function h(tag, attributes, ...children) {
 
 const SVG = "http://www.w3.org/2000/svg";
 
-/** A sparkline without axes. */
+/** A sparkline without axes. A null leaves a gap. */
 export function sparkline(values, width = 96, height = 26) {
   const svg = document.createElementNS(SVG, "svg");
   svg.setAttribute("viewBox", `0 0 ${width} ${height}`);
@@ -23,9 +23,17 @@ export function sparkline(values, width = 96, height = 26) {
   svg.setAttribute("aria-hidden", "true");
   const most = Math.max(...values, 1e-9);
   const step = width / Math.max(values.length - 1, 1);
-  const line = document.createElementNS(SVG, "polyline");
-  line.setAttribute("points", values.map((value, at) => `${(at * step).toFixed(1)},${(height - 2 - (value / most) * (height - 4)).toFixed(1)}`).join(" "));
-  svg.append(line);
+  const runs = [[]];
+  values.forEach((value, at) => {
+    const y = height - 2 - (value / most) * (height - 4);
+    if (value === null) runs.push([]);
+    else runs.at(-1).push(`${(at * step).toFixed(1)},${y.toFixed(1)}`);
+  });
+  for (const points of runs.filter((run) => run.length)) {
+    const line = document.createElementNS(SVG, "polyline");
+    line.setAttribute("points", points.join(" "));
+    svg.append(line);
+  }
   return svg;
 }
 

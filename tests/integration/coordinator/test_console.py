@@ -1,6 +1,7 @@
 """The coordinator's console, as a headless Chromium shows it."""
 
 import hashlib
+import json
 from collections.abc import Iterator
 from contextlib import ExitStack
 
@@ -76,6 +77,7 @@ def test_console_command_and_manager_agree_on_a_missed_target(browser: Browser, 
 
         browser.open(url)
         browser.shows("#targets", "≥ 95 %")
+        assert drawn_history(browser, [1, 1, None, 0, 0]) == ["0.0,2.0 24.0,2.0", "72.0,24.0 96.0,24.0"]
         wait_until(lambda: client.get("/").status >= 500 and missed in browser.text("#troubles"), "the missed target")
         overview = manager.get_system_overview()
         assert main(["fleet", "status", "--coordinator", url]) == 0
@@ -148,3 +150,12 @@ def test_ingress_and_host_usage_are_shown_separately(browser: Browser, egress: i
         assert cells[3:6] == ["12 %", "40.0 MiB", "80 % / 50 %"]
         assert cells[7:9] == [str(egress), "27"]
         browser.open("about:blank")
+
+
+def drawn_history(browser, values):
+    """Return the points of each line that the table of targets draws for a reading's values."""
+    reading = {"title": "lag", "history": values[:-1], "value": values[-1], "met": None}
+    overview = json.dumps({"health": {"scopes": [{"kind": "fleet", "readings": {"lag": reading}}]}})
+    return browser.evaluate(f"""import('/ui/health.js')
+        .then((page) => [...page.targets({overview})[0].querySelectorAll('polyline')])
+        .then((lines) => lines.map((line) => line.getAttribute('points')))""")

@@ -14,7 +14,7 @@ export function components({ health }) {
 }
 
 function cell(reading) {
-  const past = [...reading.history, reading.value].filter((value) => value !== null);
+  const past = [...reading.history, reading.value];
   const value = reading.met === null ? reading.text : badge(reading.text, reading.met ? "good" : "bad");
   return h("td", { title: reading.service },
     h("div", { class: "reading" }, h("span", {}, value), past.length > 1 && sparkline(past)));
