@@ -151,7 +151,7 @@ picture: $(VENV)/.run ## redraw docs/images/demo.svg from a running demo
 mesh-picture: $(VENV)/.dev ## redraw docs/images/mesh-page.png from eight running agents (needs Chromium)
 	$(BIN)/python docs/images/draw_mesh.py docs/images/mesh-page.png
 
-fleet-picture: $(VENV)/.dev .cache/conda.stamp ## redraw docs/images/laptop.png from the fleet demo with its faults on (needs Chromium)
+fleet-picture: $(VENV)/.dev .cache/conda.stamp ## redraw the console in docs/images from the fleet demo, healthy and with faults (needs Chromium)
 	$(BIN)/python docs/images/draw_fleet.py docs/images/laptop.png
 
 SEEDS ?= 2000
