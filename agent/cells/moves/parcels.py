@@ -16,7 +16,7 @@ from agent.chat.conversations.conversation_model import MESSAGES, as_announced
 from agent.chat.personas import ids
 from agent.chat.personas.layout import record_spreading
 from agent.chat.personas.model import COLLECTION as PERSONAS
-from agent.chat.personas.ownership import indexing_conversation
+from agent.chat.personas.ownership import has_story_mark, indexing_conversation
 from agent.core.crdt.document import Document
 from agent.core.crdt.editor import Editor
 from agent.core.crdt.entries import Entry, EntryId, Kind
@@ -58,6 +58,7 @@ class Parcel(Struct, frozen=True, array_like=True):
     """If set, the parcel replaces these messages of a conversation, and all its entries that are no messages."""
     outcomes: dict[str, Entry] = {}
     """By idempotency key, the state with which a scene answers a retry."""
+    has_story_mark: bool = False
 
     def size(self) -> int:
         return sum(entry.size() for entry in self.entries)
@@ -115,7 +116,7 @@ def pack(replica: Replica, name: str, key: DocumentKey, after: EntryId, since: i
             size += entry.size()
     if ids.conversation_name(key):
         entries = _for_new_conversation(replica, entries)
-    parcel = Parcel(key, entries, after == START)
+    parcel = Parcel(key, entries, after == START, has_story_mark=has_story_mark(replica, key))
     return Packed(with_requests(replica, parcel, since) if rest is None else parcel, rest)
 
 
@@ -128,7 +129,8 @@ def _replaced_by_update(document: Document, messages: list[str]) -> list[Entry]:
 def pack_update(replica: Replica, key: DocumentKey, messages: list[str]) -> Parcel:
     """Brings the copy of a conversation up to date, in which only these messages have changed."""
     entries = replica.inspect(key, partial(_replaced_by_update, messages=messages))
-    return Parcel(key, _for_new_conversation(replica, entries), is_first=False, messages=messages)
+    copies = _for_new_conversation(replica, entries)
+    return Parcel(key, copies, is_first=False, messages=messages, has_story_mark=has_story_mark(replica, key))
 
 
 def _for_new_conversation(replica: Replica, entries: list[Entry]) -> list[Entry]:
@@ -212,7 +214,8 @@ def install(replica: Replica, parcel: Parcel) -> None:
     if parcel.messages is not None:
         replica.write(key, Write(partial(_drop_replaced, parcel.messages)))
     for entries in _changes(parcel.entries):
-        replica.write(key, Write(indexing_conversation(key, partial(_copy, entries)), unlimited=True))
+        edit = indexing_conversation(key, partial(_copy, entries), marks_story=parcel.has_story_mark)
+        replica.write(key, Write(edit, unlimited=True))
     for request, fingerprint in parcel.requests:
         if request in parcel.outcomes:
             log_outcome(replica, key, request, fingerprint, parcel.outcomes[request])

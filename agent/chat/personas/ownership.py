@@ -55,19 +55,30 @@ def index_subject(name: str) -> str:
     return f"{SubjectPrefix.CHAT_OWNER}{name.partition('/')[0]}"
 
 
-def indexing_conversation(key: DocumentKey, edit: Callable[[Editor], object]) -> Callable[[Editor], object]:
-    """Extend an edit of a spread document, so that a conversation `USER/…` gets its marker."""
+def indexing_conversation(key: DocumentKey, edit: Callable[[Editor], object], *, marks_story: bool = True) -> Callable[[Editor], object]:
+    """Extend an edit of a spread document, so that a conversation `USER/…` gets its marker.
+
+    A move sets `marks_story` only if the original had that mark.
+    """
     conversation = ids.conversation_name(key)
     if "/" not in conversation or edit is Editor.delete:
         return edit
-    return partial(_edit_and_mark, edit, conversation)
+    return partial(_edit_and_mark, edit, conversation, marks_story)
 
 
-def _edit_and_mark(edit: Callable[[Editor], object], conversation: str, editor: Editor) -> None:
+def _edit_and_mark(edit: Callable[[Editor], object], conversation: str, marks_story: bool, editor: Editor) -> None:
     edit(editor)
     if editor.document.exists and not editor.document.markers(MarkerPath.CHAT_OWNER):
-        value = STORY_MARK if story_of(conversation) else b""
+        value = STORY_MARK if marks_story and story_of(conversation) else b""
         editor.mark(MarkerPath.CHAT_OWNER, value, index_subject(conversation))
+
+
+def has_story_mark(replica: Replica, key: DocumentKey) -> bool:
+    if not story_of(ids.conversation_name(key)):
+        return False
+    replica.store.prefetch([key], Selection())
+    markers = replica.inspect(key, lambda document: document.markers(MarkerPath.CHAT_OWNER))
+    return any(marker.value == STORY_MARK for marker in markers)
 
 
 def restore_marker(replica: Replica, key: DocumentKey) -> None:

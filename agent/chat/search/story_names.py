@@ -15,10 +15,9 @@ from typing import Final
 from agent.chat.conversations import history
 from agent.chat.conversations.stored_message import merge_versions
 from agent.chat.personas import ids
-from agent.chat.personas.ownership import STORY_MARK
+from agent.chat.personas.ownership import has_story_mark
 from agent.chat.personas.stories import story_of
 from agent.core.crdt.partial import Selection
-from agent.core.stored_names import MarkerPath
 from agent.documents.interface.jobs import Need, Replica
 from agent.documents.interface.service import Changed, DocumentService, State
 from agent.documents.keys import DocumentKey
@@ -47,8 +46,7 @@ class _Origin(Enum):
 
 
 def _read_origin(key: DocumentKey, replica: Replica) -> _Origin:
-    markers = replica.inspect(key, lambda document: document.markers(MarkerPath.CHAT_OWNER))
-    if any(marker.value == STORY_MARK for marker in markers):
+    if has_story_mark(replica, key):
         return _Origin.MARKED
     return _Origin.TURN if _began_with_turn(key, replica) else _Origin.BACKEND
 

@@ -172,7 +172,7 @@ def install(replica: Replica, parcel: Parcel) -> Change:
         if here.user_only:
             users_only.add(subject)
     key = DocumentKey(COLLECTION, parcel.target)
-    edit = indexing_conversation(key, partial(_copy, parcel, missed, users_only))
+    edit = indexing_conversation(key, partial(_copy, parcel, missed, users_only), marks_story=False)
     return replica.write(key, Write(edit, unlimited=True, guard=record_spreading))
 
 

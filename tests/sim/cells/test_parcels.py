@@ -11,6 +11,7 @@ from agent.cells.directory.records import Home, Record, Stage
 from agent.cells.moves import copy, parcels, removal
 from agent.cells.moves.parcels import START, Parcel
 from agent.chat.conversations.conversation_model import MESSAGES
+from agent.chat.personas import ownership
 from agent.core.crdt.entries import Entry, Kind
 from agent.core.stored_names import MarkerPath
 from agent.documents.erasure import deletion
@@ -282,3 +283,13 @@ def test_a_changed_conversation_with_another_log_is_sent_whole(world, eu, us):
             write(eu, key, "append", "b")
     assert eu.move("ann", "us")["complete"]
     assert [(parcel.key, parcel.is_first) for parcel in shipped(world)[-1]] == [(key, True) for key in keys]
+
+
+@pytest.mark.parametrize("is_marked", [False, True])
+def test_a_copy_has_a_storys_mark_only_if_its_original_has(world, eu, us, is_marked):
+    with patch.object(ownership, "STORY_MARK", ownership.STORY_MARK if is_marked else b""):
+        eu.say("ann/story:winter/1", "a")
+    (key,) = world.run(eu.cell.documents_of("ann"))
+    (parcel,) = packed(eu, key)
+    us.commit("ann", partial(parcels.install, parcel=parcel))
+    assert us.commit("ann", partial(ownership.has_story_mark, key=key)) is is_marked
