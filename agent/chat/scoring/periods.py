@@ -11,11 +11,15 @@ _WEEKDAYS: Final = ("monday", "tuesday", "wednesday", "thursday", "friday", "sat
 _MONTHS: Final = "january|february|march|april|may|june|july|august|september|october|november|december"
 _UNIT_DAYS: Final = {"day": 1, "week": 7, "month": 30}
 _SENTENCE: Final = re.compile(r"[^.!?\n。！？]+[?？]?")
-_ASKING: Final = re.compile(r"[?？吗]|什么|\b(?:what|remind|remember|recall|recap|summari[sz]e)\b")
+_ASKING: Final = re.compile(r"[?？吗]|什么|\b(?:what|tell me|remind|remember|recall|recap|summari[sz]e)\b")
 _TALKING: Final = re.compile(
-    r"\b(?:we|i|you)(?: \w+){0,2} (?:talk|discuss|chat|sp[eo]a?k|say|said|tell you|told|mention|le[af]\w+ off)"
-    r"|\bdid you tell\b|\b(?:did we do|were we|what happened)\b|\b(?:our|\w+'s) (?:\w+ )?(?:chat|conversation|talk|session)|聊|说|谈"
+    r"\b(?:we|i|you)(?: \w+){0,2} (?:talk|discuss|chat|sp[eo]a?k|say|said|tell you|told|mention|ask\w* (?:you|me)|cover|le[af]\w+ off)"
+    r"|\bdid you tell\b|\b(?:did we do|were we|what happened)\b|\b(?:our|\w+'s) (?:\w+ )?(?:chat|conversation|talk|session|topic)|聊|说|谈"
 )
+_PLANNING: Final = re.compile(r"\b(?:should|shall|will|can|could) (?:we|i)\b|\bnext \w+day\b|下个?(?:周|星期)")
+_PAST: Final = re.compile(r"\b(?:did|was|were|had|said|told|last|ago|yesterday|\w{3,}ed)\b|[了过]")
+_CHINESE_NUMBERS: Final = "一二三四五六七八九十"
+_CHINESE_AGO: Final = re.compile(rf"(?<![\d{_CHINESE_NUMBERS}])(\d{{1,3}}|[{_CHINESE_NUMBERS}])天[以之]?前")
 _LAST_SITTING: Final = re.compile(r"\blast time\b|\b(?:last|previous) (?:chat|conversation|talk|session)|\ble[af]\w+ off\b|上一?次")
 _AGO: Final = re.compile(rf"\b(\d{{1,3}}|a|{'|'.join(_NUMBERS)}) (day|week|month)s? ago\b")
 _DATE: Final = re.compile(rf"\b(?:on|in) (?:the )?(?:(\d\d?)\w* (?:of )?)?({_MONTHS})\b(?: (\d\d?)(?:st|nd|rd|th)?\b)?(?:,? (\d{{4}}))?")
@@ -35,8 +39,9 @@ def period_in(text: str, now: float) -> Period | None:
     """Return the period that the text's last question with a time names."""
     today = datetime.fromtimestamp(now, UTC).date()
     midnight = now - now % DAY_S
-    for sentence in reversed(_SENTENCE.findall(text[-SEARCHED_LENGTH:].lower())):
-        if not _ASKING.search(sentence):
+    for sentence in reversed(_SENTENCE.findall(text[-SEARCHED_LENGTH:].lower().replace("’", "'"))):
+        is_plan = _PLANNING.search(sentence) and not _PAST.search(sentence)
+        if is_plan or not _ASKING.search(sentence):
             continue
         is_subject = bool(_TALKING.search(sentence)) and not sentence.lstrip().startswith("when")
         if days := _days_ago(sentence, today):
@@ -52,9 +57,13 @@ def _days_ago(sentence: str, today: date) -> range | None:
         number, unit = ago[1], _UNIT_DAYS[ago[2]]
         count = int(number) if number.isdigit() else 1 if number == "a" else _NUMBERS.index(number) + 1
         return range(count * unit - unit // 2, count * unit + unit // 2 + 1)
+    if ago := _CHINESE_AGO.search(sentence.replace("两", "二")):
+        count = int(ago[1]) if ago[1].isdigit() else _CHINESE_NUMBERS.index(ago[1]) + 1
+        return range(count, count + 1)
     weekday = today.weekday()
     for number, name in enumerate(_WEEKDAYS):
-        if f"on {name}" in sentence or f"last {name}" in sentence:
+        is_named = re.search(f"{name}|(?<![上个])(?:周|星期){'一二三四五六日'[number]}", sentence)
+        if f"on {name}" in sentence or (is_named and _PAST.search(sentence)):
             days = (weekday - number) % 7 or 7
             return range(days, days + 1)
     phrases = {

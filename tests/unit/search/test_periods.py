@@ -19,6 +19,12 @@ WEDNESDAY = datetime(2026, 3, 18, 12, tzinfo=UTC).timestamp()
         ("What did I tell you on Friday?", 13, 13, True),
         ("Remind me what we discussed last week.", 9, 15, True),
         ("What did I say on March 3rd?", 3, 3, True),
+        ("Tell me about our chat yesterday.", 17, 17, True),
+        ("What did I ask you yesterday?", 17, 17, True),
+        ("What were yesterday’s topics?", 17, 17, True),
+        ("What did we cover Monday?", 16, 16, True),
+        ("三天前我们聊了什么？", 15, 15, True),
+        ("周一我们聊了什么", 16, 16, True),
         ("Where did I eat three days ago?", 15, 15, False),
     ],
 )
@@ -30,6 +36,11 @@ def test_a_question_names_its_days(text, first, last, is_subject):
 
 @pytest.mark.parametrize("text", ["I swam yesterday.", "How are you today?", "When was the last time I said that?", "And on May 99?"])
 def test_other_mentions_of_a_time_change_nothing(text):
+    assert period_in(text, WEDNESDAY) is None
+
+
+@pytest.mark.parametrize("text", ["Can we talk on Friday?", "What should I say on Monday?", "Is it Monday?"])
+def test_a_plan_recalls_no_past_day(text):
     assert period_in(text, WEDNESDAY) is None
 
 
