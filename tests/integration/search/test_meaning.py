@@ -11,6 +11,7 @@ import pytest
 
 from agent.chat.embeddings.embedder import MISSES_MAX
 from agent.cli.commands.documents import _storage_lines
+from agent.cli.doctor import dependencies
 from pilotfish import Sidecar
 from tests.harness.agent import AgentProcess
 from tests.harness.completions import ScriptedModel
@@ -350,6 +351,9 @@ def test_late_queries_are_reported_with_a_wait_that_would_work(tmp_path, server)
     with running(tmp_path, server, wait="10ms") as owner:
         wait_until(lambda: owner.quoted("ann") or "suggested_wait" in owner.status(), "the advice")
         assert int(owner.status()["suggested_wait"].removesuffix("ms")) >= 300
+        status = owner.status()
+        (finding,) = dependencies.documents({"/status": {"documents": {"embeddings": status}}})
+        assert f"`chat.embeddings.wait` to {status['suggested_wait']}" in finding.do
 
 
 def test_ollama_gets_a_local_host_name(tmp_path, server):
