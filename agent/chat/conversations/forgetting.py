@@ -19,6 +19,8 @@ from agent.chat.scoring.fingerprints import fingerprint, without_reasoning
 
 FORGOTTEN: Final = "forgotten"
 DELETED: Final = "deleted_traces"
+DELETED_TEXT: Final = "deleted_text"
+"""The payload key of a message that its client has dropped. It holds the text for one more turn."""
 SENTENCES_MAX: Final = 12
 SENTENCE_BYTES_MIN: Final = 12
 TITLE_LENGTH: Final = 60
@@ -49,7 +51,9 @@ def read(metadata: Metadata, key: str) -> list[Trace]:
 def left_by(version: Alternative) -> list[Trace]:
     """Return the traces that stay when this version's text is removed."""
     content = version.content if isinstance(version.content, str) else ""
-    text = quoting.speech_of(content, version.metadata) or content or text_of(version.payload or {})
+    payload = version.payload or {}
+    hidden = str(payload.get(DELETED_TEXT) or text_of(payload))
+    text = quoting.speech_of(content, version.metadata) or content or hidden
     return [trace_of(text)] if text else read(version.metadata, FORGOTTEN)
 
 

@@ -20,6 +20,8 @@ def find(corpus: Corpus, query: ContextQuery) -> list[SimilarChat]:
     if not query.fingerprints:
         return []
     chats = _with_same_texts(corpus, query)
+    if query.conversation and not chats:  # a fork must not restore what its original has forgotten
+        chats = _with_same_texts(corpus, replace(query, conversation=""))
     found = {chat.conversation for chat in chats}
     return chats + [SimilarChat(name, 0) for name in _latest(corpus) if name not in found]
 

@@ -74,6 +74,7 @@ class Alignment:
         self._learn_scaffolding()
         self._differences = Differences(self.place, transcript.instructions, self.scaffolding)
         self.switches = self._differences.switches
+        self.erased = self._differences.erased
         rewrites = {one.kept.message.id: one for one in self._guesses + self._differences.rewrites}
         self.rewrites = list(rewrites.values())
 

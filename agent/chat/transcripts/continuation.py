@@ -139,7 +139,8 @@ class Continuation:
         if len(self.matches) == 1 and not self._has_usual_start():  # it may be another chat's greeting
             is_last_reply = self.newest == 1 and self.history[-1].shows(self.messages[0])
             return is_current and is_last_reply and self.latest.resends
-        has_unknown_start = self.matches[0].sent - self.start > len(self.matches)
+        tolerated = len(self.matches) if len(self.matches) > 1 or long_replies else 0
+        has_unknown_start = self.matches[0].sent - self.start > tolerated
         if goes_back and has_unknown_start and len(strong) < CONVINCING_MATCHES:
             return False
         conflicts = self._conflicts()

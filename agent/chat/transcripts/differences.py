@@ -8,11 +8,12 @@ from msgspec.structs import replace
 
 from agent.chat.conversations import branches, forgetting
 from agent.chat.conversations.payloads import text_of
+from agent.chat.personas.model import Payload
 from agent.chat.scoring.fingerprints import fingerprint
 from agent.chat.transcripts import matching, omissions, revisions, scaffolding
 from agent.chat.transcripts.continuation import BEFORE_START, Continuation
 from agent.chat.transcripts.matching import Match
-from agent.chat.transcripts.messages import USER, KeptMessage, SentMessage, latest_notes
+from agent.chat.transcripts.messages import DELETED, USER, KeptMessage, SentMessage, latest_notes
 from agent.chat.transcripts.omissions import Stretch
 from agent.chat.transcripts.revisions import Revision
 from agent.chat.transcripts.wording import DISTINCTIVE_LETTERS, key_of, line_key
@@ -40,6 +41,7 @@ class Rewrite(NamedTuple):
     content: str
     speech: str = ""
     is_deletion: bool = False
+    payload: Payload | None = None
 
 
 class Differences:
@@ -48,6 +50,8 @@ class Differences:
     def __init__(self, place: Continuation, instructions: str, known: Collection[int]) -> None:
         self.switches: list[Switch] = []
         self.rewrites: list[Rewrite] = []
+        self.erased: list[KeptMessage] = []
+        """Deleted messages whose gap has not grown, as it would if the client were trimming."""
         self.shown: dict[str, int] = {}
         """The IDs of the stored messages that the transcript has, with their indexes in it."""
         self.withheld: list[KeptMessage] = []
@@ -98,7 +102,10 @@ class Differences:
             return
         self.omitted = replaced | verdict.notes
         self.rewrites += [Rewrite(kept, "", is_deletion=True) for kept in verdict.deleted if not self._is_quoted(kept)]
-        self.rewrites += [Rewrite(kept, kept.text, kept.text) for kept in verdict.restored]
+        self.rewrites += [Rewrite(kept, kept.text, kept.text) for kept in verdict.restored if not kept.traces]
+        if not self._place.abandoned:
+            steady = [one for one in stretches if one.messages[0].message.id not in verdict.notes]
+            self.erased = [kept for one in steady for kept in one.messages if kept.payload.get(DELETED)]
 
     def _is_withdrawn(self, kept: KeptMessage) -> bool:
         """Tell whether a missing message was only the client's instruction."""
@@ -206,6 +213,8 @@ class Differences:
 
     def _restore(self, sent: SentMessage, kept: KeptMessage) -> None:
         """Bring back a resent message. Version 0.6 hid forgotten ones alike, but without a note."""
+        if kept.is_deleted and kept.traces:
+            self.rewrites.append(Rewrite(kept, self._without_passing_note(sent), sent.text, payload=sent.payload))
         if kept.content or kept.traces:
             return
         noted = {key for one in self._history for key in one.notes.removed + one.notes.unconfirmed}

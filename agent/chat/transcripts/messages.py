@@ -17,8 +17,7 @@ GENERATED_BY: Final = "generated_by"
 """The metadata key that names the model of a reply that the completions endpoint has relayed."""
 NOTES: Final = "client_notes"
 """The metadata key of such a reply's `ClientNotes`."""
-DELETED: Final = "deleted_text"
-"""The payload key that holds the text of a message which its user has deleted in the client."""
+DELETED: Final = forgetting.DELETED_TEXT
 
 
 class ClientNotes(Struct, frozen=True, omit_defaults=True):

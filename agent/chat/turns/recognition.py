@@ -11,6 +11,7 @@ from agent.chat.conversations.recalled_branches import Transcripts
 from agent.chat.conversations.stored_message import StoredMessage
 from agent.chat.personas.context_model import ALIGNED_MESSAGES, Passage, SimilarChat
 from agent.chat.personas.stories import story_of
+from agent.chat.scoring.fingerprints import fingerprint
 from agent.chat.transcripts import hidden_branches, matching, scaffolding, side_calls
 from agent.chat.transcripts.alignment import Alignment, Transcript
 from agent.chat.transcripts.continuation import STRONG_SHARE, is_from_other_device
@@ -18,7 +19,7 @@ from agent.chat.transcripts.differences import Rewrite
 from agent.chat.transcripts.hidden_branches import Selection
 from agent.chat.transcripts.messages import NOTES, KeptMessage, latest_notes, newest_start
 from agent.chat.transcripts.prompts import Prompt
-from agent.chat.transcripts.wording import line_key
+from agent.chat.transcripts.wording import DISTINCTIVE_LETTERS, line_key
 from agent.chat.turns.calls import PersonaCalls
 from agent.chat.turns.model import TurnRequest
 
@@ -94,13 +95,22 @@ class Recognition:
                     return await self._find_among(own)
         return chat
 
-    def traces(self) -> list[forgetting.Trace]:
-        """Return what is left of the forgotten and deleted messages in the chats that were read."""
+    def traces(self, chat: Chat) -> list[forgetting.Trace]:
+        """Return what is left of the removed messages of this chat, and of those that it copies."""
         traces = []
-        for history in self._histories.values():
-            for kept in history:
-                traces += kept.traces + forgetting.held_by(kept.message, forgetting.DELETED)
+        for conversation, history in self._histories.items():
+            left = [trace for kept in history if not kept.is_deleted for trace in kept.traces]
+            left += [trace for kept in history for trace in forgetting.held_by(kept.message, forgetting.DELETED)]
+            if left and (conversation == chat.conversation or self._copies(history, left)):
+                traces += left
         return traces
+
+    def _copies(self, history: list[KeptMessage], traces: list[forgetting.Trace]) -> bool:
+        """Tell whether the transcript has a distinctive message of another chat, as a fork does."""
+        stored = {forgetting.fingerprint_of(kept.message) for kept in history[1:]}  # not the greeting
+        stored.update(trace[0] for trace in traces)
+        texts = (sent.text for sent in self.transcript.messages)
+        return any(len(text.encode()) >= DISTINCTIVE_LETTERS and fingerprint(text) in stored for text in texts)
 
     def _written_at(self, conversation: str) -> float:
         last = self._histories[conversation][-1:]

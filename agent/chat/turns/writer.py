@@ -24,12 +24,18 @@ from agent.runtime.api.errors import ApiError
 
 CHANGES_MAX: Final = 64
 """To earlier messages, per request. The next one goes on."""
+ERASURES_MAX: Final = 12
 BATCH_BYTES_MAX: Final = 1024 * 1024
 NAME_LENGTH_MAX: Final = 200
 
 
 def _can_change(kept: KeptMessage) -> bool:
     return len(kept.message.versions()) < ALTERNATIVES_MAX
+
+
+def _is_erasable(kept: KeptMessage) -> bool:
+    """Tell speech from tool calls and results, which clients leave out by themselves."""
+    return kept.role in (USER, ASSISTANT) and not kept.identity.tool_calls
 
 
 def _derived_id(*origin: object) -> str:
@@ -61,6 +67,8 @@ def _edit_for(rewrite: Rewrite) -> MessageEdit:
     metadata = quoting.marked(kept.metadata, rewrite.content, rewrite.speech)
     if rewrite.content == kept.content:
         return MessageEdit(metadata=metadata)
+    if metadata.pop(forgetting.FORGOTTEN, None):  # the client had only hidden it
+        return MessageEdit(rewrite.content, metadata, rewrite.payload or UNSET)
     payload = {name: value for name, value in kept.payload.items() if name != DELETED}
     payload = payload or {"role": kept.role, "content": kept.content}
     if rewrite.is_deletion:
@@ -90,7 +98,7 @@ class ChatWriter:
         self._request = request
         self._recognition = recognition
         self._chat = chat
-        self._traces = recognition.traces()
+        self._traces = recognition.traces(chat)
 
     def _may_keep_original(self) -> bool:
         return self._chat.alignment.place.may_keep_original(self._recognition.device)
@@ -101,7 +109,9 @@ class ChatWriter:
         rewrites = [(self._chat.conversation, rewrite) for rewrite in self._chat.alignment.rewrites]
         rewrites += [(other, rewrite) for other, some in self._recognition.other_rewrites.items() for rewrite in some]
         for conversation, rewrite in rewrites[:CHANGES_MAX]:
-            await self._rewrite(conversation, rewrite)
+            await self._edit_if_possible(conversation, rewrite.kept, _edit_for(rewrite))
+        for kept in list(filter(_is_erasable, self._chat.alignment.erased))[:ERASURES_MAX]:
+            await self._erase(kept)
         return await self._store_end()
 
     async def store_without_reply(self) -> None:
@@ -179,13 +189,23 @@ class ChatWriter:
         alternative = self._alternative(switch.kept.message, switch.sent, branch=branch)
         await self._calls.add_batch(conversation, MessageImport([alternative], self._request.user))
 
-    async def _rewrite(self, conversation: str, rewrite: Rewrite) -> None:
-        """A message without room for its former text stays as it is."""
+    async def _edit_if_possible(self, conversation: str, kept: KeptMessage, edit: MessageEdit) -> None:
+        """Edit a message, unless it is gone or has no room for the change."""
         try:
-            await self._edit(conversation, rewrite.kept.message.id, _edit_for(rewrite))
+            await self._edit(conversation, kept.message.id, edit)
         except ApiError as error:
             if error.code not in ("too_large", "message_not_found"):
                 raise
+
+    async def _erase(self, kept: KeptMessage) -> None:
+        """Erase a deleted message's text, and the title made from it. The client can resend it."""
+        conversation = self._chat.conversation
+        if kept.role == USER and forgetting.is_title_of(kept.message, await self._calls.title(conversation)):
+            patch = ConversationEdit({"title": None}, self._request.user)
+            await self._calls.call("conversations.patch_metadata", patch, conversation=conversation)
+        payload = {"role": kept.role, DELETED: ""}
+        for edit in forgetting.erasing_edits(kept.message):
+            await self._edit_if_possible(conversation, kept, replace(edit, payload=payload))
 
     async def _edit(self, conversation: str, message_id: str, edit: MessageEdit) -> None:
         await self._calls.call("conversations.edit_message", edit, conversation=conversation, id=message_id)

@@ -106,6 +106,8 @@ class MemoryStore:
         if handler == "conversations.history":
             events = self._events(name, all_branches="all_branches" in parameters)[-int(parameters["limit"]) :]
             return encode({"messages": list(map(conversation.render, events))})
+        if handler == "conversations.list_of_persona":
+            return encode({"conversations": []})
         if handler == "conversations.edit_message":
             self._edit(name, parameters["id"].decode(), decode(body, type=MessageEdit))
         elif handler == "conversations.delete_message":

@@ -164,6 +164,10 @@ def test_the_page_works_at_a_phones_width(agent, sidecar, model, tmp_path):
         browser.shows("#recalled", "12 Harbour Lane. <img", "afraid of the sea")
         (tmp_path / "page.png").write_bytes(browser.screenshot(PHONE_WIDTH))
         assert browser.evaluate("document.documentElement.scrollWidth") <= PHONE_WIDTH
+        browser.evaluate("window.confirm = (text) => { window.asked = text; return false }; 0")
+        browser.evaluate("document.querySelector('#recalled li:nth-child(2) button').click()")
+        assert "Harbour Lane" in browser.evaluate("window.asked")
+        assert "Harbour" in str(ann.persona.context(ann.name, "What is my address?"))
         click("#recalled li:nth-child(2) button")
         browser.shows("#status", "Forgotten")
         ann.say([], "Where do I live, at which address?", extra_headers={"Pilotfish-Store": "false"})
@@ -212,3 +216,25 @@ def test_a_removed_passage_leaves_the_export_and_no_transcript_restores_it(agent
     ann.say(transcript, "Tell me a tale.", "Thanks.")
     assert "Harbour" not in str(sidecar.documents.export(ann.name))
     assert len(ann.message_counts()) == 1 and ann.history()[-2].content == "Thanks."
+
+
+@pytest.mark.parametrize("earlier", [[], ["Hello."]])
+def test_a_message_deleted_in_the_client_leaves_the_export_until_the_client_shows_it(agent, sidecar, model, earlier):
+    ann = User(agent, sidecar)
+    start = ann.say([{"role": "assistant", "content": "Welcome."}], *earlier)
+    model.replies += ["So you live in Harbour Lane.", "I have noted Harbour Lane."]
+    secret = ann.say(ann.say(start, "My address is Harbour Lane.")[:-1], None)
+    later = ann.say(secret, "It rains.")[len(secret) :]
+    later = ann.say(start + later, "It snows.", "It thaws.", "It blooms.")[len(start) :]
+    assert "Harbour" not in str(sidecar.documents.export(ann.name))
+    assert ann.say(secret + later, "Good night.") == ann.stored()
+
+
+def test_a_named_fork_of_an_old_chat_restores_no_forgotten_passage(agent, sidecar):
+    ann = User(agent, sidecar)
+    transcript = ann.say([], "Hello.", "My address is Harbour Lane.", "It rains.")
+    request(agent, managing_key(sidecar, ann), "forget", {"conversation": ann.chat, "message": ann.history()[2].id})
+    for text in ("I like tea.", "I own a boat.", "It snows."):
+        ann.say([], text)
+    ann.say(transcript, "Tell me a tale.", extra_headers={"Pilotfish-Chat": "fork"})
+    assert "Harbour" not in str(sidecar.documents.export(ann.name))

@@ -480,3 +480,22 @@ def test_the_first_message_of_a_long_named_chat_can_be_replaced():
     ann.say([], *DAYS[:20])
     ann.say([], "Any rooms?", "And supper?", "Thanks.")
     assert ann.questions() == [["Any rooms?", "And supper?", "Thanks."]]
+
+
+def test_one_shared_reply_amid_other_messages_merges_no_chats():
+    reply = "Hello! How are you doing on this fine day?"
+    ann = Client()
+    ann.say([], "Hi", "My sister is Liv.", replies=[reply])
+    ann.say([user_says("Anyone there?"), model_says(reply)], "I am ill.")
+    assert ann.questions() == [["Hi", "My sister is Liv."], ["Anyone there?", "I am ill."]]
+
+
+def test_forgetting_blanks_nothing_in_an_unrelated_chat():
+    ann = Client()
+    ann.say([], "Yes", "I love you so much.")
+    (first,) = ann.service.histories()
+    ann.service.forget(first, 0)
+    ann.service.forget(first, 2)
+    texts = ["Yes", "I love you so much. My cat died today.", "Good night."]
+    ann.say([GREETING, user_says(texts[0]), model_says("Well?"), user_says(texts[1]), model_says("Oh.")], texts[2])
+    assert ann.questions() == [[], texts]

@@ -81,9 +81,9 @@ def test_a_named_chat_goes_back_without_a_generated_reply_only_on_evidence(trans
     ("transcript", "chat", "options", "is_same"),
     [
         ("u9", "u1 g1", {}, False),
-        ("u8 g1 u9", turns(2), {}, True),
+        ("u8 g1 u9", turns(2), {}, False),
         ("u7 u8 g1 u9", turns(2), {}, False),
-        ("u7 " * 6 + "g1 u9", turns(2), {"compared": 2}, True),
+        ("u7 " * 6 + "g1 u9", turns(2), {"compared": 2}, False),
         ("u7 " * 6 + "g1 u9", turns(2), {"compared": 3}, False),
         ("u7 u7 u1 g1 u9", turns(2), {}, True),
         ("u7 u7 u7 u1 g1 u9", turns(2), {}, False),
