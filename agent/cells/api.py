@@ -1,5 +1,6 @@
 """Handles the routes about cells."""
 
+import asyncio
 from typing import Final
 
 from msgspec.json import Decoder
@@ -16,6 +17,7 @@ from agent.documents.interface.routes import path_name, wait_time
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import NO, ApiError, bad
 
+RETRY_S: Final = 0.1
 _PLACEMENT: Final = Decoder(UserPlacement)
 _MOVE: Final = Decoder(UserMoveRequest)
 
@@ -52,12 +54,17 @@ class CellsApi:
         if wanted.cell and wanted.region:
             raise ApiError(400, "bad_request", "found both cell and region, expected at most one", NO)
         chosen = self._cell.check_member(wanted.cell) if wanted.cell else await self._census.choose(wanted.region)
-        home = await self._locate(call, Use.WATCH, chosen)
-        if wanted.cell not in ("", home["cell"]) or wanted.region not in ("", home["region"]):
-            raise ApiError(409, "already_placed", f"the user is already in cell {home['cell']}; use `pilotfish cells move`", NO)
-        if wanted.cell or wanted.region:
-            await self._ownership.place(_user_of(call), call.plan.timeout_s)
-        return home
+        user = _user_of(call)
+        deadline = self._cell.requests.deadline(call)
+        while True:  # a move in flight decides the answer
+            home = await self._locate(call, Use.WATCH, chosen)
+            if wanted.cell not in ("", home["cell"]) or wanted.region not in ("", home["region"]):
+                raise ApiError(409, "already_placed", f"the user is already in cell {home['cell']}; use `pilotfish cells move`", NO)
+            if not (wanted.cell or wanted.region) or await self._ownership.place(user, home["cell"], deadline):
+                return home
+            if self._cell.now() + 2 * RETRY_S > deadline:
+                raise ApiError(503, "moving", f"{user} is moving to another cell", NO)
+            await asyncio.sleep(RETRY_S)
 
     async def move(self, call: Call) -> UserMove:
         cell = self._cell

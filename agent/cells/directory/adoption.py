@@ -90,6 +90,6 @@ async def _adopt(cell: Cell, homes: Homes, partition: int, keys: list[DocumentKe
             if records.read(replica, records.key_of(name)) is None:
                 records.store(replica, cell.name, name, Record(Home(0, cell.name)))
             if name in owners and records.read_tenancy(replica, name) == Tenancy():
-                records.store_tenancy(replica, cell.name, name, Tenancy(owner=owners[name]))
+                records.store_tenancy(replica, cell.name, name, Tenancy(is_private=True))
 
     await cell.commit(partition, store_missing, [Need(records.key_of(name)) for name in found])

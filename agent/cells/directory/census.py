@@ -1,7 +1,7 @@
 """Counts and lists each cell's users, and chooses the cell of a new one."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from functools import partial
 from math import inf
@@ -24,6 +24,9 @@ FRESH_S: Final = 2.0
 """Placement reuses a count for this long, so a cell can exceed its capacity by the users who arrive meanwhile."""
 COUNT_S: Final = 1.0
 PAGE_RECORDS: Final = 500
+PAGE_S: Final = 10.0
+PAUSE_S: Final = 0.05
+_COMPARING: Final = "it was restored, and has yet to learn the other cells' moves and erasures"
 _STORAGE_FAILS: Final = "its storage is failing; see `pilotfish documents status` there"
 
 
@@ -52,6 +55,19 @@ class RecordPage(Struct, frozen=True, array_like=True):
 _COUNT_CELL: Final = Operation("cells.count", float, Count)
 _COUNT_SHARE: Final = Operation("cells.count_share", list[int], Count)
 RECORDS: Final = Operation("cells.records", Cursor, RecordPage)
+
+
+async def homes_in(cell: Cell, other: str, partition: int) -> AsyncIterator[tuple[str, Home]]:
+    """Yield the names and homes that another cell knows in one partition."""
+    after = ""
+    while True:
+        page = await cell.call(other, partition, RECORDS, Cursor(partition, after), cell.now() + PAGE_S)
+        for name, home in page.homes.items():
+            yield name, home
+        if not page.last:
+            return
+        after = page.last
+        await asyncio.sleep(PAUSE_S)
 
 
 class Census:
@@ -137,7 +153,7 @@ class Census:
         status["headroom"] = max(member.capacity - count.users, 0)
         status["moving"] = count.moving
         status["problem"] = count.problem
-        if count.lost and not count.problem:
+        if count.lost and count.problem in ("", _COMPARING):
             status["problem"] = f"it lacks the data of {count.lost:,} who moved in; see `cell_arrival_lost` in its log"
         return status
 
@@ -168,6 +184,9 @@ class Census:
         service = self._cell.service
         is_failing = bool(service.state.down) or not service.health.works  # the summaries may come from memory
         problem = _STORAGE_FAILS if is_failing else self._cell.obstacle()
+        is_restored = any(summary.compared not in ("", service.state.id) for summary in summaries)
+        if is_restored and self._cell.others and not problem:
+            problem = _COMPARING
         is_failing |= self._cell.has_earlier_data()
         private = sum(summary.private for summary in summaries)
         users = sum(summary.residents for summary in summaries) - private

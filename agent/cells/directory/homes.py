@@ -5,11 +5,13 @@ changes it, by a move. Every cell keeps the homes that it has learned. They may 
 """
 
 import asyncio
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from agent.cells.cell import Cell
 from agent.cells.directory import records
@@ -40,6 +42,8 @@ _KNOWN: Final = Operation("cells.known", list[str], dict[str, Home])
 
 class Homes:
     def __init__(self, cell: Cell) -> None:
+        self.resume_move: Callable[[str], object] = lambda name: None
+        """Continues the move that a name's record describes."""
         self._cell = cell
         self._service = cell.service
         cell.forwarder.handle(_FIND, self._find_here)
@@ -100,7 +104,38 @@ class Homes:
     async def learn(self, name: str, home: Home) -> None:
         """Keep a home that another cell has reported. Call it at the name's owner. A read must not fail because the disk is full."""
         with suppress(ApiError):
+            if home.epoch and await self.give_up(name, home):
+                return
             await self._cell.commit(partition_of(name), partial(self._store_if_newer, name, home), [Need(records.key_of(name))])
+
+    async def give_up(self, name: str, home: Home, *, is_duplicate: bool = False) -> bool:
+        """Hand a resident over to a newer home. Returns False if the name is no such resident.
+
+        A home is the first to know of the next one. So unless it has just been restored, it is a second home.
+        """
+        cell = self._cell
+        if not cell.is_home_region or home.cell not in cell.others:
+            return False
+        store = self._service.state.id
+        summary = await records.load_summary(self._service, partition_of(name))
+        merges_all = is_duplicate or summary.compared == store
+
+        def leave(replica: Replica) -> bool:
+            record = records.read(replica, records.key_of(name))
+            if record is None and is_duplicate:  # the directory chose this cell, but no write has followed
+                record = Record(Home(0, cell.name))
+            if record is None or record.lost_at or record.home.cell != cell.name or record.home.epoch >= home.epoch:
+                return False
+            left = records.departed(home, store, record.copy_epoch)
+            records.store(replica, cell.name, name, replace(left, is_duplicate=merges_all))
+            return True
+
+        if not await cell.commit(partition_of(name), leave, [Need(records.key_of(name))]):
+            return False
+        event = "cell_second_home" if merges_all else "cell_departure_repeated"
+        self._service.log.warning(event, user=name, cell=home.cell)
+        self.resume_move(name)
+        return True
 
     async def announce(self, name: str, home: Home) -> None:
         """Tell the directory of a move, which saves others a step. Best effort."""

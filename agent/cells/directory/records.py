@@ -6,6 +6,7 @@ counts: a backup region that stores what it has just learned cannot undo a move.
 
 from enum import IntEnum
 from functools import partial
+from hashlib import blake2b
 from typing import Final
 
 from msgspec import Struct
@@ -67,7 +68,33 @@ class Record(Struct, frozen=True, array_like=True, order=True):
     is_duplicate: bool = False
     """At a source that was the name's second home: the target has none of its entries."""
     lost_at: float = 0.0
-    """At a restored home: when it found that it lacks the data that a move had brought."""
+    """At a restored home: it lacks the data that a move had brought, all of which is older than this time."""
+    left_at: float = 0.0
+    """At the source of the move to `home`: when the name left."""
+    restored_epoch: int = -1
+    """After a restore: the earlier stay that this cell's copy comes from. -1 if it lacks no stay."""
+
+    @property
+    def copy_epoch(self) -> int:
+        """The epoch up to which this cell's copy has the data of every stay."""
+        if self.restored_epoch >= 0:
+            return self.restored_epoch
+        return self.home.epoch - 1 if self.stage == Stage.LEFT else self.home.epoch
+
+
+def settled(home: Home, copy_epoch: int) -> Record:
+    """Return the record of a home with a copy from that epoch."""
+    return Record(home, restored_epoch=copy_epoch if copy_epoch < home.epoch - 1 else -1)
+
+
+def departed(home: Home, store: str, copy_epoch: int) -> Record:
+    """Return the record of a cell that has learned from another that its resident has a newer home."""
+    return Record(home, stage=Stage.LEFT, target=home.cell, late_writer=store, restored_epoch=copy_epoch)
+
+
+def writer_digest(name: str, writer: str) -> str:
+    """Stand in for an author's ID, since a tenancy outlives that author's erasure."""
+    return blake2b(f"{name}/{writer}".encode(), digest_size=8).hexdigest()
 
 
 class Tenancy(Struct, frozen=True, array_like=True):
@@ -75,15 +102,15 @@ class Tenancy(Struct, frozen=True, array_like=True):
 
     is_placed: bool = False
     """The name is a user whose cell or region a backend has chosen."""
-    owner: str = ""
-    """The user whose private chat or document this is."""
+    is_private: bool = False
+    """The name is one user's chat or document."""
     writers: frozenset[str] = frozenset()
-    """The authors who have been considered for `owner`."""
+    """The `writer_digest` of each author who has been considered as its owner."""
     is_shared: bool = False
     """No further author can become its owner."""
 
-    def has_considered(self, writer: str) -> bool:
-        return self.is_placed or self.is_shared or writer in self.writers
+    def has_considered(self, name: str, writer: str) -> bool:
+        return self.is_placed or self.is_shared or writer_digest(name, writer) in self.writers
 
 
 class Summary(Struct, frozen=True):
@@ -104,6 +131,8 @@ class Summary(Struct, frozen=True):
     """How many residents have an owner, and so are not users."""
     has_adopted_authors: bool = False
     """The authors of the data from before cells have records too. Version 0.6 gave them none."""
+    searched: str = ""
+    """In the directory: the store that has searched every cell for second homes."""
 
 
 class _Rendered(Struct):
@@ -155,7 +184,7 @@ def store(replica: Replica, cell: str, name: str, record: Record) -> Record:
     was_here = former is not None and former.home.cell == cell
     arrivals = int(record.home.cell == cell) - int(was_here)
     _count(replica, key, "residents", arrivals)
-    if read_tenancy(replica, name).owner:
+    if read_tenancy(replica, name).is_private:
         _count(replica, key, "private", arrivals)
     was_lost = former is not None and former.lost_at > 0
     _count(replica, key, "lost", int(record.lost_at > 0) - int(was_lost))
@@ -182,7 +211,7 @@ def store_tenancy(replica: Replica, cell: str, name: str, tenancy: Tenancy) -> N
     replica.write(key, Write(partial(_replace, _TENANCY, tenancy)))
     record = read(replica, key)
     if record is not None and record.home.cell == cell:
-        _count(replica, key, "private", bool(tenancy.owner) - bool(former.owner))
+        _count(replica, key, "private", tenancy.is_private - former.is_private)
 
 
 def _count(replica: Replica, key: DocumentKey, field: str, change: int) -> None:

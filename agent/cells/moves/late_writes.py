@@ -20,7 +20,7 @@ from agent.cells.routing.router import Routed, Router, Use
 from agent.core.clocks.hybrid import physical_ms
 from agent.core.crdt.document import Document
 from agent.core.crdt.editor import EditError
-from agent.core.crdt.entries import Entry, EntryId
+from agent.core.crdt.entries import Entry, EntryId, Kind
 from agent.documents.interface.jobs import Need, Replica
 from agent.documents.interface.owners import Operation
 from agent.documents.interface.subjects import erasure_state
@@ -62,10 +62,14 @@ async def _send_document(cell: Cell, name: str, key: DocumentKey, record: Record
                 await send(page)
 
 
+def _content(entry: Entry) -> Entry:
+    """A copy differs from its original by its ID, and a message also by the mark of `as_announced`."""
+    return replace(entry, id=START, since=0 if entry.kind == Kind.LOG else entry.since)
+
+
 def _missing(entries: list[Entry], document: Document) -> list[Entry]:
-    """A copy differs from its original only by its ID."""
-    present = {replace(entry, id=START) for entry in document.entries.values()}
-    return [entry for entry in entries if replace(entry, id=START) not in present]
+    present = set(map(_content, document.entries.values()))
+    return [entry for entry in entries if _content(entry) not in present]
 
 
 def _is_erased(replica: Replica, late: _Late, entry: Entry) -> bool:

@@ -8,6 +8,7 @@ Before a placed user's first write to her private name, its home moves it to her
 """
 
 import asyncio
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -17,7 +18,7 @@ from msgspec.structs import replace
 from agent.cells import names
 from agent.cells.cell import Cell
 from agent.cells.directory import records
-from agent.cells.directory.records import Stage, Tenancy
+from agent.cells.directory.records import Stage, Tenancy, writer_digest
 from agent.cells.moves.source import MOVE, MoveQuery
 from agent.cells.routing.router import CONFIRM, Routed, Router, Use
 from agent.chat.personas import ids
@@ -55,7 +56,7 @@ class Author(Struct, frozen=True, array_like=True):
 
 
 _DESCRIBE: Final = Operation("cells.author", str, Author)
-_PLACE: Final = Operation("cells.place_user", str, Author)
+_PLACE: Final = Operation("cells.place_user", str, bool)
 _USER_OF: Final = Operation("cells.private.user", str, str)
 _SEARCH_CELL: Final = Operation("cells.private.search", _CellSearch, list[str])
 _SEARCH_OWNER: Final = Operation("cells.private.scan", _OwnerSearch, list[str])
@@ -142,13 +143,6 @@ class Ownership:
 
     async def describe(self, name: str, timeout_s: float) -> Author:
         """Ask a name's home about it. A cell of 0.6 knows of no placement."""
-        return await self._at_home(name, _DESCRIBE, timeout_s)
-
-    async def place(self, user: str, timeout_s: float) -> None:
-        """Store that a backend has chosen the user's present home."""
-        await self._at_home(user, _PLACE, timeout_s)
-
-    async def _at_home(self, name: str, operation: Operation[str, Author], timeout_s: float) -> Author:
         cell = self._cell
         deadline = cell.now() + timeout_s
         home_name = names.name_in(name)
@@ -156,22 +150,29 @@ class Ownership:
         if answer.home is None:
             return Author(name)
         try:
-            author = await cell.call_nearest(answer.home.cell, partition_of(name), operation, home_name, deadline)
+            author = await cell.call_nearest(answer.home.cell, partition_of(name), _DESCRIBE, home_name, deadline)
         except ApiError as error:
             if error.code != "not_implemented":
                 raise
             return Author(name, answer.home.cell, has_data=True)
         return replace(author, name=name)
 
+    async def place(self, user: str, home: str, deadline: float) -> bool:
+        """Store that a backend has chosen the user's home. Returns False if she is leaving it."""
+        try:
+            return await self._cell.call_nearest(home, partition_of(user), _PLACE, user, deadline)
+        except ApiError as error:
+            if error.code != "not_implemented":
+                raise
+            return True
+
     async def _describe_here(self, name: str, peer: str) -> Author:
         is_placed = (await records.load_tenancy(self._cell.service, name)).is_placed
         has_data = not is_placed and bool(await self._cell.documents_of(name))
         return Author(name, self._cell.name, is_placed, has_data)
 
-    async def _place_here(self, name: str, peer: str) -> Author:
-        if not await self._store(name, Tenancy(is_placed=True)):
-            raise ApiError(503, "moving", f"{name} is moving to another cell", NO)
-        return await self._describe_here(name, peer)
+    async def _place_here(self, name: str, peer: str) -> bool:
+        return await self._store(name, Tenancy(is_placed=True))
 
     # -- writes
 
@@ -179,10 +180,10 @@ class Ownership:
         """Record the owner before an author's first write. Returns False if the name is moving to that author's cell."""
         cell = self._cell
         tenancy = await records.load_tenancy(cell.service, write.name)
-        if tenancy.has_considered(write.near) or not cell.is_home_region:
+        if tenancy.has_considered(write.name, write.near) or not cell.is_home_region:
             return True
         earlier = await authors_of(cell, write.name) if write.is_whole_name else None
-        if earlier is None or len(earlier | tenancy.writers) >= AUTHORS_MAX:
+        if earlier is None or max(len(earlier), len(tenancy.writers)) >= AUTHORS_MAX:
             await self._store(write.name, Tenancy(is_shared=True))
             return True
         timeout_s = min(write.timeout_s / 2, LOOKUP_S)
@@ -194,11 +195,24 @@ class Ownership:
                 raise
             return True  # a chat that has begun goes on while a member's cell is down
         if target:
-            move = MoveQuery(write.name, target, timeout_s)
-            await cell.call_here(partition_of(write.name), MOVE, move, cell.now() + write.timeout_s)
-            return False
-        await self._store(write.name, Tenancy(owner=owner, writers=tenancy.writers | {write.near}))
+            return await self._follow(write, target, has_written=write.near in earlier)
+        writers = tenancy.writers | {writer_digest(write.name, write.near)}
+        await self._store(write.name, Tenancy(is_private=bool(owner), writers=writers))
         return True
+
+    async def _follow(self, write: Routed, target: str, *, has_written: bool) -> bool:
+        """Move a chat to its writer's cell. Returns True if the write need not wait, since her words are here already."""
+        cell = self._cell
+        query = MoveQuery(write.name, target, 0.0 if has_written else min(write.timeout_s / 2, LOOKUP_S))
+        moving = cell.call_here(partition_of(write.name), MOVE, query, cell.now() + write.timeout_s)
+        if has_written:
+            with suppress(ApiError):  # her next write tries again
+                await moving
+            return True
+        move = await moving
+        if move["problem"] and move["cell"] == cell.name:
+            raise ApiError(503, "moving", f"{write.name} must first move to cell {target}, but {move['problem']}", NO)
+        return False
 
     async def _cell_to_follow(self, write: Routed, timeout_s: float) -> str:
         """Return the placed writer's cell, if the name must move there. Another's document, such as a profile, must not."""
@@ -211,12 +225,16 @@ class Ownership:
     async def _store(self, name: str, tenancy: Tenancy) -> bool:
         """Returns False if a move has taken the name, or is about to."""
         own = self._cell.name
+        members = self._cell.config.members
+        abroad = {cell for cell, member in members.items() if member.region != members[own].region}
 
         def store(replica: Replica) -> bool:
             if records.read_tenancy(replica, name).is_placed:
                 return True
             record = records.read(replica, records.key_of(name))
             if record is None or record.home.cell != own or record.stage == Stage.FROZEN:
+                return False
+            if tenancy.is_placed and record.stage == Stage.COPYING and record.target in abroad:
                 return False
             records.store_tenancy(replica, own, name, tenancy)
             return True

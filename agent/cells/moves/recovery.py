@@ -4,7 +4,7 @@ Either gives the store a new ID. Each partition then reads the other cells' reco
 its own name. A name that had left is handed over again, which delivers its `late_writes` and removes the restored copy.
 
 If the backup lacks a name that had arrived, the name is *lost*: its requests fail until a restored former home hands it over again,
-it is erased, or an operator accepts the loss. If a restored directory has given a name a second home, that one merges into the first.
+it is erased, or an operator accepts the loss.
 """
 
 import asyncio
@@ -16,9 +16,11 @@ from typing import Final
 
 from agent.cells.cell import Cell
 from agent.cells.directory import records
-from agent.cells.directory.census import RECORDS, Cursor
+from agent.cells.directory.census import homes_in
 from agent.cells.directory.homes import Homes
 from agent.cells.directory.records import Home, Record, Stage
+from agent.cells.directory.second_homes import SecondHomes
+from agent.cells.moves.missed_erasures import MissedErasures
 from agent.core.replication.partitions import partition_of
 from agent.documents.interface.jobs import Replica
 from agent.documents.interface.owners import Operation
@@ -29,12 +31,8 @@ from agent.runtime.ticks import next_tick
 
 INTERVAL_S: Final = 1.0
 LOOKUP_S: Final = 3.0
-PAGE_S: Final = 10.0
-PAUSE_S: Final = 0.05
 
 RECORD: Final[Operation[str, Record | None]] = Operation("cells.record", str, Record | None)  # type: ignore[arg-type]
-_MERGE_HOME: Final = Operation("cells.merge_home", tuple[str, str], bool)
-"""Takes a name and the cell of its first home, and runs at its second home."""
 DATA_LOST: Final = "user_data_lost"
 
 
@@ -47,6 +45,21 @@ def data_lost(name: str, cell: str) -> ApiError:
     return ApiError(409, DATA_LOST, detail, NO)
 
 
+async def settle_if_erased(cell: Cell, name: str) -> bool:
+    """Serve a lost name again if an erasure covers all that it lacks. Returns False if it stays lost."""
+
+    def settle(replica: Replica) -> bool:
+        record = records.read(replica, records.key_of(name))
+        if record is None or not record.lost_at:
+            return True
+        if erasure_state(replica, name).requested_at < record.lost_at:
+            return False
+        records.store(replica, cell.name, name, Record(record.home))
+        return True
+
+    return await cell.commit(partition_of(name), settle)
+
+
 class Recovery:
     """`resume_move` continues the move that a name's record describes. Call the methods at the name's owner."""
 
@@ -55,33 +68,29 @@ class Recovery:
         self._service = cell.service
         self._homes = homes
         self._resume_move = resume_move
+        self._erasures = MissedErasures(cell)
+        self._second_homes = SecondHomes(cell, homes)
         self._unread: dict[tuple[str, int], set[str]] = {}
         """By store and partition, the cells whose records have yet to be compared."""
+        self._unfinished: set[tuple[str, int]] = set()
+        """The stores and partitions whose summaries have yet to say that they are compared."""
         cell.forwarder.handle(RECORD, self._record_here)
-        cell.forwarder.handle(_MERGE_HOME, self._merge_home)
 
     async def check(self, name: str, timeout_s: float) -> None:
         """Correct the name's record if it may have been restored. A cell that does not respond cannot stop the request."""
         unread = await self._unread_cells(partition_of(name))
         if not unread:
             return
-        found = await asyncio.gather(*(self._record_in(other, name, timeout_s / 2) for other in unread))
+        deadline = self._cell.now() + min(timeout_s / 2, LOOKUP_S)
+        erasures = (self._erasures.learn_one(other, name, deadline) for other in unread)
+        lookups = (self._record_in(other, name, timeout_s / 2) for other in unread)
+        found = await asyncio.gather(*lookups, *erasures)
         if homes := [record.home for record in found if isinstance(record, Record)]:
             await self._correct(name, max(homes))
 
     async def refuse_lost(self, name: str) -> None:
         """Raise ApiError for a lost name, unless it has been erased since and so lacks nothing."""
-
-        def settle_if_erased(replica: Replica) -> bool:
-            record = records.read(replica, records.key_of(name))
-            if record is None or not record.lost_at:
-                return True
-            if erasure_state(replica, name).requested_at < record.lost_at:
-                return False
-            records.store(replica, self._cell.name, name, Record(record.home))
-            return True
-
-        if not await self._cell.commit(partition_of(name), settle_if_erased):
+        if not await settle_if_erased(self._cell, name):
             raise data_lost(name, self._cell.name)
 
     async def reclaim(self, name: str, home: Home, timeout_s: float) -> None:
@@ -91,23 +100,39 @@ class Recovery:
             return
         others = cell.others
         found = await asyncio.gather(*(self._record_in(other, name, timeout_s) for other in others))
+        moved_at = time.time()
         for other, record in zip(others, found, strict=True):
             if isinstance(record, ApiError):
                 return
             if record is not None and (record.stage == Stage.LEFT or record.home.cell == other or record.home.epoch > home.epoch):
                 return
+            if record is not None and record.left_at and record.home.epoch == home.epoch:
+                moved_at = record.left_at
         stored = await records.load(self._service, name)
-        reclaimed = Record(home, lost_at=0.0 if await self._has_copy(name, stored) else time.time())
-        if await cell.commit(partition_of(name), partial(self._store_if_newer, name, reclaimed)):
-            self._service.log.warning("cell_arrival_lost", user=name, has_earlier_copy=not reclaimed.lost_at)
+        has_copy = await self._has_copy(name, stored)
+        if has_copy:
+            reclaimed = records.settled(home, stored.copy_epoch if stored else 0)
+        else:
+            reclaimed = Record(home, lost_at=moved_at)
+        is_stored = await cell.commit(partition_of(name), partial(self._store_if_newer, name, reclaimed))
+        if is_stored and (has_copy or not await settle_if_erased(cell, name)):
+            self._service.log.warning("cell_arrival_lost", user=name, has_earlier_copy=has_copy)
 
     async def run(self) -> None:
         """Runs until cancelled."""
         while True:
             await next_tick(INTERVAL_S)
-            for partition in sorted(self._service.state.owned if self._service.has_joined else ()):
+            cell = self._cell
+            if not self._service.has_joined or not cell.is_home_region or cell.has_earlier_data():
+                continue
+            owned = sorted(self._service.state.owned)
+            connected = set(filter(cell.is_connected, cell.others))
+            for other in sorted(connected):
                 with suppress(ApiError, NotOwnerError):  # the next tick tries again
-                    await self._compare_partition(partition)
+                    await self._compare_with(other, owned)
+            for partition in owned:
+                with suppress(ApiError, NotOwnerError):
+                    await self._finish(partition, connected)
 
     async def _unread_cells(self, partition: int) -> set[str]:
         cell = self._cell
@@ -117,32 +142,33 @@ class Recovery:
         if (store, partition) not in self._unread:
             summary = await records.load_summary(self._service, partition)
             self._unread.setdefault((store, partition), set() if summary.compared == store else set(cell.others))
+            if summary.compared != store:
+                self._unfinished.add((store, partition))
         return self._unread[store, partition].intersection(cell.others)
 
-    async def _compare_partition(self, partition: int) -> None:
+    async def _compare_with(self, other: str, owned: list[int]) -> None:
+        store = self._service.state.id
+        partitions = [partition for partition in owned if other in await self._unread_cells(partition)]
+        if not partitions or store != self._service.state.id:
+            return
+        await self._erasures.learn_all(other, partitions)
+        for partition in partitions:
+            with suppress(ApiError, NotOwnerError):  # one of its owners may be down
+                async for name, home in homes_in(self._cell, other, partition):
+                    if home.epoch or (self._cell.is_directory and home.cell == other):
+                        await self._correct(name, home)
+                self._unread[store, partition].discard(other)
+
+    async def _finish(self, partition: int, connected: set[str]) -> None:
+        """Search for second homes, and store the end of the comparison."""
         cell = self._cell
         store = self._service.state.id
-        cell.refuse_earlier_data()
-        for other in filter(cell.is_connected, await self._unread_cells(partition)):
-            await self._compare_with(other, partition)
-            self._unread[store, partition].discard(other)
-            if not await self._unread_cells(partition):
-                await cell.commit(partition, partial(records.set_summary, partition=partition, field="compared", value=store))
-
-    async def _compare_with(self, other: str, partition: int) -> None:
-        cell = self._cell
-        after = ""
-        while True:
-            page = await cell.call(other, partition, RECORDS, Cursor(partition, after), cell.now() + PAGE_S)
-            for name, home in page.homes.items():
-                if home.epoch or (cell.is_directory and home.cell == other):
-                    await self._correct(name, home)
-                if cell.is_directory and (home.epoch, home.cell) == (0, other):
-                    await self._end_second_home(name, other)
-            if not page.last:
-                return
-            after = page.last
-            await asyncio.sleep(PAUSE_S)
+        unread = await self._unread_cells(partition)
+        if cell.is_directory:
+            await self._second_homes.search(partition, connected - unread)
+        if not unread and (store, partition) in self._unfinished:
+            await cell.commit(partition, partial(records.set_summary, partition=partition, field="compared", value=store))
+            self._unfinished.discard((store, partition))
 
     async def _correct(self, name: str, home: Home) -> None:
         """A home is the first to know of the next one, so only a restored home can learn that from another cell."""
@@ -155,33 +181,13 @@ class Recovery:
         elif home.epoch and record is not None and record.lost_at:
             await self._homes.learn(name, home)  # an empty copy must not pass for the data
         elif home.epoch and await self._was_here(name, record):
-            left = Record(home, stage=Stage.LEFT, target=home.cell, late_writer=self._service.state.id)
+            left = records.departed(home, self._service.state.id, record.copy_epoch if record else 0)
             is_member = home.cell in cell.config.members  # otherwise the name has moved on, and its present cell reports that
             if is_member and await cell.commit(partition_of(name), partial(self._store_if_newer, name, left)):
                 self._service.log.warning("cell_departure_repeated", user=name, cell=home.cell)
                 self._resume_move(name)
         elif cell.is_directory:
             await self._homes.learn(name, home)
-
-    async def _end_second_home(self, name: str, first: str) -> None:
-        """Have a name merged into the cell `first`, if this directory has also placed it elsewhere."""
-        cell = self._cell
-        record = await records.load(self._service, name)
-        if record is None or record.home.epoch or record.home.cell == first:
-            return
-        if record.home.cell in cell.config.members:
-            await cell.call(record.home.cell, partition_of(name), _MERGE_HOME, (name, first), cell.now() + PAGE_S)
-
-    async def _merge_home(self, request: tuple[str, str], peer: str) -> bool:
-        """Hand a name over to its first home. The new epoch corrects every cell that has learned of this one."""
-        name, first = request
-        self._cell.require_authority()
-        writer = self._service.state.id
-        left = Record(Home(1, first), stage=Stage.LEFT, target=first, late_writer=writer, is_duplicate=True)
-        if await self._cell.commit(partition_of(name), partial(self._store_if_newer, name, left)):
-            self._service.log.warning("cell_second_home", user=name, cell=first)
-            self._resume_move(name)
-        return True
 
     async def _has_copy(self, name: str, record: Record | None) -> bool:
         """Return whether the backup had all of a name's data, as it was at that time."""

@@ -8,6 +8,7 @@ A failure before step 3 returns to step 1, so a target that is down does not kee
 """
 
 import asyncio
+import time
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -25,7 +26,7 @@ from agent.cells.moves.copy import Copy, Progress
 from agent.cells.moves.deliveries import wait_for_deletions
 from agent.cells.moves.late_writes import send_late_writes
 from agent.cells.moves.recent import RecentMoves
-from agent.cells.moves.recovery import RECORD, data_lost
+from agent.cells.moves.recovery import RECORD, data_lost, settle_if_erased
 from agent.cells.moves.removal import remove_documents
 from agent.cells.moves.target import SYNC_S, Attempt
 from agent.cells.responses import UserMove
@@ -42,6 +43,7 @@ from agent.documents.interface.subjects import erasure_state
 from agent.documents.keys import public
 from agent.runtime.api.errors import NO, ApiError
 from agent.runtime.ticks import next_tick
+from agent.scenes.records import COLLECTION as SCENES
 
 RESUME_INTERVAL_S: Final = 1.0
 RETRY_S: Final = (0.2, 5.0)
@@ -75,6 +77,7 @@ class MoveSource:
         self._copies = asyncio.Semaphore(COPIES_MAX)
         self._searched: set[int] = set()
         """The partitions whose unfinished moves are running."""
+        homes.resume_move = self.resume
         cell.forwarder.handle(MOVE, self._on_request)
 
     async def resume_all(self) -> None:
@@ -120,7 +123,7 @@ class MoveSource:
         record = await records.load(self._service, name)
         if record is None:
             raise ApiError(503, "catching_up", f"cell {self._cell.name} has no record of {name} yet", NO)
-        if record.lost_at:
+        if record.lost_at and not await settle_if_erased(self._cell, name):
             if not accepts_loss:
                 raise data_lost(name, self._cell.name)
             record = await self._change(name, record, Record(record.home))
@@ -172,11 +175,11 @@ class MoveSource:
         elif record.stage == Stage.FROZEN:
             await self._change(name, record, replace(record, stage=Stage.COPYING))
         elif record.target not in self._cell.config.members:
-            await self._change(name, record, Record(record.home))
+            await self._change(name, record, records.settled(record.home, record.copy_epoch))
         elif record.stage == Stage.CANCELLING:
             record, copy = await self._new_attempt(name, record, progress)
             await copy.tell(target.CANCEL)
-            await self._change(name, record, Record(record.home))
+            await self._change(name, record, records.settled(record.home, record.copy_epoch))
         else:
             async with self._copies:
                 await self._copy(name, record, progress)
@@ -192,7 +195,8 @@ class MoveSource:
         record = await self._change(name, record, record)
         erasure = await self._service.on_replica(partition_of(name), partial(erasure_state, subject=name))
         epoch = record.home.epoch - 1 if record.stage == Stage.LEFT else record.home.epoch
-        attempt = Attempt(name, Home(epoch, self._cell.name, erasure.requested_at), record.step, record.is_duplicate)
+        source = Home(epoch, self._cell.name, erasure.requested_at)
+        attempt = Attempt(name, source, record.step, record.is_duplicate, record.copy_epoch)
         return record, Copy(self._cell, attempt, record.target, progress)
 
     async def _sync(self, name: str) -> None:
@@ -220,21 +224,25 @@ class MoveSource:
             raise
         self._departures.note(name)
         home = Home(record.home.epoch + 1, record.target)
-        await self._change(name, record, replace(record, home=home, stage=Stage.LEFT))
+        await self._change(name, record, replace(record, home=home, stage=Stage.LEFT, left_at=time.time()))
 
-    async def _follow_later_move(self, name: str, record: Record) -> bool:
-        """Point a restored source at the name's present home, since only that can confirm the data. False if the target is it."""
+    async def _record_at_target(self, name: str, record: Record) -> Record:
         cell = self._cell
         at_target = await cell.call(record.target, partition_of(name), RECORD, name, cell.now() + SYNC_S)
         if at_target is None or at_target.home.epoch < record.home.epoch:
             raise ApiError(503, "catching_up", f"cell {record.target} no longer confirms the move", NO)
+        return at_target
+
+    async def _follow_later_move(self, name: str, record: Record, at_target: Record) -> bool:
+        """Point a restored source at the name's present home, since only that can confirm the data. False if the target is it."""
+        cell = self._cell
         home = at_target.home
         if (home.epoch, home.cell) == (record.home.epoch, record.target):
             return False
         if home.cell == cell.name:
-            if at_target.stage == Stage.LEFT:
-                return False  # the target has a newer copy, and waits to deliver it
-            await self._change(name, record, Record(home))
+            if at_target.stage == Stage.LEFT and at_target.restored_epoch < 0:
+                return False  # the target has a newer copy, and waits to replace this one
+            await self._change(name, record, records.settled(home, record.copy_epoch))
         else:
             await self._change(name, record, replace(record, home=home, target=home.cell))
         return True
@@ -248,12 +256,21 @@ class MoveSource:
             await copy.send_changed(await self._cell.documents_of(name))
             await copy.seal()
             return
-        if record.late_writer and await self._follow_later_move(name, record):
+        at_target = await self._record_at_target(name, record)
+        if record.late_writer and await self._follow_later_move(name, record, at_target):
             return
         progress.problem = ""
         await self._homes.announce(name, record.home)
-        if record.late_writer:
-            await send_late_writes(self._cell, name, record)
-        await remove_documents(self._cell, await self._cell.documents_of(name), partial(_check_unchanged, name, record))
+        is_newer = 0 <= at_target.restored_epoch < record.copy_epoch
+        merges_all = is_newer or record.is_duplicate
+        if merges_all or record.late_writer:
+            await send_late_writes(self._cell, name, replace(record, is_duplicate=merges_all))
+        keys = await self._cell.documents_of(name)
+        if merges_all and any(key.collection == SCENES for key in keys):  # they cannot merge, and have no other copy
+            self._service.log.warning("cell_scenes_left_behind", user=name)
+            keys = [key for key in keys if key.collection != SCENES]
+        await remove_documents(self._cell, keys, partial(_check_unchanged, name, record))
+        if is_newer:
+            await copy.tell(target.MERGED)
         await self._cell.commit(partition_of(name), partial(scrub_log, subject=name))  # for the memories that were forgotten earlier
-        await self._change(name, record, Record(record.home))
+        await self._change(name, record, Record(record.home, left_at=record.left_at))

@@ -34,6 +34,8 @@ class Attempt(Struct, frozen=True, array_like=True):
     """Rises with each attempt to leave that home."""
     is_merge: bool = False
     """The target is the name's home already, and the source was a second one."""
+    copy_epoch: int = -1
+    """See `Record.copy_epoch`. -1 from version 0.6, which cannot merge its copy into an earlier one."""
 
     @property
     def partition(self) -> int:
@@ -59,6 +61,8 @@ SEAL: Final = Operation("cells.move.seal", Shipment, bool)
 CANCEL: Final = Operation("cells.move.cancel", Attempt, bool)
 ACTIVATE: Final = Operation("cells.move.activate", Attempt, bool)
 """Makes the target the home. False if it has lost the copy."""
+MERGED: Final = Operation("cells.move.merged", Attempt, bool)
+"""The source has merged its copy into the home's earlier one."""
 
 
 def _current(attempt: Attempt, replica: Replica, before_shipment: int | None = None) -> Record:
@@ -103,6 +107,7 @@ class MoveTarget:
         cell.forwarder.handle(SEAL, self._seal)
         cell.forwarder.handle(CANCEL, self._cancel)
         cell.forwarder.handle(ACTIVATE, self._activate)
+        cell.forwarder.handle(MERGED, self._note_merge)
 
     async def _reset(self, attempt: Attempt, peer: str) -> bool:
         cell = self._cell
@@ -183,13 +188,31 @@ class MoveTarget:
         return await self._sync(attempt, peer)
 
     def _take_over(self, attempt: Attempt, replica: Replica) -> bool:
+        own = self._cell.name
         record = records.read(replica, records.key_of(attempt.name))
-        if record is None or record.home.epoch < attempt.source.epoch:
+        if record is None:
             return False
         if record.home.epoch > attempt.source.epoch:
             return not _lacks_data(record, attempt)
-        is_first_home = attempt.is_merge and (record.home.cell, record.stage) == (self._cell.name, Stage.SETTLED)
-        if record.stage != Stage.ARRIVED and not is_first_home:
+        is_free = record.stage == Stage.SETTLED or record.target == attempt.source.cell  # or each would wait for the other
+        is_resident = record.home.cell == own and is_free and not record.lost_at
+        is_earlier_stay = record.home.epoch < attempt.source.epoch
+        if record.stage == Stage.ARRIVED and not is_earlier_stay:
+            copy_epoch = attempt.copy_epoch
+        elif is_resident and (attempt.is_merge or (is_earlier_stay and attempt.copy_epoch >= 0)):
+            copy_epoch = record.copy_epoch
+        else:
             return False
-        records.store(replica, self._cell.name, attempt.name, Record(Home(attempt.source.epoch + 1, self._cell.name)))
+        records.store(replica, own, attempt.name, records.settled(Home(attempt.source.epoch + 1, own), copy_epoch))
+        return True
+
+    async def _note_merge(self, attempt: Attempt, peer: str) -> bool:
+        """Keep a repeated restore from merging again, which would bring back what has been deleted since."""
+
+        def note(replica: Replica) -> None:
+            record = records.read(replica, records.key_of(attempt.name))
+            if record is not None and record.stage == Stage.SETTLED and 0 <= record.restored_epoch < attempt.copy_epoch:
+                records.store(replica, self._cell.name, attempt.name, records.settled(record.home, attempt.copy_epoch))
+
+        await self._cell.commit(attempt.partition, note)
         return True

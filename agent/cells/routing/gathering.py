@@ -19,7 +19,6 @@ from agent.cells.directory.homes import Homes
 from agent.cells.directory.records import Home
 from agent.cells.directory.started import started_cells
 from agent.cells.moves.recent import RecentMoves
-from agent.cells.moves.recovery import DATA_LOST
 from agent.cells.names import name_in, name_of
 from agent.cells.routing.router import CONFIRM, Routed, Router, Use
 from agent.cells.routing.spans import CHECK_ERASURE, EXPORT, INDEX_SCAN, SPANS, Span
@@ -35,7 +34,6 @@ from agent.runtime.api.errors import ApiError
 
 UNREACHABLE: Final[ContextVar[set[str]]] = ContextVar("unreachable_cells")
 """Collects the cells that the current request's result lacks."""
-CONFIRM_S: Final = 2.0
 
 
 class _Gather(Struct, frozen=True, array_like=True):
@@ -96,7 +94,7 @@ class Gathering:
                 raise failure
         home = homes.get(user or exported)
         has_moved_in = home is not None and home.epoch > 0 and isinstance(by_cell[home.cell], _Gathered)
-        if has_moved_in and await self._is_lost(user or exported, deadline):
+        if has_moved_in and await self._may_be_lost(user or exported, deadline):
             UNREACHABLE.get(set()).add(homes[user or exported].cell)
         if operation.name == CHECK_ERASURE:
             return self._erasure_parts(operation, by_cell)
@@ -120,12 +118,12 @@ class Gathering:
             raise failure
         return None
 
-    async def _is_lost(self, name: str, deadline: float) -> bool:
-        """Ask a name's home whether a restore has lost its data."""
+    async def _may_be_lost(self, name: str, deadline: float) -> bool:
+        """Return True unless a name's home confirms that no restore has lost its data."""
         try:
-            await self._router.run(Routed(name, Use.READ, min((deadline - self._cell.now()) / 2, CONFIRM_S), CONFIRM))
-        except ApiError as error:
-            return error.code == DATA_LOST
+            await self._router.run(Routed(name, Use.READ, (deadline - self._cell.now()) / 2, CONFIRM))
+        except ApiError:
+            return True
         return False
 
     async def _locate(self, named: set[str], needed: str, deadline: float) -> dict[str, Home]:

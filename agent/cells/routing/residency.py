@@ -30,7 +30,7 @@ def _has_new_author(replica: Replica, key: DocumentKey, subject: str) -> bool:
     if author in ("", name) or not names.is_whole_name(key):
         return False
     is_persona = key.collection == PERSONAS and subject == ids.parse(key.id).persona
-    return not is_persona and not records.read_tenancy(replica, name).has_considered(author)
+    return not is_persona and not records.read_tenancy(replica, name).has_considered(name, author)
 
 
 class CellResidency:

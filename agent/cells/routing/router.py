@@ -161,7 +161,7 @@ class Router:
             with suppress(TimeoutError):
                 await asyncio.wait_for(changed.wait(), min(request.timeout_s, ARRIVAL_S))
             if not has_arrived and not changed.is_set():
-                await self._recovery.reclaim(request.name, home, request.timeout_s - ARRIVAL_S)
+                await self._recovery.reclaim(request.name, home, max(request.timeout_s - ARRIVAL_S, 0.0))
             return Answer(home, is_redirect=True)
         if record is not None and record.lost_at and request.needs_data:
             await self._recovery.refuse_lost(request.name)

@@ -142,9 +142,9 @@ def request_erasure(
 
 
 def repeat_erasure(replica: Replica, subject: str, time: float) -> None:
-    """Take over another cell's erasure of a user, unless this partition has it. A store that is younger only records it."""
-    if time and time > erasure_state(replica, subject).requested_at:
-        _store_request(replica, subject, ErasureRequest(time, [], user_only=True), "")
+    """Replay another cell's erasure of a user. The time 0 stands for none."""
+    if time:
+        replay_erasure(replica, subject, Extent(time, user_only=True))
 
 
 def replay_erasure(replica: Replica, subject: str, extent: Extent) -> None:

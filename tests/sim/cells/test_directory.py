@@ -130,7 +130,7 @@ def test_earlier_users_are_counted_once_a_second_cell_responds(world, eu, monkey
     assert stored_in == [(partition_of(moved),)]
     assert [eu.record(name).home for name in (moved, *earlier)] == [Home(1, "us"), *[Home(0, "eu")] * 3]
     assert world.run(records.load_summary(eu.service, partition_of("ann"))) == records.Summary(
-        3, True, ("", 0), eu.service.state.id, has_adopted_authors=True
+        3, True, ("", 0), eu.service.state.id, has_adopted_authors=True, searched=eu.service.state.id
     )
 
 

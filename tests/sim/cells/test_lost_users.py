@@ -1,11 +1,14 @@
 """A restore loses a user who had moved in, or gives a user a second home."""
 
 import time
+from functools import partial
 
 import pytest
 
+from agent.cells.directory import records
 from agent.cells.directory.records import Home, Record
 from agent.cells.moves import recovery
+from agent.core.replication.partitions import partition_of
 
 
 def read_error(agent):
@@ -50,6 +53,7 @@ def test_lost_user_starts_again_only_by_a_decision(world, eu, remedy):
     else:
         world["us"].note_erasure("ann", time.time())
     eu.say("ann/1", "again")
+    world.tick(recovery, 2)
     assert (eu.texts("ann/1"), problems(eu)) == (["again"], [])
 
 
@@ -75,3 +79,62 @@ def test_second_home_merges_into_the_first(world, eu, us, second):
     for agent in world.agents.values():
         assert (agent.home_of("ann"), agent.texts("ann/1")) == ("us", ["said before", "said after"])
     assert world.holders("said") == {"us"}
+
+
+@pytest.mark.parametrize(("second", "mover", "to"), [("eu", "eu", "ap"), ("ap", "ap", "eu"), ("ap", "us", "eu"), ("ap", "us", "ap")])
+def test_two_homes_merge_although_one_moves_on(world, eu, us, second, mover, to):
+    backup = eu.backup()
+    us.say("ann/1", "said before")
+    world.cut_off.add("us")
+    world.start("eu", backup, is_restored=True)
+    world[second].say("ann/1", "said after")
+    world.cut_off.clear()
+    world[mover].move("ann", to)
+    world.tick(recovery, 8)
+    for agent in world.agents.values():
+        assert agent.texts("ann/1") == ["said before", "said after"]
+    assert world.holders("said") == {us.home_of("ann")}
+
+
+def test_upgraded_directory_merges_two_homes_that_it_had_overlooked(world, eu, us):
+    eu.say("ann/1", "said here")
+    us.set_record("ann", Record(Home(0, "us")))
+    us.say("ann/1", "said there")
+    eu.commit("ann", partial(records.set_summary, partition=partition_of("ann"), field="searched", value=""))
+    world.tick(recovery, 2)
+    assert (eu.texts("ann/1"), world.holders("said")) == (["said here", "said there"], {"us"})
+
+
+def earn(agent, gold):
+    agent.request("POST", "documents/notes/ann", {"operations": [{"op": "increment", "path": "gold", "by": gold}]})
+
+
+@pytest.mark.parametrize("order", [["us", "ap"], ["us ap"]], ids=["in turn", "at once"])
+def test_later_stay_merges_into_the_homes_earlier_one(world, ap, eu, us, order):
+    us.say("ann/1", "stay 1")
+    earn(us, 1)
+    backups = {"us": us.backup()}
+    earn(us, 10)
+    us.move("ann", "ap")
+    ap.say("ann/1", "stay 2", id="second")
+    earn(ap, 100)
+    backups["ap"] = ap.backup()
+    ap.move("ann", "us")
+    for names in map(str.split, order):
+        for name in names:
+            world.start(name, backups[name], is_restored=True)
+        world[names[-1]].home_of("ann")
+        world.tick(recovery, 8)
+    assert (eu.texts("ann/1"), world.holders("stay ")) == (["stay 1", "stay 2"], {"us"})
+    assert eu.request("GET", "documents/notes/ann")["value"] == {"gold": 111}
+
+    eu.request("DELETE", "personas/mira/messages", conversation="ann/1", id="second")
+    world.start("ap", backups["ap"], is_restored=True)
+    world.tick(recovery, 2)
+    assert eu.texts("ann/1") == ["stay 1"]
+
+
+def test_export_is_incomplete_while_the_home_cannot_confirm_the_data(world, eu):
+    lose(world, "us")
+    world.cut_off.add("ap")
+    assert "cell us" in eu.request("GET", "subjects/ann")["pending"]

@@ -1,8 +1,10 @@
 """A chat with a random ID lives and moves with its user."""
 
+from unittest.mock import patch
+
 import pytest
 
-from agent.cells.directory import adoption
+from agent.cells.directory import adoption, records
 
 
 def place(agent, user, region):
@@ -73,3 +75,34 @@ def test_watch_places_nothing_and_sees_the_first_write_at_once(world, us, watche
     response = world.run(watch)
     assert response.seconds < 1.2
     assert response["reset"] or response["messages"][0]["content"] == "hello"
+
+
+def test_stuck_move_holds_up_only_a_chat_without_her_words(world, eu, us):
+    place(us, "ann", "eu")
+    us.say("new", "Welcome", "mira")
+    us.say("old", "Welcome", "mira")
+    with patch.object(us.router, "admit_writer", None):  # as in 0.6
+        us.say("old", "earlier")
+    with eu.failing("cells.move.sync"):
+        assert us.say("old", "goes on").seconds < 0.1
+        refused = us.attempt("POST", "personas/mira/messages", {"conversation": "new", "author": "ann", "content": "secret"})
+        assert (refused.status, refused["detail"]) == (503, "new must first move to cell eu, but injected")
+    world.sleep(6)
+    assert (world.holders("goes on"), world.holders("secret")) == ({"eu"}, set())
+
+
+@pytest.mark.parametrize("step", ["install", "seal"])
+def test_placement_never_promises_the_region_that_she_is_leaving(world, eu, us, step):
+    eu.put("ann")
+    with us.pausing(f"cells.move.{step}"):
+        eu.move("ann", "us", "0.1s")
+        placing = eu.begin("PUT", "users/ann/cell", {"region": "eu"})
+        world.sleep(0.5)
+    assert world.run(placing).get("error") == "already_placed"
+    assert not eu.request("GET", "users/ann/names")["placed"]
+
+
+def test_chats_record_does_not_name_its_authors(world, eu):
+    eu.say("f3a9", "hello", "ann@example.com")
+    rendered, _, _ = world.run(eu.service.read(records.key_of("f3a9")))
+    assert b"tenancy" in rendered.value and b"ann@" not in rendered.value

@@ -59,16 +59,17 @@ def test_a_restored_directory_compares_all_records_once(world, ap, eu, us, monke
     ap.set_record(hearsay, Record(Home(0, "us")))
     restored = world.start("eu", backup, is_restored=True)
     world.cut_off.add("ap")
-    world.tick(recovery)
+    world.tick(recovery, 2)
     assert world.holders("from before cells") == {"us"}
     assert restored.record(newcomer).home == Home(0, "us")
     assert world.run(records.load_summary(restored.service, 0)).compared != restored.service.state.id
     world.cut_off.clear()
     world.sent.clear()
-    world.tick(recovery)
-    assert {(one.source, one.target) for one in world.sent} == {("eu", "ap")}
+    world.tick(recovery, 2)
+    assert {(one.source, one.target) for one in world.take("cells.erasures")} == {("eu", "ap")}
     assert restored.record(hearsay) is None
     world.sent.clear()
+    world.tick(recovery, 2)
     world.run(recovery.Recovery(restored.cell, Homes(restored.cell), None).check(newcomer, 5.0))
     assert world.sent == []
 
