@@ -109,7 +109,8 @@ def test_restored_target_serves_a_lost_user_once_the_loss_is_accepted(tmp_path):
         cells.move("returner", "eu")
         cells.move("returner", "us")
 
-        restore(cells, "us")
+        restart_from_backups(cells, "us")
+        wait_until(lambda: "lacks the data" in cells.statuses("eu")["us"]["problem"], "the status to show the loss", 90)
         eu = cells.client("eu")
         with pytest.raises(SidecarError, match="--accept-loss"):
             texts(eu, "ann/1")
