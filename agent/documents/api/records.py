@@ -23,6 +23,7 @@ from agent.runtime.api.errors import NO, ApiError
 from agent.runtime.api.plan import CallPlan, Sender
 from agent.runtime.api.user_request import TOKEN_PARAMETER
 from agent.runtime.log import Logger
+from agent.runtime.task_set import TaskSet
 
 BODY_BYTES_MAX: Final = 16 * 1024
 FRAME_RECORDS_MAX: Final = 64
@@ -75,7 +76,7 @@ class RecordSender:
         self._general_route = general_route
         self._loop = asyncio.get_running_loop()
         self._filling: dict[_Destination, list[_Pending]] = {}
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = TaskSet()
         self._is_old_until: dict[str, float] = {}
 
     def take(self, endpoint: DocumentEndpoint, call: Call, partition: int) -> bool:
@@ -98,9 +99,7 @@ class RecordSender:
         frame = self._filling.get(destination)
         if frame is None or len(frame) >= FRAME_RECORDS_MAX:
             frame = self._filling[destination] = []
-            task = self._loop.create_task(self._send(destination, frame))
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
+            self._tasks.start(self._send(destination, frame))
         return frame
 
     async def _send(self, destination: _Destination, frame: list[_Pending]) -> None:

@@ -1,6 +1,5 @@
 """Token buckets in Redis, for limits that hold across agents."""
 
-import asyncio
 from collections.abc import Callable, Coroutine
 from hashlib import blake2b
 from typing import Any, Final
@@ -9,6 +8,7 @@ from agent.core.routing.ratelimit import HELD, Hold, Limiter
 from agent.runtime.redis.interfaces import TierError
 from agent.runtime.redis.scripts import Script
 from agent.runtime.redis.tier import RedisTier
+from agent.runtime.task_set import TaskSet
 
 HOLD_S: Final = 600
 """A hold lapses after this long, in case its agent has died."""
@@ -72,7 +72,7 @@ class RedisLimits:
     def __init__(self, tier: RedisTier) -> None:
         self.errors = 0
         self._tier = tier
-        self._tasks: set[asyncio.Task[Any]] = set()
+        self._tasks = TaskSet()
 
     def reserve(self, limiter: Limiter, key: bytes, tokens: int, hold: Hold, done: Callable[[float | None], None]) -> None:
         async def reserve_and_report() -> None:
@@ -85,12 +85,10 @@ class RedisLimits:
 
     async def flush(self) -> None:
         """Wait for the charges in flight."""
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self._tasks.wait()
 
     def _spawn(self, work: Coroutine[Any, Any, object]) -> None:
-        task = asyncio.create_task(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        self._tasks.start(work)
 
     async def _run(self, limiter: Limiter, key: bytes, tokens: int, hold: Hold, reserving: bool) -> float | None:
         digest = blake2b(key, digest_size=16).hexdigest()  # the key may be a credential

@@ -3,7 +3,6 @@
 Prefetch requests go through the agent's own listener, so routes, limits, tiers and caching rules apply to them.
 """
 
-import asyncio
 from collections import OrderedDict
 from collections.abc import Callable
 from time import perf_counter
@@ -27,6 +26,7 @@ from agent.proxy.datapath import DataPath
 from agent.proxy.exchange import Exchange
 from agent.proxy.sink import ResponseSink
 from agent.runtime.http_client import client_session
+from agent.runtime.task_set import TaskSet
 
 KEYS_MAX: Final = 20_000
 """Maximum keys per service whose request details are remembered."""
@@ -156,7 +156,7 @@ class Prefetcher:
         self.services: dict[str, ServicePlan] = {}
         self._random = random
         self._session: ClientSession | None = None
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = TaskSet()
 
     def install(self, wanted: dict[str, tuple[PrefetchPolicy, bytes]]) -> None:
         """Apply the policies and serialized models. Unchanged services keep their learned state. Raises ModelError."""
@@ -184,9 +184,7 @@ class Prefetcher:
         headers = {name.decode(): value.decode("latin-1") for name in SENT if (value := exchange.head.get(name)) is not None}
         headers[policy.priority_header.decode("latin-1")] = PRIORITY
         for key, request in wanted:
-            task = self.path.loop.create_task(self._fetch(service, key, request, headers))
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
+            self._tasks.start(self._fetch(service, key, request, headers))
 
     async def _fetch(self, service: ServicePlan, key: bytes, request: RequestTemplate, headers: dict[str, str]) -> None:
         size = 0
@@ -208,9 +206,7 @@ class Prefetcher:
 
     async def stop(self) -> None:
         self.path.visits = None
-        for task in list(self._tasks):
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self._tasks.stop()
         if self._session is not None:
             await self._session.close()
 

@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from agent.proxy.listener_context import ListenerContext
+from agent.runtime.task_set import TaskSet
 
 RETRY_S: Final = 0.05
 AT_ONCE: Final = 64
@@ -20,7 +21,7 @@ class ThrottledAccept:
         self._loop = asyncio.get_running_loop()
         self._socket = sock
         self._protocol = protocol
-        self._starting: set[asyncio.Task[None]] = set()
+        self._starting = TaskSet()
         self._retry: asyncio.TimerHandle | None = None
         sock.setblocking(False)  # noqa: FBT003
         self._watch()
@@ -51,9 +52,7 @@ class ThrottledAccept:
             except OSError:  # out of descriptors or buffers
                 self._wait()
                 return
-            task = self._loop.create_task(self._start(connection))
-            self._starting.add(task)
-            task.add_done_callback(self._starting.discard)
+            self._starting.start(self._start(connection))
 
     async def _start(self, connection: socket.socket) -> None:
         with suppress(OSError):  # already reset

@@ -21,6 +21,7 @@ from agent.proxy.remote_cache.tiers import ResponseTiers
 from agent.proxy.sink import ResponseSink
 from agent.runtime.log import Logger
 from agent.runtime.redis.interfaces import Tier
+from agent.runtime.task_set import TaskSet
 
 
 class FillLimiter:
@@ -77,7 +78,7 @@ class RemoteCache:
         self._log = log
         self._holders = holders
         self._limiters: dict[str, FillLimiter] = {}
-        self._searches: set[asyncio.Task[None]] = set()
+        self._searches = TaskSet()
 
     def services(self) -> list[str]:
         """Return the services that share responses on at least one route."""
@@ -98,9 +99,7 @@ class RemoteCache:
         return found[0] if found else ""
 
     async def stop(self) -> None:
-        for task in self._searches:
-            task.cancel()
-        await asyncio.gather(*self._searches, return_exceptions=True)
+        await self._searches.stop()
         if self.remote is not None:
             await self.remote.stop()
 
@@ -109,9 +108,7 @@ class RemoteCache:
     def seek(self, fill: ResponseSink, exchange: ResponseSink) -> None:
         """Start a remote lookup for a fill, falling back to the upstream. `exchange` is the request that started the fill."""
         assert isinstance(fill, Fill) and isinstance(exchange, Exchange)
-        task = asyncio.ensure_future(self._seek(fill, exchange))
-        self._searches.add(task)
-        task.add_done_callback(self._searches.discard)
+        self._searches.start(self._seek(fill, exchange))
 
     async def _seek(self, fill: Fill, exchange: Exchange) -> None:
         began = time.monotonic()

@@ -24,6 +24,7 @@ from agent.core.peer_cache.response import Copy, encode_vary_marker, purge_names
 from agent.proxy.remote_cache.copies import ResponseCopies
 from agent.runtime.redis.interfaces import Found, Key, Leased, Tier, TierError, Wait
 from agent.runtime.redis.layout import FORMAT, MAGIC
+from agent.runtime.task_set import TaskSet
 
 PURGE_MARGIN_MS: Final = 60_000
 """A purge stamp outlives the responses that it invalidates by at least this."""
@@ -74,7 +75,7 @@ class ResponseTiers:
         self._region = region
         self._origin = origin
         self._services = services
-        self._writes: set[asyncio.Task[None]] = set()
+        self._writes = TaskSet()
         self._purges: OrderedDict[tuple[str, str], int] = OrderedDict()
         """Stamps by (namespace, tag) of purges that have not reached every tier yet."""
         self._purging: asyncio.Task[None] | None = None
@@ -212,9 +213,7 @@ class ResponseTiers:
         await self._tiers[0].release(key, token)
 
     def _spawn(self, operation: Awaitable[None]) -> None:
-        task = asyncio.ensure_future(self._quietly(operation))
-        self._writes.add(task)
-        task.add_done_callback(self._writes.discard)
+        self._writes.start(self._quietly(operation))
 
     async def _quietly(self, operation: Awaitable[None]) -> None:
         try:
