@@ -27,7 +27,7 @@ up: $(VENV)/.run $(if $(filter --fleet,$(ARGS)),$(VENV)/.ml .cache/conda.stamp) 
 help: ## list these targets
 	@awk -F ':.*## ' '/^[a-z][a-z0-9-]*:/ { sub(/:.*/, "", $$1); printf "  %-17s %s\n", $$1, $$2 }' Makefile
 
-test: test-tools ## run the unit tests, the transcripts and a scenario of each feature; pass pytest options or paths in ARGS
+test: test-tools ## run the unit tests, the transcripts and a scenario of each way in; pass pytest options or paths in ARGS
 	$(PYTEST) -m "not slow" --part=core $(ARGS)
 
 test-rest: test-tools ## run the quick tests that `make test` leaves out

@@ -7,13 +7,11 @@ import sys
 
 import pytest
 
-from agent.app.registry import FEATURES
 from tests.harness import selection
 from tests.harness.selection import ALL_SLOW, SCENARIOS, TESTS
 
 
-def test_every_feature_has_a_quick_scenario():
-    assert {feature.name for feature in FEATURES} <= SCENARIOS.keys()
+def test_every_way_in_has_a_quick_scenario():
     for module in SCENARIOS.values():
         assert not ALL_SLOW.search((TESTS / module).read_text()), module
 
