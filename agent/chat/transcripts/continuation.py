@@ -1,6 +1,6 @@
 """Finds where a transcript continues a stored chat, and whether it is that chat at all."""
 
-from itertools import pairwise, takewhile
+from itertools import dropwhile, pairwise, takewhile
 from typing import Final
 
 from agent.chat.transcripts import joined_messages, matching, older_part, roles
@@ -22,6 +22,10 @@ BEFORE_START: Final = Match(-1, -1)
 def is_from_other_device(messages: list[KeptMessage], device: int) -> bool:
     """Tell whether another device wrote one of these turns, which this one may never have seen."""
     return bool(device) and any(kept.notes.device not in (0, device) for kept in messages)
+
+
+def _is_note(kept: KeptMessage) -> bool:
+    return kept.role == ASSISTANT and kept.is_set_aside and not kept.is_generated
 
 
 class Continuation:
@@ -80,7 +84,7 @@ class Continuation:
         """Tell whether a request without any generated reply goes back in its named chat."""
         end = self.matches[-1] if self.matches else BEFORE_START
         rest = self.messages[end.sent + 1 :]
-        later = self.history[end.kept + 1 :]
+        later = list(dropwhile(_is_note, self.history[end.kept + 1 :]))
         turns = sum(kept.role == ASSISTANT for kept in later)
         if not (self.matches or self.is_whole):
             return False

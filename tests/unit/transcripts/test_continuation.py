@@ -176,3 +176,7 @@ def test_the_older_part_is_found_by_its_distance_from_the_last_reply():
     earlier = f"{turns(50)} u51"
     place = continuation(f"{earlier} g51 u52", "g50 u51 g51", older=older_part.summarize(sent(earlier)))
     assert place.anchors and not place.has_older_change()
+
+
+def test_a_named_chats_first_request_is_repeated_despite_a_note_before_it():
+    assert not continuation("u1", "-a0 u1 g1", is_named=True).is_appended
