@@ -7,6 +7,18 @@ import pytest
 
 TESTS = Path(__file__).resolve().parents[1]
 FOLDERS = ("unit", "transcripts")
+SIMULATIONS = {
+    "unit/cache/test_adaptive.py",
+    "unit/database/test_commit_interleavings.py",
+    "unit/inference/test_placement.py",
+    "unit/insights/test_anomalies.py",
+    "unit/insights/test_failures.py",
+    "unit/insights/test_recorded_memory.py",
+    "unit/rollout/test_evidence.py",
+    "unit/routing/test_simulation.py",
+    "unit/scaling/test_simulator.py",
+}
+"""These modules in `FOLDERS` simulate or replay long runs, and so are in the rest."""
 SCENARIOS = {
     "proxy": "integration/proxy/test_clients.py",
     "injection": "integration/kubernetes/test_injector.py",
@@ -21,6 +33,8 @@ ALL_SLOW = re.compile(r"^pytestmark = \[?pytest\.mark\.slow(,.*|\])?$", re.MULTI
 
 def part_of(module: Path) -> str:
     path = module.relative_to(TESTS)
+    if path.as_posix() in SIMULATIONS:
+        return "rest"
     is_core = path.parts[0] in FOLDERS or path.as_posix() in SCENARIOS.values()
     return "core" if is_core else "rest"
 
