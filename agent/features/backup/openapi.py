@@ -33,7 +33,7 @@ class ErasureList(TypedDict):
 
 
 _ERASURES: Final = operation(
-    "List the erased subjects, to keep beside the backups", {200: "ErasureList", 403: "Error", 404: "Error", 503: "Error"}
+    "List the erased subjects and revoked keys, to keep beside the backups", {200: "ErasureList", 403: "Error", 404: "Error", 503: "Error"}
 )
 COMPONENTS: Final = response_schemas(ErasureList)
 PATHS: Final = {"/backup": {"get": download_operation("Error")}, "/backup/erasures": {"get": _ERASURES}}
