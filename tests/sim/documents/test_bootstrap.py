@@ -8,6 +8,7 @@ import pytest
 from agent.cluster.config import ClusterDiscovery
 from agent.documents.config import DocumentsConfig
 from agent.documents.replication.network import Advertisement
+from agent.documents.replication.replicator import Replicator
 from agent.features.documents.discovery import STARTING_INTERVAL_S, ReplicaDiscovery
 from tests.sim.documents.services import Simulation
 from tests.sim.documents.test_idle import simulate
@@ -89,7 +90,7 @@ def test_replica_without_bootstrap_never_starts_alone(tmp_path):
     simulate(scenario())
 
 
-def test_replica_starts_once_the_expected_replicas_appear(tmp_path):
+def test_replica_starts_once_it_has_the_expected_replicas_data(tmp_path):
     async def scenario():
         service, upkeep = await new_replica(tmp_path, DocumentsConfig(bootstrap_expect=2))
         await asyncio.sleep(LONG_S)
@@ -97,7 +98,12 @@ def test_replica_starts_once_the_expected_replicas_appear(tmp_path):
 
         new_store = Advertisement(service.state.format, "b" * 12, joining=True, upgrades=False)
         service.network.agents = {"eu/eu-2": Mock(store=new_store)}
-        await asyncio.sleep(UPKEEP_S)
+        await asyncio.sleep(LONG_S)
+        assert not service.has_joined, "the other replica may have been restored"
+
+        with patch.object(Replicator, "has_caught_up_with", return_value=True) as has_caught_up:
+            await asyncio.sleep(UPKEEP_S)
+        has_caught_up.assert_called_with({new_store.replica})
         assert service.has_joined
         upkeep.cancel()
 
