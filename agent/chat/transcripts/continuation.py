@@ -135,6 +135,8 @@ class Continuation:
         goes_back = any(kept.role == USER for kept in self.abandoned)
         if self.is_expected() or long_replies > 1 or (long_replies and self.has_last_reply and not goes_back):
             return True
+        if is_current and replies and self._starts_with_whole_chat():
+            return True  # the turns after it were not stored, as during an outage
         if goes_back and not replies:
             return len(self.matches) > SHARED_OPENING_MAX and self._abandons_adopted_turn()
         is_distinctive = any(match.is_distinctive for match in strong + self.anchors)
@@ -165,6 +167,11 @@ class Continuation:
             stored = sum(not kept.is_set_aside for kept in self.history[before.kept + 1 : after.kept])
             conflicts += max(min(after.sent - before.sent - 1, stored), 0)
         return conflicts
+
+    def _starts_with_whole_chat(self) -> bool:
+        """Tell whether the transcript begins with every stored message, unchanged."""
+        unchanged = sum(match.share == 1 and match.sent == match.kept for match in self.matches)
+        return self.is_whole and not self.abandoned and unchanged == len(self.history)
 
     def _has_usual_start(self) -> bool:
         """Tell whether the transcript starts with the chat, or is as long as the client's window."""
