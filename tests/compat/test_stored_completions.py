@@ -1,5 +1,7 @@
 """Chats that a release's completions endpoint stored go on in the same conversation, also while their owner still runs that release."""
 
+import pytest
+
 from tests.compat.builds import CURRENT, Agent, each_release
 from tests.harness.chat_clients.client import Client, model_says, user_says
 from tests.harness.chat_clients.endpoint import Endpoint
@@ -59,11 +61,16 @@ def test_messages_that_a_long_chat_lost_come_back_when_resent(release, tmp_path)
 
 
 @each_release("0.5.0")
-def test_a_name_alone_makes_no_story_of_a_released_chat(release, tmp_path):
+@pytest.mark.parametrize("writer", ["client", "backend"])
+def test_a_name_alone_makes_no_story_of_a_released_chat(release, tmp_path, writer):
     with ScriptedModel() as model:
         settings = {**model.sections(), "documents": {"data": str(tmp_path)}}
         with Agent(release, settings) as agent, Endpoint(agent.addresses["api"][0], model, "ann") as endpoint:
-            Client(endpoint, "story:12/one").say([], TEXTS[0])
+            if writer == "client":
+                Client(endpoint, "story:12/one").say([], TEXTS[0])
+            else:
+                message = {"id": "1", "author": "ann", "time": 1, "content": TEXTS[0]}
+                endpoint.persona.import_messages("ann/story:12/one", [message], user="ann")
             has_stories = "Liv" not in Client(endpoint).recalled()
         with Agent(CURRENT, settings) as agent, Endpoint(agent.addresses["api"][0], model, "ann") as endpoint:
             assert ("Liv" not in Client(endpoint).recalled()) == has_stories

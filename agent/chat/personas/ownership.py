@@ -74,6 +74,7 @@ def _edit_and_mark(edit: Callable[[Editor], object], conversation: str, marks_st
 
 
 def has_story_mark(replica: Replica, key: DocumentKey) -> bool:
+    """Tell whether a spread conversation is known to have begun as a story's."""
     if not story_of(ids.conversation_name(key)):
         return False
     replica.store.prefetch([key], Selection())

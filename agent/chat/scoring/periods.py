@@ -22,7 +22,14 @@ _CHINESE_NUMBERS: Final = "一二三四五六七八九十"
 _CHINESE_AGO: Final = re.compile(rf"(?<![\d{_CHINESE_NUMBERS}])(\d{{1,3}}|[{_CHINESE_NUMBERS}])天[以之]?前")
 _LAST_SITTING: Final = re.compile(r"\blast time\b|\b(?:last|previous) (?:chat|conversation|talk|session)|\ble[af]\w+ off\b|上一?次")
 _AGO: Final = re.compile(rf"\b(\d{{1,3}}|a|{'|'.join(_NUMBERS)}) (day|week|month)s? ago\b")
-_DATE: Final = re.compile(rf"\b(?:on|in) (?:the )?(?:(\d\d?)\w* (?:of )?)?({_MONTHS})\b(?: (\d\d?)(?:st|nd|rd|th)?\b)?(?:,? (\d{{4}}))?")
+_SHORT_MONTHS: Final = [month[:3] for month in _MONTHS.split("|")]
+_DATE: Final = re.compile(
+    r"\b(?:on|in) (?:the )?(?:(\d\d?)\w* (?:of )?)?"
+    rf"({_MONTHS}|sept|{'|'.join(_SHORT_MONTHS)})\b(?!')"
+    r"(?: (\d\d?)(?:st|nd|rd|th)?\b)?(?:,? (\d{4}))?"
+)
+_ISO_DATE: Final = re.compile(r"(\d{4})-(\d\d)-(\d\d)")
+_CHINESE_DATE: Final = re.compile(r"(?:(\d{4})年)?(\d\d?)月(\d\d?)[日号]")
 
 
 class Period(NamedTuple):
@@ -81,14 +88,17 @@ def _days_ago(sentence: str, today: date) -> range | None:
 
 
 def _date_in(sentence: str, today: date) -> range | None:
-    named = _DATE.search(sentence)
-    if named is None:
+    if numeric := _ISO_DATE.search(sentence) or _CHINESE_DATE.search(sentence):
+        year, month, day = map(int, numeric.groups("0"))
+    elif named := _DATE.search(sentence):
+        year = int(named[4] or 0)
+        month = _SHORT_MONTHS.index(named[2][:3]) + 1
+        day = int(named[1] or named[3] or 0)
+    else:
         return None
-    day = int(named[1] or named[3] or 0)
-    month = _MONTHS.split("|").index(named[2]) + 1
     is_ahead = (month, day) > (today.month, today.day)
     try:
-        days = (today - date(int(named[4] or today.year - is_ahead), month, day or 1)).days
+        days = (today - date(year or today.year - is_ahead, month, day or 1)).days
     except ValueError:
         return None
     return range(days if day else days - 30, days + 1)

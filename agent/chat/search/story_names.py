@@ -1,8 +1,9 @@
 """Tells stories from chats that a backend has merely named `USER/story:…`, as before version 0.6.
 
 A story's chat is marked when it begins. Version 0.6 did not do that, so an unmarked chat counts as
-a story's if a turn has begun one of that story's chats. Turns came with stories, and only they store
-a question and its reply in one change, with consecutive stamps and IDs of their own making.
+a story's if no earlier version has used the store, or if a turn has begun one of that story's chats.
+Turns came with stories, and only they store a question and its reply in one change, with
+consecutive stamps and IDs of their own making.
 """
 
 import re
@@ -17,7 +18,9 @@ from agent.chat.conversations.stored_message import merge_versions
 from agent.chat.personas import ids
 from agent.chat.personas.ownership import has_story_mark
 from agent.chat.personas.stories import story_of
+from agent.core.clocks.hybrid import physical_ms
 from agent.core.crdt.partial import Selection
+from agent.core.stored_names import FlagPrefix
 from agent.documents.interface.jobs import Need, Replica
 from agent.documents.interface.service import Changed, DocumentService, State
 from agent.documents.keys import DocumentKey
@@ -39,6 +42,15 @@ def _began_with_turn(key: DocumentKey, replica: Replica) -> bool:
     return all(_TURNS_ID.fullmatch(entries[0].key) for entries in events)  # a long transcript
 
 
+def _began_with_stories(key: DocumentKey, replica: Replica) -> bool:
+    """Tell whether version 0.6 or later had created this store before the chat began."""
+    store = replica.store
+    if store.flags.get(FlagPrefix.ARCHIVES_ERASURES) != "":
+        return False
+    first = history.after(replica, key, history.START, 1, all_branches=True)
+    return all(physical_ms(entries[0].stamp) / 1000 >= store.created for entries in first)
+
+
 class _Origin(Enum):
     MARKED = auto()
     TURN = auto()
@@ -46,7 +58,7 @@ class _Origin(Enum):
 
 
 def _read_origin(key: DocumentKey, replica: Replica) -> _Origin:
-    if has_story_mark(replica, key):
+    if has_story_mark(replica, key) or _began_with_stories(key, replica):
         return _Origin.MARKED
     return _Origin.TURN if _began_with_turn(key, replica) else _Origin.BACKEND
 

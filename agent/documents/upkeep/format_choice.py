@@ -74,7 +74,7 @@ class FormatChoice:
             raise ApiError(409, "conflict", "run `pilotfish documents upgrade` first", NO)
         if older := sorted(name for name, protocol in state.protocols.items() if protocol < READS_ARCHIVE):
             raise ApiError(409, "conflict", f"upgrade these agents first: {', '.join(older)}", NO)
-        await self._worker.submit(lambda: self._engine.store.set_flag(FlagPrefix.ARCHIVES_ERASURES), Phase.WRITE)
+        await self._worker.submit(lambda: self._engine.store.set_flag(FlagPrefix.ARCHIVES_ERASURES, "upgraded"), Phase.WRITE)
 
     async def _decide(self, existing: list[Advertisement], *, is_first: bool) -> None:
         service = self._service
