@@ -21,6 +21,7 @@ from agent.chat.transcripts.messages import NOTES, KeptMessage, latest_notes, ne
 from agent.chat.transcripts.prompts import Prompt
 from agent.chat.transcripts.wording import DISTINCTIVE_LETTERS, line_key
 from agent.chat.turns.calls import PersonaCalls
+from agent.chat.turns.exact_resend import ALIGNED_END, is_exact_resend
 from agent.chat.turns.model import TurnRequest
 
 T = TypeVar("T")
@@ -197,9 +198,26 @@ class Recognition:
         align = partial(Alignment, self.transcript, history, is_whole=len(history) < depth, is_named=is_named, inherited=inherited)
         return Chat(conversation, await self._computed(history, align), depth)
 
+    async def _aligned_end(self, stored: list[StoredMessage]) -> Alignment | None:
+        """Align only the end of an exact resend. Return None if that leaves any doubt."""
+        if not is_exact_resend(self.transcript, stored, self._request.user):
+            return None
+        transcript = self.transcript._replace(compared=ALIGNED_END)
+        end = self._kept(stored[-ALIGNED_END:])
+        is_named = bool(self._request.conversation)
+        align = partial(Alignment, transcript, end, is_whole=False, is_named=is_named)
+        alignment = await self._computed(end, align)
+        return alignment if alignment.place.is_expected() and len(alignment.place.anchors) > 1 else None
+
     async def _compare(self, candidate: SimilarChat) -> Chat:
         depth = self._depth(candidate)
-        history = self._histories.get(candidate.conversation) or await self._read(candidate.conversation, depth)
+        history = self._histories.get(candidate.conversation)
+        if not history:
+            stored = await self._calls.history(candidate.conversation, depth)
+            if alignment := await self._aligned_end(stored):
+                self._histories[candidate.conversation] = alignment.place.history
+                return Chat(candidate.conversation, alignment, depth)
+            history = self._histories[candidate.conversation] = self._kept(stored)
         chat = await self._aligned(candidate.conversation, history[-depth:], depth)
         may_be_hidden = history and newest_start(chat.alignment.place.messages) and not chat.alignment.place.has_last_reply
         return await self._on_hidden_branch(chat) or chat if may_be_hidden else chat
