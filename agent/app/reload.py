@@ -14,6 +14,7 @@ from agent.app.yaml_walk import Problem
 from agent.framework.context import ReloadStatus
 from agent.proxy.plugins.loader import PluginError
 from agent.runtime.log import Logger
+from agent.runtime.task_set import TaskSet
 from agent.runtime.ticks import next_tick
 
 WATCH_S = 1.0
@@ -31,7 +32,7 @@ class Reloader:
         self.log = log
         self._mark = self._fingerprint()
         self._lock = asyncio.Lock()
-        self._tasks: set[asyncio.Task[object]] = set()
+        self._tasks = TaskSet()
 
     def start(self) -> None:
         """Begin to watch the file."""
@@ -42,13 +43,10 @@ class Reloader:
         self._keep(self.reload(cause))
 
     def _keep(self, work: Coroutine[Any, Any, object]) -> None:
-        task: asyncio.Task[object] = self.agent.loop.create_task(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        self._tasks.add(self.agent.loop.create_task(work))
 
     def stop(self) -> None:
-        for task in self._tasks:
-            task.cancel()
+        self._tasks.cancel()
 
     def _fingerprint(self) -> tuple[object, ...]:
         """Return the file's fingerprint, which also changes on a ConfigMap symlink swap or an editor's rename."""

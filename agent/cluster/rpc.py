@@ -15,6 +15,7 @@ from msgspec import Meta, Struct
 from agent.core.backoff import Backoff
 from agent.core.clocks.hybrid import physical_ms
 from agent.core.gossip.messages import UNREADABLE
+from agent.runtime.request_table import RequestTable
 from agent.runtime.task_set import TaskSet
 
 WAITING_MAX: Final = 256
@@ -80,8 +81,7 @@ class MemberRpc:
         self._name = name
         self._send = send
         self._act = act
-        self._number = 0
-        self._waiting: dict[int, PendingRequest] = {}
+        self._waiting = RequestTable[PendingRequest]()
         self._responses: dict[tuple[str, int, int], bytes] = {}
         """(caller, number, timestamp) -> encoded response, which is empty while in progress."""
         self._tasks = TaskSet()
@@ -97,9 +97,8 @@ class MemberRpc:
             return {}
         if len(self._waiting) >= WAITING_MAX:
             raise RuntimeError(f"{WAITING_MAX} requests are already pending")
-        self._number += 1
-        number = self._number
-        waiting = self._waiting[number] = PendingRequest(names, enough or len(names), asyncio.get_running_loop().create_future())
+        waiting = PendingRequest(names, enough or len(names), asyncio.get_running_loop().create_future())
+        number = self._waiting.add(waiting, *names)
         data = _encode(RpcRequest(number, self._name, stamp, what, arguments))
         backoff = Backoff(AGAIN_S, float("inf"))
         try:
@@ -111,7 +110,7 @@ class MemberRpc:
         except TimeoutError:
             pass
         finally:
-            del self._waiting[number]
+            self._waiting.remove(number)
         return waiting.answers
 
     def on_request(self, data: bytes, wall_ms: int) -> None:
@@ -168,7 +167,7 @@ class MemberRpc:
         except UNREADABLE:
             self.refused += 1
             return
-        waiting = self._waiting.get(response.number)
+        waiting = self._waiting.get(response.sender, response.number)
         if waiting is None or response.sender not in waiting.left:
             self.refused += 1
             return

@@ -21,7 +21,10 @@ class TaskSet:
 
     def start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Run `work` on the running loop, which reports an exception that nobody retrieves."""
-        task = asyncio.create_task(work)
+        return self.add(asyncio.create_task(work))
+
+    def add(self, task: asyncio.Task[T]) -> asyncio.Task[T]:
+        """Hold a task that the caller has created, as on a loop that is not running yet."""
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         return task

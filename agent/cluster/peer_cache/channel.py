@@ -16,6 +16,7 @@ from agent.core.swim.messages import Place
 from agent.runtime.log import Logger
 from agent.runtime.peers.transport import PeerTransport
 from agent.runtime.peers.wire import SERVICE, Frame
+from agent.runtime.request_table import RequestTable, fail
 
 if TYPE_CHECKING:
     from agent.runtime.transport.tls import MutualTls
@@ -72,17 +73,15 @@ class Channel:
         self._places: dict[str, Place] = {}
         self._used: OrderedDict[str, None] = OrderedDict()
         """Peers to stay connected to, most recently used last."""
-        self._pending: dict[int, _PendingRequest] = {}
+        self._pending = RequestTable[_PendingRequest](random.getrandbits(40))
         self._abandoned: OrderedDict[int, PeerRequest] = OrderedDict()
         """Abandoned fill requests. A fill lease that arrives late must be released, or other agents would wait for a load that never
         happens.
         """
-        self._in_flight: dict[str, int] = {}
         self._connecting: dict[str, asyncio.Future[None]] = {}
         self._down: set[str] = set()
         """Disconnected peers whose last connection attempt failed."""
         self._breakers: dict[str, CircuitBreaker] = {}
-        self._last = random.getrandbits(40)
         self.unreadable = 0
 
     async def start(self, place: Place) -> None:
@@ -90,8 +89,8 @@ class Channel:
         await self.transport.start(place)
 
     async def stop(self) -> None:
-        for number in list(self._pending):
-            self._fail(number, "stopped")
+        for peer in self._pending.peers():
+            self._fail(peer, "stopped")
         await self.transport.stop()
 
     def know(self, places: Mapping[str, Place]) -> None:
@@ -130,17 +129,15 @@ class Channel:
         now = self._loop.time()
         if peer not in self._places:
             raise PeerRequestError("unreachable")
-        if self._in_flight.get(peer, 0) >= IN_FLIGHT_MAX:
+        if len(self._pending.sent_to(peer)) >= IN_FLIGHT_MAX:
             raise PeerRequestError("busy")
         breaker = self._breakers.get(peer)
         if breaker is None:
             breaker = self._breakers[peer] = CircuitBreaker(BREAKER)
         if not breaker.allow(now):
             raise PeerRequestError("open")
-        self._last += 1
-        number = self._last
-        pending = self._pending[number] = _PendingRequest(peer, self._loop)
-        self._in_flight[peer] = self._in_flight.get(peer, 0) + 1
+        pending = _PendingRequest(peer, self._loop)
+        number = self._pending.add(pending, peer)
         completed = False
         try:
             response = await self._ask(pending, replace(request, number=number), now + first_s, now + max(first_s, whole_s))
@@ -155,12 +152,9 @@ class Channel:
             breaker.record(self._loop.time(), ok=True, latency_s=0.0)
             return response
         finally:
-            self._pending.pop(number, None)
+            self._pending.remove(number)
             if request.kind == FILL and not completed:
                 self._abandon(number, request, pending)
-            self._in_flight[peer] -= 1
-            if not self._in_flight[peer]:
-                del self._in_flight[peer]
 
     def _abandon(self, number: int, request: PeerRequest, pending: _PendingRequest) -> None:
         self._abandoned[number] = request
@@ -210,11 +204,9 @@ class Channel:
         if pending.answer.done():
             raise PeerRequestError("unreachable")
 
-    def _fail(self, number: int, reason: str) -> None:
-        pending = self._pending.get(number)
-        if pending is not None and not pending.answer.done():
-            pending.answer.set_exception(PeerRequestError(reason))
-            pending.answer.exception()  # mark it retrieved, since there may be no waiter
+    def _fail(self, peer: str, reason: str) -> None:
+        for pending in self._pending.sent_to(peer):
+            fail(pending.answer, PeerRequestError(reason))
 
     # -- transport callbacks
 
@@ -227,8 +219,7 @@ class Channel:
     def _on_unreachable(self, peer: str) -> None:
         if not self.transport.connected(peer):
             self._down.add(peer)
-        for number in [number for number, pending in self._pending.items() if pending.peer == peer]:
-            self._fail(number, "unreachable")
+        self._fail(peer, "unreachable")
         self._gone(peer)
 
     def _on_frames(self, peer: str, frames: list[Frame]) -> None:
@@ -246,11 +237,11 @@ class Channel:
                 self._on_response(peer, message)
 
     def _on_response(self, peer: str, response: PeerResponse) -> None:
-        pending = self._pending.get(response.number)
+        pending = self._pending.get(peer, response.number)
         if pending is None:
             self._on_late_response(peer, response)
             return
-        if pending.peer != peer or pending.answer.done():
+        if pending.answer.done():
             return
         if response.outcome == WAIT:
             if not pending.interim.done():

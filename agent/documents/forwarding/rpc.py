@@ -3,7 +3,6 @@
 import asyncio
 import traceback
 from collections.abc import Awaitable, Callable, Iterator
-from itertools import count
 from random import getrandbits
 from typing import Final, Protocol
 
@@ -13,6 +12,7 @@ from msgspec.msgpack import Decoder, encode
 from agent.documents.replication.members import MemberGuard
 from agent.runtime.log import Logger
 from agent.runtime.peers.transport import PeerTransport
+from agent.runtime.request_table import RequestTable, fail
 
 CHUNK_BYTES: Final = 1024 * 1024
 QUEUED_BYTES_MAX: Final = 4 * 1024 * 1024
@@ -68,8 +68,7 @@ class Rpc:
         self.listeners: dict[str, Callable[[bytes], None]] = {}
         self._log = log
         self._loop = asyncio.get_running_loop()
-        self._ids = count(getrandbits(48))
-        self._calls: dict[str, dict[int, asyncio.Future[bytes]]] = {}
+        self._calls = RequestTable[asyncio.Future[bytes]](getrandbits(48))
         self._serving: dict[str, dict[int, asyncio.Task[None]]] = {}
         self._pieces: dict[str, dict[tuple[bool, int], list[bytes]]] = {}
         network.on_forwarded = self._on_part
@@ -79,22 +78,20 @@ class Rpc:
         """Send a request, and return its response. Raises PeerLostError."""
         if peer not in self._network.connected:
             raise PeerLostError
-        number = next(self._ids)
-        calls = self._calls.setdefault(peer, {})
         future: asyncio.Future[bytes] = self._loop.create_future()
-        calls[number] = future
+        number = self._calls.add(future, peer)
         try:
             await self._send(peer, number, is_response=False, operation=operation, data=payload)
             return await future
         finally:
-            del calls[number]
+            self._calls.remove(number)
             if not future.done() or future.cancelled():
                 self._pieces.get(peer, {}).pop((True, number), None)
                 self._network.forward(peer, encode(Part(number, is_response=False, operation="", data=b"")))
 
     def notify(self, peer: str, operation: str, payload: bytes) -> None:
         """Send a request that has no response. It is lost if the connection is."""
-        for part in _parts(next(self._ids), is_response=False, operation=operation, data=payload):
+        for part in _parts(self._calls.next_number(), is_response=False, operation=operation, data=payload):
             self._network.forward(peer, part)
 
     def ping(self, peer: str) -> None:
@@ -103,10 +100,8 @@ class Rpc:
 
     def abandon(self, peer: str) -> None:
         """Stop waiting for this peer's responses."""
-        for future in self._calls.get(peer, {}).values():
-            if not future.done():
-                future.set_exception(PeerLostError())
-                future.exception()  # its caller may still be sending
+        for future in self._calls.sent_to(peer):
+            fail(future, PeerLostError())
 
     async def finish(self, timeout_s: float) -> None:
         if tasks := [task for serving in self._serving.values() for task in serving.values()]:
@@ -132,7 +127,7 @@ class Rpc:
                 return
             data = b"".join(pieces)
         if part.is_response:
-            future = self._calls.get(peer, {}).get(part.id)
+            future = self._calls.get(peer, part.id)
             if future is not None and not future.done():
                 future.set_result(data)
         elif part.operation in self.listeners:
@@ -163,6 +158,5 @@ class Rpc:
         self.abandon(peer)
         self._pieces.pop(peer, None)
         if peer not in self._network.connected:
-            self._calls.pop(peer, None)
             for task in self._serving.pop(peer, {}).values():
                 task.cancel()

@@ -7,6 +7,7 @@ from time import perf_counter
 from typing import Any, Final
 
 from agent.hooks import Plugin
+from agent.runtime.task_set import TaskSet
 
 BACKGROUND_MAX: Final = 1000
 """Maximum queued background jobs per plugin."""
@@ -104,7 +105,7 @@ class Backlog:
         self._entry = entry
         self._fault = fault
         self._waiting: deque[tuple[Callable[..., Awaitable[None]], tuple[Any, ...]]] = deque()
-        self._workers: set[asyncio.Task[None]] = set()
+        self._workers = TaskSet()
 
     def __len__(self) -> int:
         return len(self._waiting)
@@ -116,9 +117,7 @@ class Backlog:
             return False
         self._waiting.append((work, args))
         if len(self._workers) < WORKERS:
-            worker = loop.create_task(self._work())
-            self._workers.add(worker)
-            worker.add_done_callback(self._workers.discard)
+            self._workers.add(loop.create_task(self._work()))
         return True
 
     async def _work(self) -> None:
@@ -151,6 +150,4 @@ class Backlog:
             await asyncio.wait(self._workers, timeout=seconds)
         self._entry.background_dropped += len(self._waiting)
         self._waiting.clear()
-        for worker in list(self._workers):
-            worker.cancel()
-        await asyncio.gather(*self._workers, return_exceptions=True)
+        await self._workers.stop()

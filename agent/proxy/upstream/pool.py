@@ -12,6 +12,7 @@ from agent.proxy.upstream.connection import CLOSED, IDLE, ORDINARY_RESPONSE, Att
 from agent.proxy.upstream.dialer import PLAIN
 from agent.runtime.resolver import CachedName, is_name
 from agent.runtime.sockets import SHORTAGES
+from agent.runtime.task_set import TaskSet
 from agent.runtime.timer_wheel import TimerWheel
 
 DIALS_MAX: Final = 512
@@ -86,7 +87,7 @@ class Pool(ConnectionHome):
         """Its connections hold a client's login, so they are used for as long as they are open."""
         self.veto: Callable[[UpstreamConnection], str] | None = None
         """Returns the reason why a new connection must not be used, if there is one."""
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = TaskSet()
 
     def acquire(self, user: AttemptHandler, fresh: bool = False) -> None:
         """Call `user.on_connected` now or when there is a connection, or `user.on_unreachable`.
@@ -217,9 +218,7 @@ class Pool(ConnectionHome):
 
     def _dial(self, user: AttemptHandler) -> None:
         self.dialling += 1
-        task = self.loop.create_task(self._connect(user))
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        self._tasks.add(self.loop.create_task(self._connect(user)))
 
     def _new_connection(self, user: AttemptHandler) -> UpstreamConnection:
         limits = self.limits
