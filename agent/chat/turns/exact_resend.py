@@ -32,7 +32,7 @@ def is_exact_resend(transcript: Transcript, stored: list[StoredMessage], user: s
 def _is_settled(stored: list[StoredMessage], user: str) -> bool:
     """Tell whether nothing is set aside, and the previous request has left no question open."""
     for message in stored:
-        for version in message.alternatives or [message]:
+        for version in message.alternatives or (message,):
             if version.metadata and not _MARKS.isdisjoint(version.metadata):
                 return False
     last = KeptMessage(stored[-1], user)
