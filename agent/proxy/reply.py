@@ -19,6 +19,7 @@ from agent.proxy.sink import COPY_MAX, Failure, ResponseSink
 from agent.proxy.telemetry import counters
 from agent.proxy.upstream.connection import PinnedConnections
 from agent.proxy.upstream.private_pools import PrivatePools
+from agent.runtime.token_clock import TokenClock
 
 _CRLF: Final = b"\r\n"
 _NO_DATE: Final = b""
@@ -51,6 +52,8 @@ class Downstream:
         self.pinned: PinnedConnections | None = None
         self.private: PrivatePools | None = None
         """Set once the client has used connection-based authentication."""
+        self.token_clock: TokenClock | None = None
+        """Set if a busy agent may join a model's tokens for this client."""
 
     def inherit(self, parent: "Downstream") -> None:
         """Copy what an HTTP/2 stream shares with its connection."""

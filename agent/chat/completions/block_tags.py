@@ -6,8 +6,6 @@ from typing import Final
 
 _OPENING: Final = r"(?:[<＜﹤˂‹«〈〈⟨❮《ᐸ]|&lt;?|&#0*60;?|&#x0*3c;?|\\u003c|\\x3c|%3c)"
 _CLOSING: Final = r"(?:[>＞﹥˃›»〉〉⟩❯》ᐳ]|&gt;?|&#0*62;?|&#x0*3e;?|\\u003e|\\x3e|%3e)"
-_ASCII_STARTS: Final = "<&\\%"
-"""Looking for these is much quicker than the pattern."""
 _CANDIDATE: Final = re.compile(_OPENING, re.IGNORECASE)
 _TAG_END: Final = re.compile(rf"[^<\n]{{0,80}}?{_CLOSING}|\s*{_CLOSING}", re.IGNORECASE)
 _SLASH_ESCAPE: Final = re.compile(r"&sol;|&#0*47;|&#x0*2f;|%2f", re.IGNORECASE)
@@ -19,7 +17,8 @@ _REPLACEMENT: Final = "(recalled)"
 
 def without_block_tags(text: str) -> str:
     """Replaces the block's tags in any case, spacing, width or escaping. The same object is returned if it has none."""
-    if text.isascii() and not any(start in text for start in _ASCII_STARTS):
+    may_have_bracket = "<" in text or "&" in text or "\\" in text or "%" in text  # much quicker than the pattern
+    if text.isascii() and not may_have_bracket:
         return text
     pieces = []
     copied = searched = 0

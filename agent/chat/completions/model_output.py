@@ -6,9 +6,12 @@ from typing import Any, Final
 from msgspec import MsgspecError, Struct
 from msgspec.json import Decoder, encode
 
+from agent.core.inference.text_events import texts_of
+
 _EVENT_END: Final = re.compile(rb"\n\r?\n|\r\r")
 _DONE: Final = b"[DONE]"
 DEFERRED_BYTES_MAX: Final = 32 * 1024
+LAST_EVENTS: Final = 2
 
 
 class _Function(Struct):
@@ -50,6 +53,7 @@ class _Completion(Struct):
 
 
 _decode_completion = Decoder(_Completion).decode
+_decode_texts = Decoder(str).decode_lines
 
 
 def _text_in(content: object, depth: int = 2) -> str:
@@ -103,9 +107,23 @@ class ModelOutput:
         return True
 
     def read_deferred(self) -> None:
-        for event in _EVENT_END.split(bytes(self._deferred))[:-1]:
-            self._read_event(event)
+        """Read the deferred events. The last ones are read singly, since a stream ends with its reason and usage."""
+        batch, *last = bytes(self._deferred).rsplit(b"\n\n", LAST_EVENTS + 1)
         self._deferred.clear()
+        is_read = len(last) > LAST_EVENTS and self._try_reading_text(batch + b"\n\n")
+        for event in _EVENT_END.split(b"\n\n".join(last if is_read else [batch, *last]))[:-1]:
+            self._read_event(event)
+
+    def _try_reading_text(self, events: bytes) -> bool:
+        """Read events in one call. Returns False, and reads none, unless they hold only text."""
+        texts = texts_of(events)
+        if texts is None:
+            return False
+        try:
+            self.new_text += filter(None, _decode_texts(b"\n".join(texts)))
+        except (MsgspecError, ValueError):
+            return False
+        return True
 
     def read_events(self, data: bytes) -> tuple[bytes, bytes]:
         """Returns the server-sent events that are now whole: those before `[DONE]`, and the rest."""

@@ -1,5 +1,6 @@
 """Reads a chat completions request. Whatever the endpoint does not change stays raw, so the model receives it as it was sent."""
 
+from operator import itemgetter
 from typing import Annotated, Any, NamedTuple
 
 from msgspec import Meta, MsgspecError, Raw, Struct
@@ -39,7 +40,7 @@ class CompletionRequest(NamedTuple):
 
     @property
     def has_instructions(self) -> bool:
-        return any(message["role"] in INSTRUCTION_ROLES for message in self.messages)
+        return not set(map(itemgetter("role"), self.messages)).isdisjoint(INSTRUCTION_ROLES)
 
     @property
     def is_lone_message(self) -> bool:

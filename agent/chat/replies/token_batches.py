@@ -1,6 +1,9 @@
 """Takes the tokens of many replies in one request, and passes them on in one call to each owner.
 
 It accepts only what extends a reply in memory. The writer sends anything else to the reply's own route, which reports why.
+
+A busy owner passes the tokens to their watchers at once, but responds only at its clock's next tick. A writer has one request
+in flight, so its next one brings several tokens.
 """
 
 import asyncio
@@ -24,6 +27,7 @@ from agent.runtime.api.call import Call
 from agent.runtime.api.declaration import Endpoint
 from agent.runtime.api.errors import ApiError
 from agent.runtime.api.typed import typed_api
+from agent.runtime.token_clock import TokenClock
 
 OWNER_WAIT_S: Final = 0.25
 """An owner that hangs delays the other owners' replies once, by this long."""
@@ -74,10 +78,10 @@ async def _write(forwarder: Forwarder, call: Call, batch: TokenBatch) -> TokensA
 
 
 def serve_batches(forwarder: Forwarder, replies: Replies) -> None:
-    forwarder.handle(_WRITE, partial(_write_here, forwarder, replies))
+    forwarder.handle(_WRITE, partial(_write_here, forwarder, replies, TokenClock()))
 
 
-async def _write_here(forwarder: Forwarder, replies: Replies, share: bytes, peer: str) -> list[bool]:
+async def _write_here(forwarder: Forwarder, replies: Replies, clock: TokenClock, share: bytes, peer: str) -> list[bool]:
     items = _BATCH.decode(share).replies
     served = set(filter(forwarder.serves, {ids.home_partition(item.conversation) for item in items}))
 
@@ -88,7 +92,11 @@ async def _write_here(forwarder: Forwarder, replies: Replies, share: bytes, peer
         replies.write(reply, item.tokens)
         return True
 
-    return [accept(item) for item in items]
+    accepted = [accept(item) for item in items]
+    have_begun = all(item.tokens.offset or item.tokens.text or item.tokens.parts for item in items)
+    if clock.is_busy() and have_begun and all(accepted):  # neither a first token nor a stop may wait
+        await clock.wait_for_tick()
+    return accepted
 
 
 def _write_personas(call: Call) -> Iterator[RequiredGrant]:

@@ -2,7 +2,9 @@
 
 import math
 import re
-from typing import Final, NamedTuple
+from typing import Final
+
+from msgspec import Struct
 
 from agent.core.inference.content_size import TEXT_KEYS, strings_of, text_bytes
 from agent.core.inference.text_size import BYTES_PER_TOKEN
@@ -12,10 +14,11 @@ GROWTH_STEPS: Final = 3
 COMPARED_BYTES: Final = 1024
 OPENING_BYTES: Final = 32
 _TEXT: Final = re.compile(rb'"(?:' + TEXT_KEYS + rb')": ?"((?:[^"\\]++|\\.)++)')
+_FIRST_CHOICE: Final = b"0"
 _CHOICE: Final = re.compile(rb'"index": ?(\d\d?)')
 
 
-class _Piece(NamedTuple):
+class _Piece(Struct, gc=False):
     start: bytes
     size: int
     growth_steps: int
@@ -45,11 +48,20 @@ class GeneratedText:
         if cut_bytes and event.rstrip(b"\\").endswith(texts[-1].rstrip(b"\\")):
             size += cut_bytes * size // len(text)
         choice = _CHOICE.search(event)
-        self._size += self._new_bytes(choice[1] if choice else b"", text, size)
+        self._add(choice[1] if choice else _FIRST_CHOICE, text, size)
+        return True
+
+    def read_texts(self, strings: list[bytes]) -> None:
+        """Count the JSON strings of consecutive events of the first choice."""
+        for string in strings:
+            if text := string[1:-1]:
+                self._add(_FIRST_CHOICE, text, len(text) if text.find(b"\\") < 0 else text_bytes(text))
+
+    def _add(self, choice: bytes, text: bytes, size: int) -> None:
+        self._size += self._new_bytes(choice, text, size)
         self._pieces += 1
         if len(self._opening) < OPENING_BYTES:
             self._opening += text[:OPENING_BYTES]
-        return True
 
     def _new_bytes(self, choice: bytes, text: bytes, size: int) -> int:
         before = self._latest.get(choice)

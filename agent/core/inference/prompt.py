@@ -224,6 +224,10 @@ class _Hasher:
             self.add_item(part, depth + 1)
 
     def add_item(self, item: _Item, depth: int = 0) -> None:
+        is_only_content = item == _Item(item.role, item.content)
+        if is_only_content and bytes(memoryview(item.content)[:1]) == b'"':  # most messages
+            self.add_text(item.content)
+            return
         if item.content or item.parts:
             self.add_content(item.content or item.parts, depth)
         for raw in (

@@ -13,6 +13,7 @@ from agent.core.inference import event_stream
 from agent.core.inference.content_size import AUDIO_BYTES_PER_TOKEN, TEXT_KEYS, content_of
 from agent.core.inference.generated_text import GeneratedText
 from agent.core.inference.json_outline import JsonOutline
+from agent.core.inference.text_events import texts_of
 from agent.core.inference.text_size import BYTES_PER_TOKEN
 from agent.core.inference.usage import NESTED_KEYS, Document, ReportedUsage, blames_request, error_of, is_bare_error, member
 
@@ -46,6 +47,13 @@ def _may_report(lines: bytes) -> bool:
     return has_usage or b"error" in lines or b"response.failed" in lines
 
 
+def is_plain_output(piece: bytes) -> bool:
+    """Return whether a piece of a stream has whole lines that show progress, and no end, usage or error."""
+    has_data = piece.startswith(b"data:") or b"\ndata:" in piece
+    is_special = b'"ping"' in piece or b'"stop"' in piece or b"[DONE]" in piece or _may_report(piece)
+    return has_data and piece.endswith(b"\n") and not is_special
+
+
 def _tokens_without_text(line: bytes, cut_bytes: int) -> float:
     """Estimate an event of an unknown API. It may be plain text, audio, or a token that is not recognizable."""
     data = line.removeprefix(b"data:").removeprefix(b" ")
@@ -67,6 +75,8 @@ class ResponseMeter:
         self._cut_bytes = 0
         """How much of the unfinished line was not kept."""
         self.has_token = False
+        self.is_between_tokens = False
+        """Whether plain output can only add to the text now, so that it may be fed later."""
         self._shows_work = False
         self.failed = False
         """The stream reported an error."""
@@ -119,6 +129,8 @@ class ResponseMeter:
             self.has_token = True
         elif self.streaming:
             self._feed_stream(piece)
+            is_plain = self.is_sse and self._inflater is None and not self._in_error_event
+            self.is_between_tokens = is_plain and self.has_token and not self._line
         else:
             self.has_token = True
             self._feed_body(piece)
@@ -196,6 +208,10 @@ class ResponseMeter:
 
     def _read_lines(self, lines: bytes) -> None:
         if self.has_token and not self._in_error_event and not _may_report(lines):
+            if (texts := texts_of(lines)) is not None:
+                self.events += len(texts)
+                self._text.read_texts(texts)
+                return
             for line in lines.split(b"\n"):
                 if line.startswith(b"data:"):
                     self._read_text(line, 0)

@@ -20,6 +20,7 @@ from agent.proxy.downstream.connection import ClientConnection
 from agent.proxy.listener_context import EGRESS
 from agent.proxy.telemetry import explain
 from agent.runtime.api.typed import TypedRoutes
+from agent.runtime.token_clock import TokenClock
 from pilotfish.cards import CardError
 
 
@@ -51,7 +52,14 @@ class CompletionsFeature(Feature):
 
     def _connect(self, upstream: str) -> ModelProxy:
         egress = next(context for context in self.agent.listener_contexts if context.kind == EGRESS)
-        server = ModelServer(partial(ClientConnection, egress), upstream, "chat/completions")
+        clock = TokenClock()
+
+        def accept() -> ClientConnection:
+            connection = ClientConnection(egress)
+            connection.token_clock = clock
+            return connection
+
+        server = ModelServer(accept, upstream, "chat/completions")
         return ModelProxy(server, self._annotate)
 
     def _annotate(self, request_id: str, turn: Turn) -> None:

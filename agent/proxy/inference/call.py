@@ -27,6 +27,7 @@ from agent.proxy.inference.fallback import FailedAttempt, FallbackChain
 from agent.proxy.inference.forward import ModelForward
 from agent.proxy.inference.held_response import HeldResponse, is_plain
 from agent.proxy.inference.request import ModelRequest
+from agent.proxy.inference.token_joiner import TokenJoiner
 from agent.proxy.inference.upload import Upload, unread_model_failure
 from agent.proxy.sink import Failure, ResponseSink
 from agent.proxy.upstream.wire import upstream_wire
@@ -53,6 +54,7 @@ class ModelCall(ResponseSink):
     | `Destination`    | The current service, and whether it gets the client's keys   |
     | `FallbackChain`  | The services left to try, the body's copy and the failure    |
     | `HeldResponse`   | The start of a stream, and whether the client has its head   |
+    | `TokenJoiner`    | Later tokens that a busy agent has yet to pass on            |
     | `CallAccounting` | Token charges and metrics, which `_end` settles exactly once |
 
     Whether a fallback is still allowed is independent of the phase: a request can rule it out before it is sent.
@@ -74,6 +76,7 @@ class ModelCall(ResponseSink):
         self._has_waited = False
         """Whether a token limit kept the call waiting, so that the exchange may hold more of the body."""
         self._forward: ModelForward | None = None
+        self._joiner: TokenJoiner | None = None
         self._error_response: ErrorResponse | None = None
         """The one that is being read."""
         self._error = ""
@@ -482,6 +485,12 @@ class ModelCall(ResponseSink):
                     self._held.add(piece)
                     return
                 self._commit()
+            if self._joiner is not None:
+                self._joiner.add(piece)
+                return
+            clock = self._exchange.connection.token_clock
+            if clock is not None and meter.is_sse and meter.has_token:
+                self._joiner = TokenJoiner(self._exchange, forward, clock)
         self._exchange.on_body(piece)
 
     def _stream_failure(self, what: str) -> Failure:
@@ -499,6 +508,7 @@ class ModelCall(ResponseSink):
         meter = self._accounting.meter
         error = self._error
         if meter is not None and meter.streaming:
+            self._accounting.read_deferred()
             meter.end()
             is_cut = self._accounting.is_cut_short(meter)
             is_replaceable = is_cut and not meter.rejected and not meter.has_output
@@ -548,5 +558,8 @@ class ModelCall(ResponseSink):
         self._held.close()
         if self._error_response is not None:
             self._error_response.stop_timer()
+        if self._joiner is not None and error != "cancelled":
+            self._joiner.flush()
+        self._joiner = None
         self._forward = None  # breaks the reference cycle
         self._accounting.settle(error)

@@ -1,14 +1,19 @@
 """The accounting of a model call over HTTP, which may move between services."""
 
+from typing import Final
+
 from agent.core.inference import gemini
 from agent.core.inference.prompt import Prompt
-from agent.core.inference.response_meter import ResponseMeter
+from agent.core.inference.response_meter import ResponseMeter, is_plain_output
 from agent.core.inference.service import model_service
 from agent.core.inference.stats import OTHER, Labels
 from agent.core.routing.cluster import Cluster
 from agent.proxy.exchange import Exchange
 from agent.proxy.inference.accounting import Accounting
 from agent.proxy.inference.forward import ModelForward
+
+DEFERRED_BYTES_MAX: Final = 4096
+"""The count of a stream's tokens lags by at most this much of its events."""
 
 
 class CallAccounting(Accounting):
@@ -19,6 +24,8 @@ class CallAccounting(Accounting):
         self.is_measured = is_measured
         """Whether the call appears in the metrics of model APIs."""
         self._first_service = model_service(first)
+        self._deferred = b""
+        """Events that the client has, and the meter has yet to read."""
 
     def attribute_to(self, cluster: Cluster) -> None:
         """Count the call in this service's metrics."""
@@ -34,6 +41,14 @@ class CallAccounting(Accounting):
         return self._first_service.expected_output if self._is_generating() else 0
 
     def measure(self, meter: ResponseMeter, forward: ModelForward, piece: bytes) -> None:
+        """Report a piece's progress at once. Its text may be counted later, because a batch costs much less."""
+        has_room = len(self._deferred) + len(piece) <= DEFERRED_BYTES_MAX
+        if has_room and meter.is_between_tokens and is_plain_output(piece):
+            self._deferred += piece
+            forward.tokens += 1  # until the batch is read
+            forward.progress()
+            return
+        self.read_deferred()
         had_token, had_id = meter.has_token, bool(meter.response_id)
         events = meter.events
         meter.feed(piece)
@@ -50,11 +65,17 @@ class CallAccounting(Accounting):
             forward.tokens = max(forward.tokens, meter.estimated_output_tokens())
             self.on_output(forward.tokens)
 
+    def read_deferred(self) -> None:
+        if self._deferred and self.meter is not None:
+            self.meter.feed(self._deferred)
+        self._deferred = b""
+
     def is_cut_short(self, meter: ResponseMeter) -> bool:
         """Whether a stream of known events has ended before its first token."""
         return self.labels.operation != OTHER and not meter.has_token and not meter.finished
 
     def settle(self, error: str) -> None:
+        self.read_deferred()
         usage = self.end(error)
         if usage is not None and self._is_generating():
             self._first_service.record_output(usage.output)

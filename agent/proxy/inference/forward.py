@@ -216,6 +216,10 @@ class ModelForward(StickyForward):
             self._placement.has_slow_reader = True
         super().pause()
 
+    def pause_briefly(self) -> None:
+        """Stop reading for so short a time that a long silence is still the server's."""
+        super().pause()
+
     def blame_endpoint(self) -> None:
         """Count the response as a failure, although its status was not one."""
         winner = self.winner
