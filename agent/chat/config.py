@@ -28,7 +28,7 @@ class ChatConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     half_life: Duration = 604_800.0
     """The age at which a memory's recency counts half."""
     search_cache: Size = 128 * 1024 * 1024
-    """Approximate memory for the word indexes of active users' chats. With `embeddings`, their vectors take up to as much again."""
+    """Approximate memory for active users' messages and word indexes. With `embeddings` it is doubled, and also holds their vectors."""
     embeddings: EmbeddingsConfig | None = None
     """Lets prompts, recall by text and message search match by meaning as well as by words. Absent: only by words."""
     qdrant: str = ""

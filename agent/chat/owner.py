@@ -57,10 +57,10 @@ class ChatOwner:
             self._tasks.append(asyncio.create_task(indexer.run()))
         qdrant = self._start_qdrant(requests) if config.has_qdrant_server else None
         recall = Recall(requests, scanner, qdrant, searches.meaning_of)
-        self._replies = Replies(service, broadcasts)
+        self._replies = Replies(service, broadcasts, searches.chats.newest)
         TokenSource(store.forwarder, self._replies)
         token_batches.serve_batches(store.forwarder, self._replies)
-        conversations = ConversationApi(requests, scanner, self._replies)
+        conversations = ConversationApi(requests, scanner, self._replies, searches.chats)
         reaches = Reaches(completions, routes)
         service.change_listeners.append(reaches.on_commit)
         self.handlers: dict[str, object] = {

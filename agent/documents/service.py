@@ -129,6 +129,8 @@ class DocumentService:
         self.on_owners: Callable[[Owners], None] = lambda owners: None
         self.change_listeners: list[Callable[[Changed | None, State], None]] = []
         """Each receives the documents that a commit has changed, or None for any, and the last state in which they had not."""
+        self.receipt_listeners: list[Callable[[Changed | None], None]] = []
+        """Each receives the documents for which a peer's changes wait. Reads must then go to storage, which applies those."""
         self.copies_are_current: Callable[[list[int]], Awaitable[bool]] | None = None
         """Whether an external index has followed the partitions' changes, and so their erasures."""
         self.residency: Residency | None = None
@@ -440,7 +442,13 @@ class DocumentService:
         if self.worker.engine.store.format == format:
             self.worker.engine.replicator.receive(peer, message)
 
-    def on_received(self, keys: Collection[DocumentKey] | None, before: State | None = None) -> None:
+    def on_received(self, keys: Collection[DocumentKey] | None) -> None:
+        """Invalidate the documents for which a batch is about to commit a peer's changes, or with None all."""
+        self._invalidate(keys)
+        for listener in self.receipt_listeners:
+            listener(None if keys is None else dict.fromkeys(keys))
+
+    def _invalidate(self, keys: Collection[DocumentKey] | None, before: State | None = None) -> None:
         """Drop the cached values of these documents, or of all, and wake their watchers."""
         events: list[ChangeEvent] = []
         if keys is None:
@@ -461,7 +469,7 @@ class DocumentService:
         elif outcome.error:
             self.health.on_batch(outcome.error, is_full=outcome.is_full)
         else:
-            self.on_received(None)
+            self._invalidate(None)
             self._announce(None, self.state)
 
     def _announce(self, changed: Changed | None, before: State) -> None:
@@ -485,7 +493,7 @@ class DocumentService:
                 self.network.require("streams", addresses)
         if state.owners is not earlier.owners:
             self.on_owners(state.owners)
-        self.on_received(changed, earlier)
+        self._invalidate(changed, earlier)
         self._announce(changed, earlier)
         for met, condition in self._conditions.items():
             if condition():

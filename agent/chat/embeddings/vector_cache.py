@@ -8,7 +8,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from agent.chat.indexes import vector_rows
-from agent.chat.indexes.scopes import Scope, ScopeCache
+from agent.chat.indexes.scope_cache import Section
+from agent.chat.indexes.scopes import Scope
 from agent.chat.memories.recall import import_scoring
 from agent.chat.personas import ids
 from agent.chat.scoring.meaning import Model
@@ -33,7 +34,7 @@ class _Entry:
     created_at: float = field(default_factory=time.monotonic)
 
 
-class VectorCache(ScopeCache[_Entry]):
+class VectorCache(Section[_Entry]):
     async def sets(self, scopes: Iterable[Scope], model: Model, wait_s: float) -> "list[VectorSet]":
         """Those that are still loading `wait_s` after their first use are incomplete, and so are those that are too large."""
         await import_scoring()
@@ -48,12 +49,12 @@ class VectorCache(ScopeCache[_Entry]):
 
         state = self._service.state
         is_foreign = not state.has_partitions and self._service.database.shared and not state.leads
-        if (entry := self.entries.peek(scope)) is not None:
+        if (entry := self.peek(scope)) is not None:
             is_outdated = is_foreign and time.monotonic() - entry.created_at > FOREIGN_LIFETIME_S
             if is_outdated or entry.vectors.model.tag != model.tag:
-                self.entries.drop(scope)
-        is_new = self.entries.peek(scope) is None
-        entry = self.entries.use(scope, lambda: _Entry(VectorSet(model, [])))
+                self._drop(scope)
+        is_new = self.peek(scope) is None
+        entry = self._use(scope, lambda: _Entry(VectorSet(model, [])))
         if is_new:
             self._start(scope, entry, is_new=True)
         return entry
@@ -61,14 +62,14 @@ class VectorCache(ScopeCache[_Entry]):
     async def add(self, key: DocumentKey, model: Model, records: list[bytes]) -> None:
         """Call after storing them. Unless a scope is still loading, its next search finds them."""
         for scope in Scope.around(key) if ids.conversation_name(key) else ():
-            entry = self.entries.peek(scope)
+            entry = self.peek(scope)
             if entry is not None and entry.vectors.model.tag == model.tag:
                 entry.added += records
                 if entry.task is None:
                     await asyncio.wait([self._start(scope, entry, is_new=False)])
 
     def _start(self, scope: Scope, entry: _Entry, *, is_new: bool) -> asyncio.Task[None]:
-        entry.task = self._spawn(self._extend(scope, entry, is_new=is_new))
+        entry.task = self._tasks.start(self._extend(scope, entry, is_new=is_new))
         return entry.task
 
     async def _extend(self, scope: Scope, entry: _Entry, *, is_new: bool) -> None:
@@ -78,7 +79,7 @@ class VectorCache(ScopeCache[_Entry]):
             while entry.added:
                 await self._absorb(scope, entry)
         except (ApiError, NotOwnerError):
-            self.entries.drop(scope)  # the next search tries again
+            self._drop(scope)  # the next search tries again
         finally:
             entry.task = None
 
@@ -86,7 +87,7 @@ class VectorCache(ScopeCache[_Entry]):
         names = sorted(map(vector_rows.messages_name, await self._conversations(scope)))
         read = partial(vector_rows.message_page, model=entry.vectors.model, names=names)
         after = (names[0], b"") if names else None
-        while after is not None and self.entries.peek(scope) is entry and entry.vectors.size <= self.entries.capacity:
+        while after is not None and self.peek(scope) is entry and entry.vectors.size <= self.capacity:
             ((records, after),) = await self._scanner.run([scope.partition], partial(read, after=after))
             entry.added += records
             if sum(map(len, entry.added)) > STEP_BYTES:
@@ -95,4 +96,4 @@ class VectorCache(ScopeCache[_Entry]):
     async def _absorb(self, scope: Scope, entry: _Entry) -> None:
         records, entry.added = entry.added, []
         entry.vectors = await asyncio.to_thread(entry.vectors.extended, records)
-        self.entries.resize(scope, entry, entry.vectors.size)
+        self._resize(scope, entry, entry.vectors.size)

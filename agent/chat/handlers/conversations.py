@@ -18,6 +18,7 @@ from agent.chat.conversations.listing import PAGE_MAX, ConversationListing, Conv
 from agent.chat.conversations.pruning import Pruner
 from agent.chat.handlers.follow_ups import FollowUps
 from agent.chat.handlers.writes import ConversationWrite, MessageAddition, MessageWrite
+from agent.chat.indexes.message_cache import MessageCache
 from agent.chat.personas import ids, model
 from agent.chat.personas.erasure_fence import ErasureFence
 from agent.chat.personas.layout import ChatRequests
@@ -40,6 +41,8 @@ _MESSAGE_EDIT: Final = Decoder(model.MessageEdit)
 _CONVERSATION_EDIT: Final = Decoder(model.ConversationEdit)
 _IMPORT: Final = Decoder(model.MessageImport)
 _LAST_SEQUENCE: Final = 2**62
+INLINE_PAGE_MAX: Final = 256
+"""A longer page is rendered on the storage thread, even if its chat is in memory."""
 
 
 def _public_key(requests: ChatRequests, call: Call, name: str) -> DocumentKey:
@@ -76,7 +79,8 @@ def _require_last(key: DocumentKey, message_id: str, replica: Replica) -> None:
 class ConversationApi:
     """Handles the routes that read and change conversations."""
 
-    def __init__(self, requests: ChatRequests, scanner: Scanner, replies: Replies) -> None:
+    def __init__(self, requests: ChatRequests, scanner: Scanner, replies: Replies, chats: MessageCache | None = None) -> None:
+        self._chats = chats
         self._requests = requests
         self._service = requests.service
         self._replies = replies
@@ -111,9 +115,14 @@ class ConversationApi:
                 page = history.before(replica, key, end, limit, all_branches=all_branches)
             return Versioned(list(map(conversation.render, page)), replica.version(key))
 
+        async def read_page() -> Versioned[list[Raw]]:
+            is_short_end = 0 < newest <= INLINE_PAGE_MAX and not all_branches
+            if is_short_end and self._chats is not None and (chat := self._chats.get(key)):
+                return Versioned([conversation.render([entry]) for entry in chat.latest(limit)], chat.version)
+            return await self._service.on_replica(key.partition, read, need=Need(key, selection))
+
         required = self._requests.requirement(call, key)
-        job = partial(self._service.on_replica, key.partition, read, need=Need(key, selection))
-        served = await self._requests.consistency.read(key, required, job)
+        served = await self._requests.consistency.read(key, required, read_page)
         return {"messages": served.value, **envelope(served, required)}
 
     async def message(self, call: Call) -> Response:

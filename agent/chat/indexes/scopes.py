@@ -1,17 +1,15 @@
 """Names the conversations that share an index in memory, and keeps the indexes of the active users."""
 
-import asyncio
 import time
 from collections import OrderedDict
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
 from typing import Final, Generic, NamedTuple, TypeVar
 
 from agent.chat.personas import ids
 from agent.chat.personas.model import COLLECTION
 from agent.chat.personas.routing import user_in
 from agent.documents.interface import terms
-from agent.documents.interface.scans import Reader, Scanner, id_scans
-from agent.documents.interface.service import Changed, DocumentService, State
+from agent.documents.interface.scans import Reader, id_scans
 from agent.documents.keys import PREFIXES, DocumentKey
 
 T = TypeVar("T")
@@ -66,7 +64,7 @@ class ActiveScopes(Generic[T]):
 
     def __init__(self, capacity: int) -> None:
         self.capacity = capacity
-        self._size = 0
+        self.size = 0
         self._kept: OrderedDict[Scope, _Kept[T]] = OrderedDict()
 
     def peek(self, scope: Scope) -> T | None:
@@ -77,8 +75,9 @@ class ActiveScopes(Generic[T]):
         kept = self._kept.pop(scope, None)
         if kept is None:
             kept = _Kept(create(), 0, 0.0)
-        self._kept[scope] = kept._replace(used_at=time.monotonic())
-        self.resize(scope, kept.value, kept.size - ENTRY_BYTES)
+        self._kept[scope] = _Kept(kept.value, kept.size, time.monotonic())
+        if not kept.size:
+            self.resize(scope, kept.value, 0)
         return kept.value
 
     def resize(self, scope: Scope, value: T, size: int) -> None:
@@ -86,14 +85,14 @@ class ActiveScopes(Generic[T]):
         if self.peek(scope) is not value:
             return
         kept = self._kept[scope]
-        self._kept[scope] = kept._replace(size=max(size, 0) + ENTRY_BYTES)
-        self._size += self._kept[scope].size - kept.size
-        while self._size > self.capacity and len(self._kept) > 1:
+        self._kept[scope] = _Kept(value, size + ENTRY_BYTES, kept.used_at)
+        self.size += self._kept[scope].size - kept.size
+        while self.size > self.capacity and len(self._kept) > 1:
             self.drop(next(iter(self._kept)))
 
     def drop(self, scope: Scope) -> None:
         if (kept := self._kept.pop(scope, None)) is not None:
-            self._size -= kept.size
+            self.size -= kept.size
 
     def drop_around(self, key: DocumentKey) -> None:
         for scope in Scope.around(key):
@@ -105,29 +104,4 @@ class ActiveScopes(Generic[T]):
 
     def clear(self) -> None:
         self._kept.clear()
-        self._size = 0
-
-
-class ScopeCache(Generic[T]):
-    """An index in memory for each active scope, with the tasks that load and update them."""
-
-    def __init__(self, service: DocumentService, scanner: Scanner, capacity: int) -> None:
-        self._service = service
-        self._scanner = scanner
-        self.entries: ActiveScopes[T] = ActiveScopes(capacity)
-        self.tasks: set[asyncio.Task[None]] = set()
-        service.change_listeners.append(self._on_commit)
-
-    def _on_commit(self, changed: Changed | None, before: State) -> None:
-        if changed is None:
-            self.entries.clear()
-
-    def _spawn(self, work: Coroutine[object, object, None]) -> asyncio.Task[None]:
-        task = asyncio.create_task(work)
-        self.tasks.add(task)
-        task.add_done_callback(self.tasks.discard)
-        return task
-
-    async def _conversations(self, scope: Scope) -> list[DocumentKey]:
-        (keys,) = await self._scanner.run([scope.partition], scope.conversations)
-        return keys
+        self.size = 0

@@ -35,6 +35,7 @@ from agent.chat.replies import reply_model
 from agent.chat.replies.reply_model import Output
 from agent.core.crdt.document import Document
 from agent.core.crdt.editor import Editor
+from agent.core.crdt.entries import Entry
 from agent.core.crdt.partial import Selection
 from agent.documents.interface.changes import Broadcasts
 from agent.documents.interface.jobs import Write
@@ -51,6 +52,8 @@ OUTAGE_S: Final = 600.0
 """How long after its writer's last request a reply waits in memory for storage to return."""
 Change = Callable[..., Alternative]
 """Makes the next stored version from the current one and the `output`."""
+NewestMessage = Callable[[DocumentKey], Versioned[Entry] | None]
+"""Returns a conversation's last message if that needs no read."""
 
 
 class ReplyKey(NamedTuple):
@@ -92,7 +95,10 @@ _decode_tokens = msgspec.msgpack.Decoder(Tokens).decode
 
 
 def _find(document: Document, key: ReplyKey) -> Stored | None:
-    entries = document.find_event(MESSAGES, key.message)
+    return _stored_in(document.find_event(MESSAGES, key.message), key)
+
+
+def _stored_in(entries: list[Entry], key: ReplyKey) -> Stored | None:
     if not entries:
         return None
     message = merge_versions(entries)
@@ -244,7 +250,8 @@ class Reply:
 class Replies:
     """Keeps the streaming replies of this agent's partitions in memory, and runs a task for each that stores its checkpoints."""
 
-    def __init__(self, service: DocumentService, broadcasts: Broadcasts) -> None:
+    def __init__(self, service: DocumentService, broadcasts: Broadcasts, newest: NewestMessage = lambda _: None) -> None:
+        self._newest = newest
         self._service = service
         self._broadcasts = broadcasts
         self._loop = asyncio.get_running_loop()
@@ -265,6 +272,8 @@ class Replies:
 
     async def load(self, key: ReplyKey) -> Versioned[Stored | None]:
         """An empty `alternative` stands for the selected one."""
+        if (newest := self._newest(key.document)) and newest.value.key == key.message:
+            return Versioned(_stored_in([newest.value], key), newest.version)
         return await self._service.inspect(key.document, partial(_find, key=key), key.selection())
 
     def open(self, key: ReplyKey, stored: Stored) -> Reply:

@@ -81,6 +81,7 @@ class ContextApi:
         self._requests = requests
         self._service = requests.service
         self._search = searches.messages
+        self._chats = searches.chats
         self._words = searches.words
         self._vectors = searches.vectors
         self._meaning_of = searches.meaning_of
@@ -143,16 +144,18 @@ class ContextApi:
             return Context()
         from agent.chat.search import later_mentions, passages, similar_chats
 
+        if self._words.has_all_terms(scope, whole):
+            await self._chats.load(scope, whole.keys, len(whole.messages))
         corpus = await self._quotable(whole, query)
         if not corpus.keys:
-            return Context(chats=await asyncio.to_thread(similar_chats.in_other_stories, whole, query))
+            return Context(chats=await whole.compute(similar_chats.in_other_stories, whole, query))
         period = period_in(query.query, time.time())
 
         def rank() -> "tuple[Iterator[tuple[Hit, int]], list[SimilarChat]]":
             chats = similar_chats.find(corpus, query) + similar_chats.in_other_stories(whole, query)
             return passages.candidates(corpus, query, topics, request.meaning, vector_sets, period), chats
 
-        candidates, chats = await asyncio.to_thread(rank)
+        candidates, chats = await whole.compute(rank)
         reader = PassageReader(self._search)
         found = await reader.fill(candidates, query.bytes)
         if found and period is not None and period.is_subject:
@@ -161,13 +164,13 @@ class ContextApi:
             mentioning = corpus
             if not self._words.has_all_terms(scope, whole):
                 mentioning = await self._corpus_for(statements, scope, query)
-            hits = await asyncio.to_thread(later_mentions.find, mentioning, query, statements)
+            hits = await whole.compute(later_mentions.find, mentioning, query, statements)
             found = later_mentions.merged(found, await reader.read(hits), query.bytes)
         quoted = await shortened(found, topics, query.bytes)
         background_bytes = int(query.bytes * BACKGROUND_SHARE)
         room = query.bytes - sum(len(passage.content.encode()) for passage in quoted)
         if 0 < background_bytes <= room:
-            hits = await asyncio.to_thread(passages.background, corpus, query)
+            hits = await whole.compute(passages.background, corpus, query)
             background = _own_statements(await reader.read(hits), query.user, found)
             quoted += await shortened(background, topics, background_bytes)
         return Context(passages=quoted, chats=chats)

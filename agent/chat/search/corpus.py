@@ -4,54 +4,34 @@ A corpus is immutable, so any thread may search it. An update shares most arrays
 by its *row*, which it keeps until its segment is replaced. Callers use its *number*, which is its place in the order of the conversations.
 """
 
+import asyncio
 from bisect import bisect_right
 from collections.abc import Callable
 from functools import cached_property
 from itertools import chain
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, ParamSpec, TypeVar
 
 from agent.chat.scoring import relevance
 from agent.chat.scoring.relevance import Array, Occurrences, Population, Scorer, Texts, numpy
 from agent.chat.scoring.vectors import Nearest
 from agent.chat.search import postings
 from agent.chat.search.postings import Hit, Searched
+from agent.chat.search.runs import COUNT_BITS, COUNT_MAX, Run
 from agent.documents.keys import DocumentKey
 
+P = ParamSpec("P")
+T = TypeVar("T")
 PAUSE_S: Final = 6 * 3600
 RUN_POSTINGS_MAX: Final = 500_000
 """Longer runs are not merged, which bounds the work of an update."""
 SHORTLIST_REACH: Final = 3
-_COUNT_BITS: Final = 6
-_COUNT_MAX: Final = (1 << _COUNT_BITS) - 1
+RUN_POSTINGS_MIN: Final = 2048
+"""Shorter runs are always merged, since each run adds to the work of a search."""
+INLINE_MESSAGES_MAX: Final = 4096
+"""Up to this size, searching a corpus costs less than handing it to a thread."""
 _BYTES_PER_WORD: Final = 10
-_BYTES_PER_MESSAGE: Final = 60
-_BYTES_PER_SEGMENT: Final = 700
-
-
-class Run(NamedTuple):
-    """Postings in the order of their terms."""
-
-    terms: Array
-    bounds: Array
-    """Where each term's postings start, and where the last ones end."""
-    postings: Array
-    """Each holds a row, and the term's count in its low bits."""
-
-    @classmethod
-    def of(cls, packed: Array) -> "Run":
-        """Each number holds a term above its posting. There must be one."""
-        packed.sort()
-        terms = (packed >> 32).astype(numpy.uint32)
-        starts = numpy.concatenate([[0], numpy.flatnonzero(terms[1:] != terms[:-1]) + 1])
-        return cls(terms[starts], numpy.append(starts, len(terms)).astype(numpy.int32), packed.astype(numpy.uint32))
-
-    def packed(self) -> Array:
-        return self.terms.astype(numpy.uint64).repeat(numpy.diff(self.bounds)) << 32 | self.postings
-
-    def locate(self, terms: Array) -> tuple[Array, Array]:
-        """The start and the length of each term's postings."""
-        starts = self.bounds[self.terms.searchsorted(terms)]
-        return starts, self.bounds[self.terms.searchsorted(terms, "right")] - starts
+_BYTES_PER_MESSAGE: Final = 35
+_BYTES_PER_SEGMENT: Final = 500
 
 
 class Part(NamedTuple):
@@ -60,14 +40,14 @@ class Part(NamedTuple):
     name: int
     key: DocumentKey
     origin: str
-    directory: bytes
+    size: int
     first_row: int
 
 
 def _with_run(runs: list[Run], packed: Array) -> list[Run]:
     """The new postings absorb the short runs before them, so there are few."""
     runs = list(runs)
-    while runs and len(runs[-1].postings) < min(2 * len(packed), RUN_POSTINGS_MAX):
+    while runs and runs[-1].length < min(max(2 * len(packed), RUN_POSTINGS_MIN), RUN_POSTINGS_MAX):
         packed = numpy.concatenate([runs.pop().packed(), packed])
     return [*runs, Run.of(packed)] if len(packed) else runs
 
@@ -75,7 +55,7 @@ def _with_run(runs: list[Run], packed: Array) -> list[Run]:
 def _packed(searched: Searched, first_row: int) -> Array:
     found = postings.decode(searched.pages)
     rows = found["position"].astype(numpy.uint64) + first_row
-    return found["term"].astype(numpy.uint64) << 32 | rows << _COUNT_BITS | numpy.minimum(found["count"], _COUNT_MAX)
+    return found["term"].astype(numpy.uint64) << 32 | rows << COUNT_BITS | numpy.minimum(found["count"], COUNT_MAX)
 
 
 def estimated_size(searched: list[Searched]) -> int:
@@ -86,14 +66,16 @@ def estimated_size(searched: list[Searched]) -> int:
 class Corpus:
     """It finds only the terms whose pages it was given."""
 
-    def __init__(self, parts: dict[DocumentKey, list[Part]] | None = None, runs: list[Run] | None = None, row_count: int = 0) -> None:
+    def __init__(
+        self, parts: dict[DocumentKey, list[Part]] | None = None, runs: list[Run] | None = None, row_count: int = 0, directory: bytes = b""
+    ) -> None:
         self._parts_by_key = parts or {}
         self._runs = runs or []
         self._row_count = row_count
         self._parts = list(chain.from_iterable(self._parts_by_key.values()))
-        directories = [part.directory for part in self._parts]
-        self.messages = numpy.frombuffer(b"".join(directories), postings.MESSAGE)
-        self._sizes = numpy.fromiter(map(len, directories), int) // postings.MESSAGE.itemsize
+        self._directory = directory
+        self.messages = numpy.frombuffer(directory, postings.MESSAGE)
+        self._sizes = numpy.array([part.size for part in self._parts], int)
         self._starts: list[int] = (self._sizes.cumsum() - self._sizes).tolist()
         self.keys = list(self._parts_by_key)
 
@@ -102,20 +84,39 @@ class Corpus:
         parts = dict(self._parts_by_key)
         row_count = self._row_count
         added = [numpy.empty(0, numpy.uint64)]
+        directories: dict[Part, bytes] = {}
         known = {part.name: part for key in keys for part in parts.pop(key, ())}
         for one in searched:
             part = known.get(one.segment.name)
             if part is None:
-                part = Part(one.segment.name, one.key, one.segment.origin, one.pages[postings.DIRECTORY], row_count)
+                part = Part(one.segment.name, one.key, one.segment.origin, one.segment.messages, row_count)
+                directories[part] = one.pages[postings.DIRECTORY]
                 added.append(_packed(one, row_count))
                 row_count += one.segment.messages
             parts[one.key] = [*parts.get(one.key, ()), part]
-        return Corpus(parts, _with_run(self._runs, numpy.concatenate(added)), row_count)
+        runs = _with_run(self._runs, numpy.concatenate(added))
+        return Corpus(parts, runs, row_count, self._directory_of(parts, directories))
+
+    def _directory_of(self, parts: dict[DocumentKey, list[Part]], new: dict[Part, bytes]) -> bytes:
+        """Join the directories of these parts, each of which is either `new` or in this corpus."""
+        starts = dict(zip(self._parts, self._starts, strict=True))
+        width = postings.MESSAGE.itemsize
+        own = memoryview(self._directory)
+        wanted = chain.from_iterable(parts.values())
+        return b"".join([new[part] if part in new else own[width * starts[part] :][: width * part.size] for part in wanted])
+
+    async def compute(self, work: Callable[P, T], *arguments: P.args, **options: P.kwargs) -> T:
+        """Run work whose cost grows with this corpus, on a thread if the corpus is large."""
+        if len(self.messages) <= INLINE_MESSAGES_MAX:
+            return work(*arguments, **options)
+        return await asyncio.to_thread(work, *arguments, **options)
 
     def only(self, is_wanted: Callable[[DocumentKey], bool]) -> "Corpus":
         """A view of some conversations, to which the others' rows look replaced."""
         parts = {key: parts for key, parts in self._parts_by_key.items() if is_wanted(key)}
-        return self if len(parts) == len(self.keys) else Corpus(parts, self._runs, self._row_count)
+        if len(parts) == len(self.keys):
+            return self
+        return Corpus(parts, self._runs, self._row_count, self._directory_of(parts, {}))
 
     def segments_of(self, keys: list[DocumentKey]) -> frozenset[int]:
         return frozenset(part.name for key in keys for part in self._parts_by_key.get(key, ()))
@@ -123,7 +124,7 @@ class Corpus:
     @property
     def size(self) -> int:
         """In bytes."""
-        arrays = sum(array.nbytes for run in self._runs for array in run)
+        arrays = sum(run.size for run in self._runs)
         return int(arrays + _BYTES_PER_MESSAGE * len(self.messages) + _BYTES_PER_SEGMENT * len(self._parts))
 
     @property
@@ -135,7 +136,8 @@ class Corpus:
     def conversations(self) -> Array:
         """For each message, an index into `keys`."""
         part_counts = numpy.fromiter(map(len, self._parts_by_key.values()), int)
-        return numpy.arange(len(self.keys)).repeat(part_counts).repeat(self._sizes)
+        numbers = numpy.arange(len(self.keys), dtype=numpy.min_scalar_type(len(self.keys)))
+        return numbers.repeat(part_counts).repeat(self._sizes)
 
     @cached_property
     def fingerprints(self) -> Array:
@@ -171,7 +173,7 @@ class Corpus:
     def holders(self, terms: Array) -> Array:
         """About how many messages have each term: it also counts replaced rows."""
         terms = numpy.asarray(terms, numpy.uint32)
-        counts = sum((run.locate(terms)[1] for run in self._runs), numpy.zeros(len(terms), int))
+        counts = sum((run.holders(terms) for run in self._runs), numpy.zeros(len(terms), int))
         return numpy.minimum(counts, len(self.messages))
 
     def occurrences(self, terms: list[int]) -> Occurrences:
@@ -179,13 +181,13 @@ class Corpus:
         found_terms = [wanted[:0]]
         found_postings = [wanted[:0]]
         for run in self._runs:
-            starts, sizes = run.locate(wanted)
-            found_terms.append(wanted.repeat(sizes))
-            found_postings.append(run.postings[relevance.ranges(starts, sizes)])
+            run_terms, run_postings = run.find(wanted)
+            found_terms.append(run_terms)
+            found_postings.append(run_postings)
         found = numpy.concatenate(found_postings)
-        numbers = self._numbers_of(found >> _COUNT_BITS)
+        numbers = self._numbers_of(found >> COUNT_BITS)
         is_current = numbers >= 0
-        return Occurrences(numpy.concatenate(found_terms)[is_current], numbers[is_current], found[is_current] & _COUNT_MAX)
+        return Occurrences(numpy.concatenate(found_terms)[is_current], numbers[is_current], found[is_current] & COUNT_MAX)
 
     def around(self, seeds: Array) -> Array:
         """The numbers of these messages and of their neighbours, in order."""

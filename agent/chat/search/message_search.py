@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 from msgspec import Raw, Struct
 
@@ -17,6 +17,8 @@ from agent.chat.conversations import branches, recalled_branches
 from agent.chat.conversations import conversation_model as conversation
 from agent.chat.conversations.conversation_model import MESSAGES
 from agent.chat.embeddings.vector_cache import VectorCache
+from agent.chat.indexes.message_cache import MessageCache
+from agent.chat.indexes.packed_chat import Shown
 from agent.chat.indexes.persona_index import PersonaIndex
 from agent.chat.indexes.scopes import Scope
 from agent.chat.memories.recall import import_scoring
@@ -25,7 +27,7 @@ from agent.chat.personas.model import COLLECTION
 from agent.chat.scoring.meaning import Meaning
 from agent.core.clocks.vector import merge
 from agent.core.crdt.document import Document
-from agent.core.crdt.entries import Entry, EntryId
+from agent.core.crdt.entries import EntryId
 from agent.core.crdt.partial import Selection
 from agent.core.words import query_words
 from agent.documents.interface.jobs import DAMAGE, PREFETCH_DOCUMENTS, Need, Phase, Replica
@@ -56,13 +58,6 @@ class Match(Struct, frozen=True, array_like=True):
         return {"persona": persona, "conversation": name, "score": self.score, "message": Raw(self.message)}
 
 
-class Shown(NamedTuple):
-    """A message that a search may return."""
-
-    versions: list[Entry]
-    on_other_branch: bool
-
-
 def _version_and_count(replica: Replica, key: DocumentKey) -> tuple[dict[str, int], int]:
     return replica.version(key), replica.inspect(key, lambda document: document.event_counts.get(MESSAGES, 0))
 
@@ -88,7 +83,8 @@ def _store(replica: Replica, indexers: "list[Indexer]") -> None:
 
 
 class MessageSearch:
-    def __init__(self, service: DocumentService, scanner: Scanner, vectors: VectorCache) -> None:
+    def __init__(self, service: DocumentService, scanner: Scanner, vectors: VectorCache, chats: MessageCache) -> None:
+        self._chats = chats
         self._vectors = vectors
         self._service = service
         self._scanner = scanner
@@ -207,8 +203,8 @@ class MessageSearch:
         entry_ids = defaultdict(list)
         for hit in hits:
             entry_ids[hit.key].append(hit.entry)
-        keys = list(entry_ids)
-        shown: dict[DocumentKey, dict[EntryId, Shown]] = {}
+        shown = {key: chat.shown(wanted) for key, wanted in entry_ids.items() if (chat := self._chats.get(key))}
+        keys = [key for key in entry_ids if key not in shown]
         for start in range(0, len(keys), PREFETCH_DOCUMENTS):
             shown |= await self._read_entries({key: entry_ids[key] for key in keys[start : start + PREFETCH_DOCUMENTS]})
         return [(hit, shown[hit.key][hit.entry]) for hit in hits if hit.entry in shown[hit.key]]

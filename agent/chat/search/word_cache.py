@@ -15,13 +15,12 @@ from itertools import groupby
 from typing import TYPE_CHECKING, Final
 
 from agent.chat.conversations.conversation_model import LEASE_FIELD, MESSAGES
-from agent.chat.indexes.scopes import Scope, ScopeCache
+from agent.chat.indexes.scope_cache import ScopeCache, Section
+from agent.chat.indexes.scopes import Scope
 from agent.chat.memories.recall import import_scoring
-from agent.chat.personas import ids
 from agent.chat.search.message_search import MessageSearch
 from agent.core.crdt.entries import Entry
-from agent.documents.interface.scans import Scanner
-from agent.documents.interface.service import Changed, DocumentService, Edit, NotOwnerError, State
+from agent.documents.interface.service import Edit, NotOwnerError
 from agent.documents.keys import DocumentKey
 from agent.runtime.api.errors import ApiError
 
@@ -105,24 +104,16 @@ def _steps(searched: "list[Searched]") -> "Iterator[list[Searched]]":
         yield step
 
 
-class WordCache(ScopeCache[_Entry]):
-    def __init__(self, service: DocumentService, scanner: Scanner, search: MessageSearch, capacity: int) -> None:
-        super().__init__(service, scanner, capacity)
+class WordCache(Section[_Entry]):
+    def __init__(self, cache: ScopeCache, search: MessageSearch, capacity: int) -> None:
+        super().__init__(cache, capacity)
         self._search = search
 
-    def _on_commit(self, changed: Changed | None, before: State) -> None:
-        super()._on_commit(changed, before)
-        for key, edits in (changed or {}).items():
-            if ids.conversation_name(key):
-                self._on_change(Scope.around(key)[-1], key, edits)
-
-    def _on_change(self, scope: Scope, key: DocumentKey, edits: list[Edit] | None) -> None:
+    def on_change(self, scope: Scope, value: _Entry, key: DocumentKey, edits: list[Edit] | None) -> None:
         """A reply is indexed when it ends, so that the next one's first token does not wait for that."""
-        entry = self.entries.peek(scope)
-        if entry is not None:
-            entry.on_change(key, edits)
-            if edits and _ends_reply(edits[-1]) and not entry.updating.locked():
-                self._spawn(self._index_stored(key) if entry.corpus is None else self._update(scope, entry))
+        value.on_change(key, edits)
+        if edits and _ends_reply(edits[-1]) and not value.updating.locked():
+            self._tasks.start(self._index_stored(key) if value.corpus is None else self._update(scope, value))
 
     async def _index_stored(self, key: DocumentKey) -> None:
         with suppress(ApiError, NotOwnerError):  # the next search tries again
@@ -146,12 +137,12 @@ class WordCache(ScopeCache[_Entry]):
 
     def has_all_terms(self, scope: Scope, corpus: "Corpus") -> bool:
         """Whether a result of `corpus` also finds the terms that were not asked for."""
-        entry = self.entries.peek(scope)
+        entry = self.peek(scope)
         return entry is not None and entry.corpus is corpus
 
     async def index_changes(self, scope: Scope, conversation: str) -> None:
         """Index a conversation's new messages now instead of in the next search. `conversation` lacks its `USER/`."""
-        entry = self.entries.peek(scope)
+        entry = self.peek(scope)
         if entry is not None and entry.corpus is not None:
             await self.corpus(scope, [])
         else:
@@ -160,16 +151,16 @@ class WordCache(ScopeCache[_Entry]):
 
     async def _cached(self, scope: Scope) -> "Corpus | None":
         """Loading and updating go on if the search is given up."""
-        entry = self.entries.use(scope, partial(self._new_entry, scope))
+        entry = self._use(scope, partial(self._new_entry, scope))
         if entry.corpus is None:
             remaining_s = entry.created_at + LOADING_WAIT_S - time.monotonic()
             await asyncio.wait([entry.loading], timeout=max(remaining_s, 0.0))
         if entry.corpus is not None and (entry.is_outdated or entry.updating.locked()):
-            await asyncio.shield(self._spawn(self._update(scope, entry)))
-        return entry.corpus if self.entries.peek(scope) is entry else None
+            await asyncio.shield(self._tasks.start(self._update(scope, entry)))
+        return entry.corpus if self.peek(scope) is entry else None
 
     def _new_entry(self, scope: Scope) -> _Entry:
-        return _Entry(self._spawn(self._load(scope)))
+        return _Entry(self._tasks.start(self._load(scope)))
 
     @contextmanager
     def _dropping_on_failure(self, scope: Scope) -> Iterator[None]:
@@ -177,25 +168,25 @@ class WordCache(ScopeCache[_Entry]):
         try:
             yield
         except Exception:
-            self.entries.drop(scope)
+            self._drop(scope)
 
     async def _load(self, scope: Scope) -> None:
         from agent.chat.search.corpus import Corpus, estimated_size
 
-        entry = self.entries.peek(scope)
+        entry = self.peek(scope)
         if entry is None or entry.loading is not asyncio.current_task():
             return
         with self._dropping_on_failure(scope):
             searched = (await self._search.segments(await self._conversations(scope), [], [])).value
-            if estimated_size(searched) > self.entries.capacity:
+            if estimated_size(searched) > self.capacity:
                 return
             corpus = Corpus()
             for step in _steps(searched):
-                if self.entries.peek(scope) is not entry:
+                if self.peek(scope) is not entry:
                     return
                 corpus = await self._extended(corpus, scope, step, entry.changed)
             entry.corpus = corpus
-            self.entries.resize(scope, entry, corpus.size)
+            self._resize(scope, entry, corpus.size)
 
     async def _extended(self, corpus: "Corpus", scope: Scope, searched: "list[Searched]", changed: set[DocumentKey]) -> "Corpus":
         """With all postings of these segments. The conversation of one that is not stored counts as changed."""
@@ -219,12 +210,12 @@ class WordCache(ScopeCache[_Entry]):
             with self._dropping_on_failure(scope):
                 corpus = await self._updated(entry.corpus, keys, None) if keys else entry.corpus
                 if appended:
-                    corpus = await asyncio.to_thread(_with_appended, corpus, appended)
+                    corpus = await corpus.compute(_with_appended, corpus, appended)
                 entry.corpus = corpus
-                self.entries.resize(scope, entry, corpus.size)
+                self._resize(scope, entry, corpus.size)
                 is_wasteful = corpus.replaced_rows > max(len(corpus.messages), REPLACED_ROWS_MIN)
-                if is_wasteful or corpus.size > self.entries.capacity:
-                    self.entries.drop(scope)
+                if is_wasteful or corpus.size > self.capacity:
+                    self._drop(scope)
 
     async def _updated(self, corpus: "Corpus", keys: list[DocumentKey], terms: list[int] | None) -> "Corpus":
         searched = await self._search.segments(keys, terms, [], corpus.segments_of(keys))

@@ -42,8 +42,8 @@ class Owner:
         self.scanner = scanner
         self.searches = searches = Searches(requests, scanner, embedder)
         recall = Recall(requests, scanner, None, searches.meaning_of)
-        replies = Replies(self.service, Mock())
-        conversations = ConversationApi(requests, scanner, replies)
+        replies = Replies(self.service, Mock(), searches.chats.newest)
+        conversations = ConversationApi(requests, scanner, replies, searches.chats)
         self._handlers = {
             "personas": PersonaApi(requests, Memories(requests, scanner), recall, Mock()),
             "context": ContextApi(requests, searches, recall),

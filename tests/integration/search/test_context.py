@@ -141,7 +141,7 @@ def test_an_active_users_search_reads_no_index_row(ann, monkeypatch):
             assert "A bear" in await user.quoted("bear") and len(loads) == 2
             await user.chats.add("ann/3", "mira", "A fox barks")
             assert "A fox barks" in await user.quoted("fox")
-            user.chats.searches.words.entries.clear()  # as after a change of owner
+            user.chats.searches.cache.scopes.clear()  # as after a change of owner
             assert "A fox barks" in await user.quoted("fox")
 
     asyncio.run(scenario())

@@ -43,9 +43,15 @@ def test_updates_and_views_find_exactly_the_current_messages_and_never_change_th
     assert corpus.only(bool) is corpus
 
 
-def test_a_run_locates_each_terms_postings():
-    run = Run.of(numpy.array([7 << 32 | 3, 5 << 32 | 2, 5 << 32 | 1, 9 << 32 | 4], numpy.uint64))
-    assert [column.tolist() for column in run] == [[5, 7, 9], [0, 2, 3, 4], [1, 2, 3, 4]]
+@pytest.mark.parametrize(("rows", "count_max"), [(1, 1), (300, 2), (5000, 63), (2**26, 63)])
+def test_a_run_returns_exactly_each_terms_postings(rows, count_max):
+    random = Random(1)
+    pairs = sorted((random.choice([5, 7, 2**31]), random.randrange(rows) << 6 | random.randint(1, count_max)) for _ in range(999))
+    packed = [term << 32 | posting for term, posting in pairs]
+    run = Run.of(numpy.array(packed[::-1], numpy.uint64))
+    assert run.packed().tolist() == packed
+    found = run.find(numpy.array([1, 5, 6, 2**31, 2**32 - 1], numpy.uint32))
+    assert list(zip(*found, strict=True)) == [pair for pair in pairs if pair[0] != 7]
 
 
 def test_a_word_that_is_repeated_endlessly_stays_in_its_message():
@@ -60,6 +66,7 @@ def test_a_word_that_is_repeated_endlessly_stays_in_its_message():
 def test_an_update_sorts_again_only_what_is_less_than_twice_its_size(monkeypatch, sizes, sorted_messages):
     per_message = len(set(terms_of(plain_words("1"))))
     monkeypatch.setattr(corpus_module, "RUN_POSTINGS_MAX", 20 * per_message)
+    monkeypatch.setattr(corpus_module, "RUN_POSTINGS_MIN", 0)
     monkeypatch.setattr(Run, "of", Mock(wraps=Run.of))
     corpus = Corpus()
     for name, size in enumerate(sizes):
@@ -70,9 +77,9 @@ def test_an_update_sorts_again_only_what_is_less_than_twice_its_size(monkeypatch
 
 def test_the_size_counts_postings_messages_and_segments():
     segments = [segment(name, ["1 2 3"] * 4) for name in "ab"]
-    overhead = 8 * 60 + 2 * 700
-    postings, terms, bounds = 48, 6, 7
-    assert Corpus().updated([], segments).size == 4 * (postings + terms + bounds) + overhead
+    overhead = 8 * 35 + 2 * 500
+    postings, bits, terms = 48, 3, 6
+    assert Corpus().updated([], segments).size == postings * bits // 8 + 8 + 5 * terms + 500 + overhead
     assert estimated_size(segments) == 24 * 10 + overhead
 
 

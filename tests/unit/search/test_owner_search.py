@@ -11,6 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from agent.chat.indexes import message_index, scopes
+from agent.chat.indexes.scope_cache import ScopeCache
 from agent.chat.indexes.scopes import Scope
 from agent.chat.personas.model import COLLECTION
 from agent.chat.scoring.fingerprints import fingerprint
@@ -53,6 +54,10 @@ async def load(owner):
     await words.corpus(ANN, [])
     await asyncio.sleep(1)
     return words.has_all_terms(ANN, await words.corpus(ANN, []))
+
+
+def cache_without_chats(service):
+    return ScopeCache(service, Mock(run=AsyncMock(return_value=[[]])), 10**6)
 
 
 def spy_on_scans(owner, delay_s=0):
@@ -207,9 +212,8 @@ async def test_background_work_rebuilds_former_indexes_and_frees_idle_ones(tmp_p
         work = asyncio.gather(owner.searches.messages.rebuild(), owner.searches.run())
         for wait_s, indexed, is_kept in ((1.5, False, True), (1, True, True), (57, True, True), (1, True, False)):
             await asyncio.sleep(wait_s)
-            assert (await is_indexed(owner), bool(owner.searches.words.entries.peek(ANN))) == (indexed, is_kept)
-        loading = asyncio.create_task(asyncio.sleep(9))
-        owner.searches.words.tasks.add(loading)
+            assert (await is_indexed(owner), bool(owner.searches.words.peek(ANN))) == (indexed, is_kept)
+        loading = owner.searches.cache.tasks.start(asyncio.sleep(9))
         assert work.cancel()
         await asyncio.gather(work, loading, return_exceptions=True)
         assert loading.cancelled()
@@ -237,7 +241,7 @@ async def test_the_index_in_memory_follows_every_change_and_keeps_nothing_delete
         await owner.say("e")
         await assert_has("b", "C", "d", "A", "e", reads=True)
         await owner.call("conversations.delete_message", conversation="ann/inn", id="d")
-        assert words.entries.peek(ANN) is None
+        assert words.peek(ANN) is None
         await assert_has("b", "C", "A", "e", reads=True)
 
 
@@ -246,7 +250,7 @@ async def test_the_stored_index_lags_by_a_bounded_number_of_messages_and_bytes(t
     async with simulated_owner(tmp_path) as owner:
         await owner.say("a")
         await context(owner, size=0, conversation="ann/inn")
-        assert await is_indexed(owner) and not owner.searches.words.entries.peek(ANN)
+        assert await is_indexed(owner) and not owner.searches.words.peek(ANN)
         await load(owner)
         for texts, is_stored in (
             (map(str, range(31)), False),
@@ -300,7 +304,7 @@ async def test_searches_wait_for_a_slow_load_only_during_its_first_moment(tmp_pa
         await asyncio.sleep(0.01)
         first.cancel()
         del owner.scanner.run
-        began = words.entries.peek(ANN).created_at
+        began = words.peek(ANN).created_at
         for age_s, wait_s in ((0.05, 0.15), (5, 0)):
             monkeypatch.setattr(word_cache, "time", SimpleNamespace(monotonic=Mock(return_value=began + age_s)))
             start = now()
@@ -321,12 +325,12 @@ async def test_an_index_leaves_memory_when_it_is_wasteful_too_large_or_fails(tmp
         for text, stays in (("b", True), ("c", True), ("d", False)):
             await owner.say(text, id="a")
             await asyncio.sleep(1)
-            assert bool(words.entries.peek(ANN)) is stays
+            assert bool(words.peek(ANN)) is stays
         await load(owner)
-        words.entries.capacity = (await words.corpus(ANN, [])).size
+        words.capacity = (await words.corpus(ANN, [])).size
         await owner.say("e")
         assert not await is_kept()
-        words.entries.capacity = 10**6
+        words.capacity = 10**6
         await load(owner)
         monkeypatch.setattr(postings, "build_in_memory", Mock(side_effect=MemoryError))
         await owner.say("f")
@@ -372,10 +376,9 @@ async def test_an_index_is_loaded_only_if_it_should_fit(tmp_path):
     async with simulated_owner(tmp_path) as owner:
         await owner.say("wolf")
         size = estimated_size((await owner.searches.messages.segments([KEY], [], [])).value)
-        entries = owner.searches.words.entries
         for capacity in (size - 1, size):
-            entries.capacity = capacity
-            entries.clear()
+            owner.searches.words.capacity = capacity
+            owner.searches.cache.scopes.clear()
             assert await load(owner) is (capacity == size)
 
 
@@ -384,7 +387,7 @@ async def test_an_index_is_loaded_only_if_it_should_fit(tmp_path):
 async def test_only_an_owner_that_shares_its_documents_reads_the_others_changes_first(is_shared, has_partitions):
     state = SimpleNamespace(has_partitions=has_partitions, lease_until=0)
     service = Mock(database=SimpleNamespace(shared=is_shared), state=state, refresh=AsyncMock())
-    cache = word_cache.WordCache(service, Mock(run=AsyncMock(return_value=[[]])), message_search.MessageSearch(service, None, None), 0)
+    cache = word_cache.WordCache(cache_without_chats(service), message_search.MessageSearch(service, None, None, None), 0)
     await cache.corpus(ANN, [])
     assert service.refresh.called is (is_shared and not has_partitions)
 
@@ -396,7 +399,7 @@ async def test_only_an_owner_that_shares_its_documents_reads_the_others_changes_
 async def test_only_a_little_text_of_messages_joins_the_index_straight_from_its_commit(size, path, reads):
     service = Mock(state=SimpleNamespace(has_partitions=True, lease_until=math.inf), change_listeners=[])
     segments = AsyncMock(return_value=SimpleNamespace(value=[]))
-    cache = word_cache.WordCache(service, Mock(run=AsyncMock(return_value=[[]])), Mock(segments=segments), 10**6)
+    cache = word_cache.WordCache(cache_without_chats(service), Mock(segments=segments), 10**6)
     await cache.corpus(ANN, [])
     await asyncio.sleep(1)
     segments.reset_mock()
