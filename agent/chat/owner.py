@@ -63,12 +63,13 @@ class ChatOwner:
         conversations = ConversationApi(requests, scanner, self._replies, searches.chats)
         reaches = Reaches(completions, routes)
         service.change_listeners.append(reaches.on_commit)
+        context = ContextApi(requests, searches, recall, reaches.find)
         self.handlers: dict[str, object] = {
             "personas": PersonaApi(requests, Memories(requests, scanner), recall, Relationships(requests, scanner)),
-            "context": ContextApi(requests, searches, recall, reaches.find),
+            "context": context,
             "conversations": conversations,
             "replies": ReplyApi(requests, self._replies),
-            "turns": TurnApi(requests, conversations, self._replies, routes, reaches.find),
+            "turns": TurnApi(requests, conversations, self._replies, context, routes, reaches.find),
             "chats": UserChatApi(requests, scanner, searches),
         }
         """The objects that `endpoints` names."""

@@ -7,7 +7,7 @@ split into single characters and overlapping pairs, which needs no dictionary. T
 import re
 import unicodedata
 from functools import cache, lru_cache
-from itertools import pairwise
+from itertools import filterfalse, pairwise
 from typing import Final, NamedTuple
 from zlib import crc32
 
@@ -26,6 +26,9 @@ _INDIC: Final = "\u0900-\u0963\u0966-\u0dff"
 """Their vowel signs are combining marks, which `\\w` does not match."""
 _ASCII_WORD: Final = re.compile("()([A-Za-z0-9]+)")
 """A quicker `_word_pattern` for ASCII text, with the same groups."""
+_CAPITALIZED: Final = re.compile("[A-Z](?<=[a-z] .)[A-Za-z0-9]+")
+"""The words of ASCII text for which `_is_name` holds."""
+_FOLDED: Final = bytes(code if bytes([code]).isalnum() else ord(" ") for code in range(256)).lower()
 _ACCENTS: Final = re.compile("[\u0300-\u036f]")
 _VOWEL_POINTS: Final = re.compile("[\u0591-\u05bd\u05c1\u05c2\u064b-\u065f\u0670]")
 """Hebrew and Arabic are written with or without them."""
@@ -96,6 +99,10 @@ def _word_pattern() -> re.Pattern[str]:
 
 def _split(text: str) -> tuple[list[str], list[str]]:
     """The words that count, and the stop words."""
+    if text.isascii() and _STOP_WORDS.isdisjoint(map(str.lower, _CAPITALIZED.findall(text))):
+        every = text.encode().translate(_FOLDED).decode().split()
+        is_stop_word = _STOP_WORDS.__contains__
+        return list(filterfalse(is_stop_word, every)), list(filter(is_stop_word, every))
     if text.isascii():
         matches = _ASCII_WORD.finditer(text)
     else:
@@ -150,7 +157,7 @@ def _stemmed_word(word: str, languages: tuple[str, ...]) -> Word:
 
 
 def asks(text: str) -> bool:
-    return any(mark in text for mark in QUESTION_MARKS)
+    return any(map(text.__contains__, QUESTION_MARKS))
 
 
 def sentences_of(text: str) -> list[str]:
@@ -167,8 +174,8 @@ def analyze(text: str) -> Analysis:
     """For a text that is stored."""
     words, stop_words = _split(text)
     languages = other_languages([*words, *stop_words], _STOP_WORDS)
-    first_person = sum(word in _FIRST_PERSON for word in stop_words)
-    second_person = sum(word in _SECOND_PERSON for word in stop_words)
+    first_person = sum(map(_FIRST_PERSON.__contains__, stop_words))
+    second_person = sum(map(_SECOND_PERSON.__contains__, stop_words))
     traits = {
         ASKS: asks(text),
         ABOUT_SPEAKER: first_person > 0,

@@ -15,8 +15,10 @@ from agent.core.crdt.document import Document
 from agent.core.crdt.entries import Entry, EntryId, Kind
 from agent.documents.interface.service import Edit
 
-BLOCK_MESSAGES: Final = 48
-BLOCK_BYTES: Final = 16 * 1024
+BLOCK_MESSAGES: Final = 100
+BLOCK_BYTES: Final = 40 * 1024
+OPEN_BLOCK_BYTES: Final = 4096
+"""New messages join the last block while it is this small, which bounds the work of an append."""
 MESSAGE_BYTES_MAX: Final = 256 * 1024
 """A larger message would take too long to unpack on the event loop."""
 _BYTES_PER_BLOCK: Final = 400
@@ -132,7 +134,8 @@ class PackedChat:
                 return False
         self.newest = end.pop()
         if end:
-            last = self._blocks.pop().unpack() if self._blocks else []
+            is_open = self._blocks and len(self._blocks[-1].data) < OPEN_BLOCK_BYTES
+            last = self._blocks.pop().unpack() if is_open else []
             self._blocks += _pack(last + end)
         replaced = len(edit.added) - len(end)
         return replaced == edit.replaced and self._remove_oldest(set(edit.removed_events))

@@ -1,6 +1,7 @@
 """The request and response of `POST /v1/personas/NAME/context`."""
 
-from typing import Annotated, Final
+from collections.abc import Awaitable, Callable
+from typing import Annotated, Final, NamedTuple
 
 from msgspec import Meta, Struct
 
@@ -69,3 +70,11 @@ class Context(Struct, frozen=True):
     memories: list[Fact] = []
     passages: list[Passage] = []
     chats: list[SimilarChat] = []
+
+
+class Search(NamedTuple):
+    """The first half of a query's work, which is all that storing a turn needs."""
+
+    chats: list[SimilarChat]
+    recall: Callable[[ContextQuery], Awaitable[Context]]
+    """Does the rest, for a query with the same text."""

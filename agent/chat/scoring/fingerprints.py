@@ -11,6 +11,7 @@ _END: Final = re.compile(
     re.IGNORECASE,
 )
 _DETAILS: Final = re.compile(r"\A\s*<details[^<>]{0,40}\breasoning\b.*?</details>", re.DOTALL)
+_ASCII_SPACE: Final = bytes(code for code in range(128) if chr(code).isspace())
 _BLOCK: Final = re.compile(rf"<{_TAGS}>", re.IGNORECASE)
 
 
@@ -35,4 +36,7 @@ def without_reasoning(text: str) -> str:
 
 def fingerprint(text: str) -> int:
     """The stored index holds it. One that an earlier version computed differently only fails to match."""
-    return crc32("".join(without_reasoning(text).split()).encode())
+    spoken = without_reasoning(text)
+    if spoken.isascii():
+        return crc32(spoken.encode().translate(None, _ASCII_SPACE))
+    return crc32("".join(spoken.split()).encode())

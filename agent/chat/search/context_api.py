@@ -2,9 +2,9 @@
 
 import asyncio
 import time
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 from msgspec import Struct
 from msgspec.json import Decoder
@@ -13,7 +13,7 @@ from msgspec.structs import asdict, replace
 from agent.chat.indexes.scopes import Scope
 from agent.chat.memories.recall import Recall
 from agent.chat.personas import ids
-from agent.chat.personas.context_model import Context, ContextQuery, Fact, Passage, SimilarChat
+from agent.chat.personas.context_model import Context, ContextQuery, Fact, Passage, Search, SimilarChat
 from agent.chat.personas.layout import ChatRequests
 from agent.chat.personas.model import COLLECTION
 from agent.chat.personas.request_names import persona_name
@@ -39,8 +39,8 @@ if TYPE_CHECKING:
     from agent.chat.scoring.vectors import VectorSet
     from agent.chat.search.corpus import Corpus
     from agent.chat.search.later_mentions import Statement
-    from agent.chat.search.postings import Hit
 
+T = TypeVar("T")
 MEMORY_BYTES: Final = 80
 """The size of a short memory, which determines how many are recalled."""
 BACKGROUND_SHARE: Final = 0.25
@@ -57,6 +57,15 @@ class ChatsQuery(Struct, frozen=True, array_like=True):
 
 
 _CHATS: Final = Operation("chats.context", ChatsQuery, Context)
+
+
+class _Snapshot(NamedTuple):
+    """A user's index at one moment, and the topics of the query that it was read for."""
+
+    scope: Scope
+    topics: list[Topic]
+    corpus: "Corpus"
+    has_all_terms: bool
 
 
 def _own_statements(passages: list[Passage], user: str, found: list[Passage]) -> list[Passage]:
@@ -89,7 +98,29 @@ class ContextApi:
         requests.forwarder.handle(_CHATS, self._search_here)
 
     async def gather(self, call: Call) -> Response:
-        query = call.read_body(_QUERY)
+        query = await self._checked(call, call.read_body(_QUERY))
+        read = partial(self._read, persona_name(call), query, self._requests.deadline(call))
+        return asdict(await self._at_level(call, query.user, read))
+
+    async def open(self, call: Call, query: ContextQuery) -> Search | None:
+        """Begin a search at the user's owner, and leave the ranking for later.
+
+        The ranking uses the index as it is now, so a turn can store its messages meanwhile.
+        Return None while the user's chats may be in two partitions.
+        """
+        persona = persona_name(call)
+        public_key = self._service.key(COLLECTION, ids.conversation_id(persona, query.user))
+        key = self._requests.layout.locate_at_once(public_key)
+        if key is None:
+            return None
+        query = await self._checked(call, query)
+        scope = Scope.of_user(key.partition, persona, query.user)
+        snapshot = await self._at_level(call, query.user, partial(self._snapshot, scope, query))
+        recall = partial(self._read, persona, deadline=self._requests.deadline(call), snapshot=snapshot)
+        return Search(await self._similar_chats(snapshot, query), recall)
+
+    async def _checked(self, call: Call, query: ContextQuery) -> ContextQuery:
+        """Check the query, and fill in the character's reach."""
         if "/" in check_name("user", query.user):
             raise bad("user", query.user, "a name without a slash")
         if query.remember == "chat" and query.bytes and not query.conversation:
@@ -98,31 +129,42 @@ class ContextApi:
         if query.bytes:
             reach = query.remember or await self._reach_of(persona, query.user)
             query = replace(query, remember=None if reach == "story" else reach)  # as version 0.5 expects
-        key = self._service.key(COLLECTION, ids.conversation_id(persona, query.user))
+        return query
+
+    async def _at_level(self, call: Call, user: str, read: Callable[[], Awaitable[T]]) -> T:
+        """Run a read once the user's token has been checked, and the consistency level is met."""
+
+        async def versioned() -> Versioned[T]:
+            return Versioned(await read(), {})
+
+        key = self._service.key(COLLECTION, ids.conversation_id(persona_name(call), user))
         if self._requests.layout.is_spread:
-            key = ids.spread(key.id, query.user)
+            key = ids.spread(key.id, user)
         if (guard := guard_of(call.plan)) is not None:
             await self._service.on_replica(key.partition, guard)
         required = self._requests.requirement(call, key)
-        served = await self._requests.consistency.read(key, required, partial(self._read, persona, query, required.deadline))
-        return asdict(served.value)
+        return (await self._requests.consistency.read(key, required, versioned)).value
 
-    async def _read(self, persona: str, query: ContextQuery, deadline: float) -> Versioned[Context]:
-        topics = await _topics(query)
+    async def _read(self, persona: str, query: ContextQuery, deadline: float, snapshot: _Snapshot | None = None) -> Context:
+        topics = await _topics(query) if snapshot is None else snapshot.topics
         meaning = await self._meaning_of([topic.text for topic in topics]) if query.bytes else None
-        share_of = partial(ChatsQuery, persona, query, meaning=meaning)
-        parts, memories = await asyncio.gather(
-            self._requests.layout.gather(persona, [partition_of(query.user)], _CHATS, share_of, deadline),
-            self._recall.for_prompt(persona, query, meaning, query.bytes // MEMORY_BYTES, deadline),
-        )
+
+        async def search_chats() -> list[Context]:
+            if snapshot is not None:
+                vector_sets = await self._vector_sets(snapshot.scope, meaning)
+                return [Context(passages=await self._passages(snapshot, query, meaning, vector_sets))]
+            share_of = partial(ChatsQuery, persona, query, meaning=meaning)
+            return await self._requests.layout.gather(persona, [partition_of(query.user)], _CHATS, share_of, deadline)
+
+        recalling = self._recall.for_prompt(persona, query, meaning, query.bytes // MEMORY_BYTES, deadline)
+        memories, parts = await asyncio.gather(recalling, search_chats())
         fitted = partial(shortened, topics=topics, budget_bytes=query.bytes)
-        context = Context(
+        return Context(
             lore=await fitted([Fact(one.id, one.content) for one in memories if one.user is None]),
             memories=await fitted([Fact(one.id, one.content) for one in memories if one.user is not None]),
             passages=[passage for part in parts for passage in part.passages],
             chats=[chat for part in parts for chat in part.chats],
         )
-        return Versioned(context, {})
 
     # -- this agent's partitions
 
@@ -135,34 +177,46 @@ class ContextApi:
             if query.conversation:
                 await self._words.index_changes(scope, query.conversation.removeprefix(f"{query.user}/"))
             return Context()
+        snapshot, vector_sets = await asyncio.gather(self._snapshot(scope, query), self._vector_sets(scope, request.meaning))
+        passages = await self._passages(snapshot, query, request.meaning, vector_sets)
+        return Context(passages=passages, chats=await self._similar_chats(snapshot, query))
+
+    async def _snapshot(self, scope: Scope, query: ContextQuery) -> _Snapshot:
         topics = await _topics(query)
-        whole, vector_sets = await asyncio.gather(
-            self._words.corpus(scope, terms_of([word for topic in topics for word in topic.words])),
-            self._vector_sets(scope, request.meaning),
-        )
-        if not whole.keys:
-            return Context()
-        from agent.chat.search import later_mentions, passages, similar_chats
+        corpus = await self._words.corpus(scope, terms_of([word for topic in topics for word in topic.words]))
+        has_all_terms = self._words.has_all_terms(scope, corpus)
+        if has_all_terms:
+            await self._chats.load(scope, corpus.keys, len(corpus.messages))
+        return _Snapshot(scope, topics, corpus, has_all_terms)
 
-        if self._words.has_all_terms(scope, whole):
-            await self._chats.load(scope, whole.keys, len(whole.messages))
+    async def _similar_chats(self, snapshot: _Snapshot, query: ContextQuery) -> list[SimilarChat]:
+        from agent.chat.search import similar_chats
+
+        whole = snapshot.corpus
+        if not (whole.keys and query.fingerprints):
+            return []
         corpus = await self._quotable(whole, query)
-        if not corpus.keys:
-            return Context(chats=await whole.compute(similar_chats.in_other_stories, whole, query))
+        own = await whole.compute(similar_chats.find, corpus, query) if corpus.keys else []
+        return own + await whole.compute(similar_chats.in_other_stories, whole, query)
+
+    async def _passages(
+        self, snapshot: _Snapshot, query: ContextQuery, meaning: Meaning | None, vector_sets: "list[VectorSet]"
+    ) -> list[Passage]:
+        from agent.chat.search import later_mentions, passages
+
+        scope, topics, whole, has_all_terms = snapshot
+        corpus = await self._quotable(whole, query)
+        if not (corpus.keys and query.bytes):
+            return []
         period = period_in(query.query, time.time())
-
-        def rank() -> "tuple[Iterator[tuple[Hit, int]], list[SimilarChat]]":
-            chats = similar_chats.find(corpus, query) + similar_chats.in_other_stories(whole, query)
-            return passages.candidates(corpus, query, topics, request.meaning, vector_sets, period), chats
-
-        candidates, chats = await whole.compute(rank)
+        candidates = await whole.compute(passages.candidates, corpus, query, topics, meaning, vector_sets, period)
         reader = PassageReader(self._search)
         found = await reader.fill(candidates, query.bytes)
         if found and period is not None and period.is_subject:
-            return Context(passages=await shortened(found, topics, query.bytes), chats=chats)
+            return await shortened(found, topics, query.bytes)
         if statements := later_mentions.statements(found, topics[0].words):
             mentioning = corpus
-            if not self._words.has_all_terms(scope, whole):
+            if not has_all_terms:
                 mentioning = await self._corpus_for(statements, scope, query)
             hits = await whole.compute(later_mentions.find, mentioning, query, statements)
             found = later_mentions.merged(found, await reader.read(hits), query.bytes)
@@ -173,7 +227,7 @@ class ContextApi:
             hits = await whole.compute(passages.background, corpus, query)
             background = _own_statements(await reader.read(hits), query.user, found)
             quoted += await shortened(background, topics, background_bytes)
-        return Context(passages=quoted, chats=chats)
+        return quoted
 
     async def _quotable(self, corpus: "Corpus", query: ContextQuery) -> "Corpus":
         """Return the chats that the prompt may quote."""

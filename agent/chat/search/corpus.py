@@ -30,7 +30,7 @@ RUN_POSTINGS_MIN: Final = 2048
 INLINE_MESSAGES_MAX: Final = 4096
 """Up to this size, searching a corpus costs less than handing it to a thread."""
 _BYTES_PER_WORD: Final = 10
-_BYTES_PER_MESSAGE: Final = 35
+_BYTES_PER_MESSAGE: Final = 31
 _BYTES_PER_SEGMENT: Final = 500
 
 
@@ -50,6 +50,17 @@ def _with_run(runs: list[Run], packed: Array) -> list[Run]:
     while runs and runs[-1].length < min(max(2 * len(packed), RUN_POSTINGS_MIN), RUN_POSTINGS_MAX):
         packed = numpy.concatenate([runs.pop().packed(), packed])
     return [*runs, Run.of(packed)] if len(packed) else runs
+
+
+def _with_joined_end(parts: list[Part]) -> list[Part]:
+    """Join the last two parts if they are unstored neighbours, so that turns do not add one each."""
+    if len(parts) < 2:
+        return parts
+    *earlier, first, second = parts
+    is_adjacent = first.origin == second.origin and first.first_row + first.size == second.first_row
+    if is_adjacent and first.name == second.name == postings.UNSTORED:
+        return [*earlier, first._replace(size=first.size + second.size)]
+    return parts
 
 
 def _packed(searched: Searched, first_row: int) -> Array:
@@ -95,7 +106,10 @@ class Corpus:
                 row_count += one.segment.messages
             parts[one.key] = [*parts.get(one.key, ()), part]
         runs = _with_run(self._runs, numpy.concatenate(added))
-        return Corpus(parts, runs, row_count, self._directory_of(parts, directories))
+        directory = self._directory_of(parts, directories)
+        for key in {one.key for one in searched}:
+            parts[key] = _with_joined_end(parts[key])
+        return Corpus(parts, runs, row_count, directory)
 
     def _directory_of(self, parts: dict[DocumentKey, list[Part]], new: dict[Part, bytes]) -> bytes:
         """Join the directories of these parts, each of which is either `new` or in this corpus."""
@@ -141,8 +155,9 @@ class Corpus:
 
     @cached_property
     def fingerprints(self) -> Array:
-        """A copy of the column, which is quicker to scan."""
-        return self.messages["fingerprint"].copy()
+        """The column of fingerprints. A large one is copied, and then quicker to scan."""
+        column = self.messages["fingerprint"]
+        return column.copy() if len(column) > INLINE_MESSAGES_MAX else column
 
     @cached_property
     def _parts_by_row(self) -> tuple[Array, Array, Array]:

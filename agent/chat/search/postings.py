@@ -32,6 +32,8 @@ _POSTING: Final = numpy.dtype([("term", "<u4"), ("position", "<u2"), ("count", "
 MESSAGE: Final = numpy.dtype(
     [("sequence", "<u8"), ("item", "<u4"), ("words", "<u4"), ("bytes", "<u4"), ("fingerprint", "<u4"), ("traits", "u1"), ("time", "<f4")]
 )
+UNSTORED: Final = 0
+"""The name of a segment that exists only in memory."""
 DIRECTORY: Final = b"d"
 _WORDS: Final = b"w"
 _PREFIXES: Final = b"p"

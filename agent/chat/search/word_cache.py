@@ -14,6 +14,8 @@ from functools import partial
 from itertools import groupby
 from typing import TYPE_CHECKING, Final
 
+from msgspec.structs import replace
+
 from agent.chat.conversations.conversation_model import LEASE_FIELD, MESSAGES
 from agent.chat.indexes.scope_cache import ScopeCache, Section
 from agent.chat.indexes.scopes import Scope
@@ -86,7 +88,8 @@ def _with_appended(corpus: "Corpus", appended: dict[DocumentKey, dict[str, Entry
     for key, messages in appended.items():
         in_order = sorted(messages.values(), key=lambda entry: entry.id)
         for _, entries in groupby(in_order, lambda entry: entry.id[0]):
-            searched.append(postings.build_in_memory(key, list(entries)))
+            built = postings.build_in_memory(key, list(entries))
+            searched.append(built._replace(segment=replace(built.segment, name=postings.UNSTORED)))
     return corpus.updated([], searched)
 
 

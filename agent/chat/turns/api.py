@@ -1,7 +1,9 @@
 """Serves `POST /v1/personas/NAME/turns` at the owner of the user's partition."""
 
+import asyncio
 import time
-from typing import Final
+from collections.abc import Awaitable
+from typing import Final, TypeVar
 
 from msgspec.json import Decoder
 from msgspec.structs import asdict, replace
@@ -10,22 +12,39 @@ from agent.chat.conversations import conversation_model as conversation
 from agent.chat.conversations import importing
 from agent.chat.handlers.conversations import ConversationApi, conversation_key
 from agent.chat.handlers.writes import ConversationWrite
+from agent.chat.personas.context_model import Context, ContextQuery, Search
 from agent.chat.personas.layout import ChatRequests
 from agent.chat.personas.model import MessageImport, NewMessage
 from agent.chat.personas.request_names import persona_name
 from agent.chat.personas.stories import ReachOf, default_reach
 from agent.chat.replies.live import Replies, ReplyKey
+from agent.chat.search.context_api import ContextApi
 from agent.chat.turns.begin import begin
 from agent.chat.turns.calls import PersonaCalls, RouteCaller
 from agent.chat.turns.model import TurnRequest
 from agent.core.crdt.editor import Editor
 from agent.core.crdt.partial import Selection
 from agent.documents.interface.routes import CONSISTENCY, Response
+from agent.documents.interface.service import NotOwnerError
 from agent.runtime.api.call import Call
+from agent.runtime.api.errors import ApiError
 from agent.runtime.api.user_request import TOKEN_PARAMETER
 
+T = TypeVar("T")
 _REQUEST: Final = Decoder(TurnRequest)
 _CONSISTENCY_NAMES: Final = frozenset(parameter.name for parameter in CONSISTENCY)
+
+
+async def _unless_interrupted(work: Awaitable[T]) -> T | None:
+    """Return None if the work must be repeated through its route, which waits for an owner with storage."""
+    try:
+        return await work
+    except NotOwnerError:
+        return None
+    except ApiError as error:
+        if error.code != "storage_unavailable":
+            raise
+        return None
 
 
 class _OwnerCalls(PersonaCalls):
@@ -33,7 +52,9 @@ class _OwnerCalls(PersonaCalls):
 
     is_remote = False
 
-    def __init__(self, routes: RouteCaller, requests: ChatRequests, conversations: ConversationApi, replies: Replies, call: Call) -> None:
+    def __init__(
+        self, routes: RouteCaller, requests: ChatRequests, conversations: ConversationApi, replies: Replies, context: ContextApi, call: Call
+    ) -> None:
         plan = call.plan
         super().__init__(routes, persona_name(call), plan.parameters.get(TOKEN_PARAMETER, b""), plan.timeout_s, plan.sender.idempotency)
         self._shared_parameters |= {name: value for name, value in plan.parameters.items() if name in _CONSISTENCY_NAMES}
@@ -43,12 +64,43 @@ class _OwnerCalls(PersonaCalls):
         self._conversations = conversations
         self._replies = replies
         self._call = call
+        self._context = context
+        self._has_snapshot = False
+        self._recalling: asyncio.Task[None] | None = None
+
+    async def search(self, query: ContextQuery) -> Search:
+        opened = await _unless_interrupted(self._context.open(self._call, query)) if query.bytes or query.fingerprints else None
+        if opened is None:
+            return await super().search(query)
+        self._has_snapshot = True
+
+        async def recall(final: ContextQuery) -> Context:
+            return await _unless_interrupted(opened.recall(final)) or await self.context(final)
+
+        return Search(opened.chats, recall)
+
+    async def before_writing(self, recalling: asyncio.Task[None]) -> None:
+        """An append cannot affect a search of the snapshot, so only the other writes wait."""
+        self._recalling = recalling
+        if not self._has_snapshot:
+            await recalling
+
+    async def _wait_for_recall(self) -> None:
+        if self._recalling is not None and not self._recalling.done():
+            await asyncio.wait([self._recalling])
+
+    async def call(self, handler: str, body: object = None, *, name: str = "", **parameters: str) -> bytes:
+        if handler.startswith("conversations."):
+            await self._wait_for_recall()
+        return await super().call(handler, body, name=name, **parameters)
 
     async def add_turn(self, batch: MessageImport, reply: NewMessage) -> None:
         """In one change. It needs no erasure fence, which never refuses a user's own message."""
         reply_id = reply.id
         assert reply_id is not None
         keep = self._requests.config.messages_max
+        if reply.alternative_to or any(message.alternative_to for message in batch.messages):
+            await self._wait_for_recall()
 
         def edit(editor: Editor) -> None:
             importing.append_batch(editor, self.persona, batch, keep=0)
@@ -71,6 +123,7 @@ class TurnApi:
         requests: ChatRequests,
         conversations: ConversationApi,
         replies: Replies,
+        context: ContextApi,
         routes: RouteCaller,
         reach_of: ReachOf = default_reach,
     ) -> None:
@@ -78,10 +131,11 @@ class TurnApi:
         self._requests = requests
         self._conversations = conversations
         self._replies = replies
+        self._context = context
         self._routes = routes
 
     async def begin(self, call: Call) -> Response:
-        calls = _OwnerCalls(self._routes, self._requests, self._conversations, self._replies, call)
+        calls = _OwnerCalls(self._routes, self._requests, self._conversations, self._replies, self._context, call)
         request = call.read_body(_REQUEST)
         if request.remember is None and request.bytes:
             request = replace(request, remember=await self._reach_of(calls.persona, request.user))

@@ -6,13 +6,14 @@ A backend sends its question only once, so that fails like any other write, and 
 
 import asyncio
 import time
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable, Coroutine
+from functools import partial
 from typing import Final, TypeVar
 from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
 
-from agent.chat.personas.context_model import TRANSCRIPT_MESSAGES_MAX, Context, ContextQuery, Passage
+from agent.chat.personas.context_model import TRANSCRIPT_MESSAGES_MAX, Context, ContextQuery, Passage, Search
 from agent.chat.personas.model import CONTENT_LENGTH_MAX, ImportedMessage, MessageImport
 from agent.chat.scoring.fingerprints import fingerprint
 from agent.chat.transcripts import side_calls
@@ -22,7 +23,7 @@ from agent.chat.transcripts.prompts import Prompt, check_messages, read_prompt
 from agent.chat.transcripts.wording import lines_of
 from agent.chat.turns import api_keys, writer
 from agent.chat.turns.calls import PersonaCalls
-from agent.chat.turns.model import BACKGROUND, OpenReply, TurnRequest, TurnStart
+from agent.chat.turns.model import BACKGROUND, RECALL, OpenReply, TurnRequest, TurnStart
 from agent.chat.turns.recognition import Chat, Recognition
 from agent.runtime.api.errors import ApiError
 
@@ -47,6 +48,8 @@ async def begin(calls: PersonaCalls, request: TurnRequest) -> TurnStart:
     try:
         await (turn.from_prompt() if request.question is None else turn.from_question(request.question))
     except _StorageError as error:
+        if turn.start.reply is not None:
+            return replace(turn.start, shed=RECALL)
         return replace(turn.start, unstored_reason=error.reason)
     return turn.start
 
@@ -77,11 +80,25 @@ class _Beginning:
                 raise
             raise _StorageError(error.code) from None
 
-    async def _context(self, query: ContextQuery) -> Context:
-        """It also checks the token and the API key."""
-        key_check = api_keys.refuse_revoked(self._calls, self._request.user, self._request.api_key_issued_at)
-        context, _ = await asyncio.gather(self._calls.query(Context, "context.gather", query), key_check)
-        return context
+    async def _search(self, query: ContextQuery) -> Search:
+        """Begin the search, and check the token and the API key."""
+        await api_keys.refuse_revoked(self._calls, self._request.user, self._request.api_key_issued_at)
+        return await self._calls.search(query)
+
+    async def _store_beside(self, recall: Coroutine[None, None, None], store: Callable[[], Awaitable[None]]) -> None:
+        """Recall and store at once where that is possible, so that other devices see the question early."""
+        recalling = asyncio.create_task(recall)
+        try:
+            await self._calls.before_writing(recalling)
+            await store()
+        except _StorageError:
+            await recalling  # the model still gets the context
+            raise
+        else:
+            await recalling
+        finally:
+            if not recalling.cancel() and not recalling.cancelled():
+                recalling.exception()  # the write's failure is the one to report
 
     def _on_stored(self, conversation: str, reply: OpenReply) -> None:
         self.start = replace(self.start, conversation=conversation, reply=reply, unstored_reason="")
@@ -92,10 +109,23 @@ class _Beginning:
         request = self._request
         conversation = request.conversation or self._calls.new_conversation(request.user, request.story)
         query = request.context_query(question[-CONTENT_LENGTH_MAX:], [], conversation)
-        context = await self._context(query)
+        search = await self._search(query)
         question_id = self._calls.new_id("question")
-        passages = [one for one in context.passages if one.id != question_id]  # an earlier attempt may have stored it
-        self.start = replace(self.start, context=replace(context, passages=passages))
+
+        async def recall() -> None:
+            context = await search.recall(query)
+            passages = [one for one in context.passages if one.id != question_id]  # an earlier attempt may have stored it
+            self.start = replace(self.start, context=replace(context, passages=passages))
+
+        try:
+            await self._store_beside(recall(), partial(self._store_question, conversation, question_id, question))
+        except ApiError as error:
+            if self.start.reply is None:
+                raise
+            raise _StorageError(error.code) from None  # only recall has failed
+
+    async def _store_question(self, conversation: str, question_id: str, question: str) -> None:
+        request = self._request
         if request.store == "never":
             return
         if request.dry_run:
@@ -118,7 +148,7 @@ class _Beginning:
         is_long = len(request.messages) > INLINE_MESSAGES_MAX
         prompt = await asyncio.to_thread(read_prompt, request.messages) if is_long else read_prompt(request.messages)
         if not prompt.messages:
-            await self._patiently(self._context(ContextQuery(request.user)))
+            await self._patiently(self._search(ContextQuery(request.user)))
             return
         key = (self._calls.persona, request.user, request.story, request.conversation, prompt.messages[-1].text)
         lock = _IN_FLIGHT.setdefault(key, asyncio.Lock())
@@ -131,13 +161,21 @@ class _Beginning:
     async def _align(self, prompt: Prompt) -> None:
         request = self._request
         recognition = Recognition(self._calls, request, prompt)
-        chat, context = await self._patiently(self._recall(prompt, recognition))
+        chat, find_context = await self._patiently(self._recognize(prompt, recognition))
         messages = chat.alignment.place.messages
         is_trusted = bool(request.conversation) and not (request.keeps_history or request.may_be_task)
         may_guess = request.store != "always" and not is_trusted
         if not messages or (may_guess and (side_calls.is_labelling(messages, prompt.instruction) or recognition.quotes_a_chat(chat))):
             return
-        self.start = replace(self.start, context=self._quotable(context, prompt, chat), query=prompt.query())
+
+        async def recall() -> None:
+            context = await self._patiently(find_context())
+            self.start = replace(self.start, context=self._quotable(context, prompt, chat), query=prompt.query())
+
+        await self._store_beside(recall(), partial(self._store_prompt, prompt, recognition, chat, may_guess=may_guess))
+
+    async def _store_prompt(self, prompt: Prompt, recognition: Recognition, chat: Chat, *, may_guess: bool) -> None:
+        request = self._request
         has_no_message = request.store != "always" and chat.alignment.purpose() is Purpose.TASK
         if request.store == "never" or has_no_message or (may_guess and self._is_task(prompt, chat)):
             await self._store_earlier_replies(recognition, chat)
@@ -165,16 +203,17 @@ class _Beginning:
         """The part that the model will see."""
         return read_prompt(self._request.messages[self._request.dropped :]) if self._request.dropped else prompt
 
-    async def _recall(self, prompt: Prompt, recognition: Recognition) -> tuple[Chat, Context]:
+    async def _recognize(self, prompt: Prompt, recognition: Recognition) -> tuple[Chat, Callable[[], Awaitable[Context]]]:
+        """Return the prompt's chat, and a function that recalls its context."""
         request = self._request
         fingerprints = list(map(fingerprint, self._shown(prompt).likely_texts()[-TRANSCRIPT_MESSAGES_MAX:]))
         query = request.context_query(prompt.query(), fingerprints, request.conversation, is_remote=self._calls.is_remote)
         if request.remember != "chat":
-            context = await self._context(query)
-            return await recognition.find(context.chats), context
-        candidates = (await self._context(replace(query, bytes=0, remember=None))).chats
-        chat = await recognition.find(candidates)
-        return chat, await self._calls.query(Context, "context.gather", replace(query, conversation=chat.conversation))
+            search = await self._search(query)
+            return await recognition.find(search.chats), partial(search.recall, query)
+        search = await self._search(replace(query, bytes=0, remember=None))
+        chat = await recognition.find(search.chats)
+        return chat, partial(search.recall, replace(query, conversation=chat.conversation))
 
     def _quotable(self, context: Context, prompt: Prompt, chat: Chat) -> Context:
         """Without the passages that the prompt has, and those that the client has replaced, deleted or branched away from."""

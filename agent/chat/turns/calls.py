@@ -1,5 +1,6 @@
 """The operations of the store that a turn is made of. Each runs at the owner of its partition, without access control."""
 
+import asyncio
 import secrets
 from collections.abc import Awaitable, Callable
 from hashlib import blake2b
@@ -10,6 +11,7 @@ from msgspec.json import decode, encode
 
 from agent.chat.conversations.stored_message import StoredMessage
 from agent.chat.personas import stories
+from agent.chat.personas.context_model import Context, ContextQuery, Search
 from agent.chat.personas.model import MessageImport, NewMessage
 from agent.chat.transcripts.hidden_branches import Placed
 from agent.runtime.api.user_request import TOKEN_PARAMETER
@@ -75,6 +77,22 @@ class PersonaCalls:
 
     async def query(self, kind: type[T], handler: str, body: object = None, **parameters: Any) -> T:
         return decode(await self.call(handler, body, **parameters), type=kind)
+
+    async def context(self, query: ContextQuery) -> Context:
+        return await self.query(Context, "context.gather", query)
+
+    async def search(self, query: ContextQuery) -> Search:
+        """Find the similar chats. Here that recalls too, while the owner leaves it for later."""
+        found = await self.context(query)
+
+        async def recall(final: ContextQuery) -> Context:
+            return found if final == query else await self.context(final)
+
+        return Search(found.chats, recall)
+
+    async def before_writing(self, recalling: asyncio.Task[None]) -> None:
+        """Keep the turn's writes from changing what it recalls."""
+        await recalling
 
     async def history(self, conversation: str, limit: int) -> list[StoredMessage]:
         page = await self.query(_Page, "conversations.history", conversation=conversation, limit=str(limit))

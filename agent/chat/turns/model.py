@@ -10,6 +10,7 @@ from agent.chat.personas.stories import Reach, StoryName, story_of
 
 BACKGROUND: Final = "background"
 """The reason for not storing a side call."""
+RECALL: Final = "recall"
 
 
 class TurnRequest(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -94,3 +95,5 @@ class TurnStart(Struct, frozen=True):
     """The level at which the turn was stored."""
     degraded: bool = False
     """That level is lower than the requested one."""
+    shed: str = ""
+    """`recall` if the turn has no context, because the owner is overloaded or its search has failed."""

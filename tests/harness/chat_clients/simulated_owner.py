@@ -44,11 +44,12 @@ class Owner:
         recall = Recall(requests, scanner, None, searches.meaning_of)
         replies = Replies(self.service, Mock(), searches.chats.newest)
         conversations = ConversationApi(requests, scanner, replies, searches.chats)
+        context = ContextApi(requests, searches, recall)
         self._handlers = {
             "personas": PersonaApi(requests, Memories(requests, scanner), recall, Mock()),
-            "context": ContextApi(requests, searches, recall),
+            "context": context,
             "conversations": conversations,
-            "turns": TurnApi(requests, conversations, replies, self._route),
+            "turns": TurnApi(requests, conversations, replies, context, self._route),
             "subjects": SubjectApi(requests, scanner, EXTENSIONS),
             "chats": UserChatApi(requests, scanner, searches),
         }
@@ -84,6 +85,7 @@ async def simulated_owner(folder, embedder=None, **settings):
     requests = ChatRequests(service, status, Consistency(service, status, forwarder, None), forwarder, ChatConfig(**settings))
     Mover(requests, scanner)
     await requests.layout.spread_if_unused()
+    requests.layout._moved.update(service.partitions)  # as the mover finds in an empty store
     try:
         async with asyncio.timeout(10_000):
             yield Owner(requests, scanner, embedder)

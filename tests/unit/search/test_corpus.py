@@ -77,7 +77,7 @@ def test_an_update_sorts_again_only_what_is_less_than_twice_its_size(monkeypatch
 
 def test_the_size_counts_postings_messages_and_segments():
     segments = [segment(name, ["1 2 3"] * 4) for name in "ab"]
-    overhead = 8 * 35 + 2 * 500
+    overhead = 8 * 31 + 2 * 500
     postings, bits, terms = 48, 3, 6
     assert Corpus().updated([], segments).size == postings * bits // 8 + 8 + 5 * terms + 500 + overhead
     assert estimated_size(segments) == 24 * 10 + overhead

@@ -12,13 +12,15 @@ from msgspec.structs import replace
 from agent.chat.indexes import message_cache, packed_chat
 from agent.chat.indexes.packed_chat import PackedChat
 from agent.chat.search.postings import Hit
+from agent.documents.engine.jobs import Job, Phase
 from agent.documents.interface.service import Edit
+from agent.documents.replica import Write
 from agent.documents.storage.database import StorageError
 from agent.runtime.api.errors import ApiError
 from tests.harness.chat_clients.simulated_owner import simulated_owner
 from tests.harness.chat_clients.virtual_time import in_virtual_time
 from tests.unit.search.corpora import entry
-from tests.unit.search.test_owner_search import KEY, load, quoted, spy_on_scans
+from tests.unit.search.test_owner_search import ANN, KEY, load, quoted, spy_on_scans
 
 INN = {"conversation": "ann/inn"}
 
@@ -85,15 +87,35 @@ async def test_memory_agrees_with_storage_after_random_changes(tmp_path, monkeyp
 async def test_an_active_users_turn_reads_nothing(tmp_path):
     async with simulated_owner(tmp_path) as owner:
         await owner.say("A wolf bit me.", conversation="ann/woods")
-        await owner.say("Hello")
+        await owner.say("Hello", author="mira", metadata={"generated_by": "small"})
         await activate(owner)
         scans = spy_on_scans(owner)
         jobs = owner.service.worker.submit = Mock(wraps=owner.service.worker.submit)
-        messages = [{"role": "user", "content": text} for text in ("Hello", "Which wolf?")]
+        messages = [{"role": "assistant", "content": "Hello"}, {"role": "user", "content": "Which wolf?"}]
         start = await owner.call("turns.begin", {"user": "ann", "messages": messages, "bytes": 999, **INN})
         assert [one["content"] for one in start["context"]["passages"]] == ["A wolf bit me."]
         assert await texts(owner) == ["Hello", "Which wolf?", ""]
         assert (jobs.call_count, scans.call_count) == (1, 0)
+
+
+@pytest.mark.parametrize("fails", [False, True])
+@pytest.mark.parametrize("turn", [{"question": "Which wolf?"}, {"messages": [{"role": "user", "content": "Which wolf?"}]}])
+@in_virtual_time
+async def test_a_question_is_stored_without_waiting_for_recall(tmp_path, turn, fails):
+    async def embed(_):
+        await asyncio.sleep(60)
+        if fails:
+            raise ApiError(503, "index_building", "")
+
+    async with simulated_owner(tmp_path, Mock(meaning_of=embed)) as owner:
+        await owner.say("A wolf bit me.", conversation="ann/woods")
+        beginning = asyncio.create_task(owner.call("turns.begin", {"user": "ann", "bytes": 999, **INN, **turn}))
+        await asyncio.sleep(5)
+        assert await texts(owner) == ["Which wolf?", ""]
+        start = await beginning
+        quotes = [one["content"] for one in start["context"]["passages"]]
+        assert (quotes, start["shed"]) == (([], "recall") if fails else (["A wolf bit me."], ""))
+        assert start["reply"] and not start["unstored_reason"]
 
 
 @pytest.mark.parametrize("is_applied", [False, True])
@@ -104,12 +126,16 @@ async def test_after_a_failed_commit_storage_decides(tmp_path, is_applied):
             commit()
         raise StorageError("the connection was lost")
 
+    def write():
+        engine.store.replica(KEY.partition).write(KEY, Write(lambda editor: editor.append(("messages",), {"content": "b"})))
+
     async with simulated_owner(tmp_path) as owner:
         await owner.say("a")
         assert await activate(owner)
-        commit = owner.service.database.commit
-        with patch.object(owner.service.database, "commit", fail), pytest.raises(ApiError):
-            await owner.say("b")
+        engine = owner.service.worker.engine
+        commit = engine.store.commit
+        with patch.object(engine.store, "commit", fail):
+            owner.service.on_outcome(engine.transact([Job(write, Phase.WRITE)]))
         for _ in range(2):
             assert await texts(owner) == (["a", "b"] if is_applied else ["a"])
 
@@ -127,7 +153,7 @@ async def test_memory_is_not_used_when_storage_may_differ(tmp_path, doubt):
             service.state = service.state._replace(owned=frozenset())
         elif doubt == "erasure":
             await owner.call("subjects.erase", name="ann")
-            assert owner.searches.cache.scopes.size == 0
+            assert owner.searches.cache.scopes.peek(ANN) is None
         else:
             service.on_received({KEY} if doubt == "peers_change" else None)
         assert owner.searches.chats.get(KEY) is None
