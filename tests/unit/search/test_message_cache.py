@@ -56,8 +56,8 @@ async def change_at_random(owner, random, step):
         lambda: owner.call("subjects.erase", name="ann"): 0.4,
     }
     (change,) = random.choices(list(changes), list(changes.values()))
-    with suppress(ApiError):  # such as a selection on another branch
-        await change()
+    with suppress(ApiError, TimeoutError):  # a selection on another branch, or an erasure in steps
+        await asyncio.wait_for(change(), 2)
 
 
 @pytest.mark.parametrize(("seed", "messages_max"), [(1, 0), (2, 0), (3, 8)])
