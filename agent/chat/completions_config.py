@@ -33,3 +33,5 @@ class CompletionsConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields
     """By name. A backend can add further characters while the agent runs."""
     context_tokens: Annotated[int, Meta(ge=0, le=32_000)] = 2000
     """The most that lore, memories and passages add to a prompt, at four bytes per token."""
+    require_storage: bool = False
+    """Respond with 429 and `Retry-After` when an overload or an outage keeps a turn from being stored. By default the model answers."""

@@ -3,6 +3,7 @@
 import asyncio
 from typing import TYPE_CHECKING
 
+from agent.chat.admission import Admission
 from agent.chat.characters.reach import Reaches
 from agent.chat.completions_config import CompletionsConfig
 from agent.chat.config import ChatConfig
@@ -45,14 +46,16 @@ class ChatOwner:
         service = store.service
         requests = ChatRequests(service, store.status, store.consistency, store.forwarder, config)
         store.layout = requests.layout  # the document API reaches conversations too
-        searches = Searches(requests, scanner, embedder)
-        background_work = Mover(requests, scanner).run(), searches.messages.rebuild(), searches.run()
+        self.admission = Admission()
+        is_overloaded = self.admission.is_overloaded
+        searches = Searches(requests, scanner, embedder, is_overloaded)
+        background_work = Mover(requests, scanner).run(), searches.messages.rebuild(is_overloaded), searches.run()
         self._tasks = list(map(asyncio.create_task, background_work))
         self._embedder = embedder
         if embedder is not None:
             from agent.chat.embeddings.indexer import EmbeddingIndexer
 
-            indexer = EmbeddingIndexer(service, scanner, embedder, searches.vectors)
+            indexer = EmbeddingIndexer(service, scanner, embedder, searches.vectors, is_overloaded)
             store.status.contributors.append(indexer.add_status)
             self._tasks.append(asyncio.create_task(indexer.run()))
         qdrant = self._start_qdrant(requests) if config.has_qdrant_server else None
@@ -69,7 +72,7 @@ class ChatOwner:
             "context": context,
             "conversations": conversations,
             "replies": ReplyApi(requests, self._replies),
-            "turns": TurnApi(requests, conversations, self._replies, context, routes, reaches.find),
+            "turns": TurnApi(requests, conversations, self._replies, context, self.admission, routes, reaches.find),
             "chats": UserChatApi(requests, scanner, searches),
         }
         """The objects that `endpoints` names."""

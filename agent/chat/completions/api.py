@@ -18,7 +18,7 @@ from agent.chat.completions_config import CompletionsConfig
 from agent.chat.turns import api_keys
 from agent.chat.turns.begin import PATIENCE_SHARE
 from agent.chat.turns.calls import PersonaCalls, RouteCaller
-from agent.chat.turns.model import BACKGROUND
+from agent.chat.turns.model import BACKGROUND, OVERLOADED
 from agent.documents.interface.routes import path_name
 from agent.runtime.api.call import Call
 from agent.runtime.api.declaration import Endpoint
@@ -32,13 +32,17 @@ from agent.runtime.log import Logger
 INLINE_BYTES_MAX: Final = 256 * 1024
 """A larger request is read on a thread."""
 WARNING_INTERVAL_S: Final = 60.0
+_RETRY_FIELDS: Final = b"Retry-After: 2\r\nAccess-Control-Expose-Headers: Retry-After, Pilotfish-Shed\r\n"
 
 
 def _fail(call: Call, error: ApiError) -> None:
     """Respond with an error in OpenAI's format."""
     if not call.answered:
         call.count(error)
-        call.answer(openai_error(call.shown(error)), status=error.status)
+        fields = _RETRY_FIELDS if error.status == 429 else b""
+        if error.code == OVERLOADED:
+            fields += b"Pilotfish-Shed: storage\r\n"
+        call.answer(openai_error(call.shown(error)), status=error.status, fields=fields)
 
 
 def _unknown_model(name: str) -> ApiError:
@@ -74,6 +78,7 @@ class CompletionsApi:
         self._catalog = catalog
         self._budget_bytes = config.context_tokens * prompt.BYTES_PER_TOKEN
         self._default_user = config.default_user
+        self._requires_storage = config.require_storage
         self._proxy = proxy
         self._model = ModelCaller(proxy, server.config.watch_stall)
         self._verify = verify
@@ -161,6 +166,8 @@ class CompletionsApi:
         self._spawn(turn.store())
         try:
             await turn.wait_begun()
+            if self._requires_storage:
+                turn.refuse_if_unstored()
             await self._model.call(call, turn, request_id)
         finally:
             turn.recorder.end()

@@ -21,7 +21,7 @@ from agent.runtime.local_request import BUFFER_BYTES_MAX, LocalRequest, Response
 
 _PASSED_HEADERS: Final = (b"retry-after", b"x-should-retry", b"x-ratelimit-", b"ratelimit")
 """By prefix. Others may describe the operator's account."""
-_EXPOSED: Final = b"Access-Control-Expose-Headers: Pilotfish-Chat, Pilotfish-Stored, X-Request-Id\r\n"
+_EXPOSED: Final = b"Access-Control-Expose-Headers: Pilotfish-Chat, Pilotfish-Shed, Pilotfish-Stored, X-Request-Id\r\n"
 _STREAM_FIELDS: Final = b"Content-Type: text/event-stream\r\nCache-Control: no-store\r\nX-Accel-Buffering: no\r\nConnection: close\r\n"
 
 
@@ -103,6 +103,8 @@ def _fields(head: ResponseHead, turn: Turn, request_id: str) -> bytes:
     headers = [(field.name, field.value) for field in head.fields if field.name.startswith(_PASSED_HEADERS)]
     headers.append((b"X-Request-Id", request_id.encode()))
     headers.append((b"Pilotfish-Stored", turn.outcome().encode()))
+    if turn.shed:
+        headers.append((b"Pilotfish-Shed", turn.shed.encode()))
     if turn.conversation:
         headers.append((b"Pilotfish-Chat", quote(turn.conversation, safe="/@:").encode()))
     return b"".join(b"%b: %b\r\n" % header for header in headers) + _EXPOSED

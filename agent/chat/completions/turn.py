@@ -12,12 +12,15 @@ from agent.chat.personas.context_model import Context
 from agent.chat.transcripts.messages import GENERATED_BY, NOTES
 from agent.chat.turns.begin import PATIENCE_SHARE, begin
 from agent.chat.turns.calls import PersonaCalls
-from agent.chat.turns.model import TurnRequest, TurnStart
+from agent.chat.turns.model import OVERLOADED, TurnRequest, TurnStart
 from agent.runtime.api.errors import ApiError
 from pilotfish.errors import SidecarError
 
 FORWARDED_BYTES_MAX: Final = 1024 * 1024
 """A larger prompt, usually one with images, is compared on this agent instead of at the owner."""
+_PASSING_FAILURES: Final = frozenset(
+    {OVERLOADED, "busy", "timeout", "storage_unavailable", "consistency_unavailable", "catching_up", "moving"}
+)
 _STORE: Final[dict[bool | None, Literal["unless_background", "always", "never"]]] = {
     None: "unless_background",
     True: "always",
@@ -52,6 +55,16 @@ class Turn:
     def system_prompt(self) -> str:
         """Empty if the client has sent its own."""
         return "" if self.request.has_instructions else self.character.system_prompt(self.caller.display_name)
+
+    @property
+    def shed(self) -> str:
+        """The value of the header Pilotfish-Shed, or empty."""
+        return self._start.shed
+
+    def refuse_if_unstored(self) -> None:
+        """Raise ApiError (429) if a later attempt may store the turn. An overloaded owner of version 0.6 times out."""
+        if self.unstored_reason in _PASSING_FAILURES and self.caller.wants_storage is not False:
+            raise ApiError(429, self.unstored_reason, "the message cannot be stored at the moment; send it again")
 
     def outcome(self) -> str:
         """The value of the header Pilotfish-Stored."""

@@ -3,6 +3,7 @@
 import asyncio
 import time
 from collections import defaultdict
+from collections.abc import Callable
 from functools import partial
 from itertools import islice
 from typing import Final
@@ -43,7 +44,15 @@ def _store(work: Pending, records: list[bytes], replica: Replica) -> list[bytes]
 
 
 class EmbeddingIndexer:
-    def __init__(self, service: DocumentService, scanner: Scanner, embedder: Embedder, cache: VectorCache) -> None:
+    def __init__(
+        self,
+        service: DocumentService,
+        scanner: Scanner,
+        embedder: Embedder,
+        cache: VectorCache,
+        is_overloaded: Callable[[], bool] = lambda: False,
+    ) -> None:
+        self._is_overloaded = is_overloaded
         self._service = service
         self._scanner = scanner
         self._embedder = embedder
@@ -72,6 +81,9 @@ class EmbeddingIndexer:
         """Until cancelled."""
         backoff = Backoff(*RETRY_S)
         while True:
+            if self._is_overloaded():
+                await asyncio.sleep(INTERVAL_S)
+                continue
             try:
                 await self._run_interval(is_isolating=backoff.delay_s > backoff.first_s)
             except EmbeddingError as error:
@@ -106,7 +118,7 @@ class EmbeddingIndexer:
         if self._service.has_joined:
             await backlog.fill(model)
         ends_at = time.monotonic() + min(INTERVAL_S * max(backlog.queued, 1), INTERVAL_MAX_S)
-        while backlog.queued and time.monotonic() < ends_at:
+        while backlog.queued and time.monotonic() < ends_at and not self._is_overloaded():
             finished: set[DocumentKey] = set()
             try:
                 finished = await self._advance(model, backlog.take(1 if is_isolating else ROUND_DOCUMENTS))

@@ -5,7 +5,7 @@ Each match is read from its conversation, so a message that was replaced during 
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
 from itertools import islice
@@ -118,12 +118,12 @@ class MessageSearch:
 
         return Versioned(await self._best_matches(await asyncio.to_thread(rank), limit), version)
 
-    async def rebuild(self) -> None:
+    async def rebuild(self, is_overloaded: Callable[[], bool] = lambda: False) -> None:
         """Replace the indexes of an earlier version, one at a time. Runs forever. One that it misses is built by its next search."""
         while True:
             await asyncio.sleep(REBUILD_INTERVAL_S)
             index = self._service.worker.engine.store.indexes.get(COLLECTION) if self._service.has_joined else None
-            while isinstance(index, PersonaIndex) and index.awaiting_rebuild:
+            while isinstance(index, PersonaIndex) and index.awaiting_rebuild and not is_overloaded():
                 with suppress(ApiError, NotOwnerError):
                     await self.segments([index.awaiting_rebuild.popleft()], [], [])
 

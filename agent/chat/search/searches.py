@@ -1,6 +1,7 @@
 """The indexes of an owner's conversations, which all its searches share."""
 
 import asyncio
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from agent.chat.embeddings.vector_cache import VectorCache
@@ -21,14 +22,20 @@ USER_MESSAGES_SHARE: Final = 1 / 16
 
 
 class Searches:
-    def __init__(self, requests: ChatRequests, scanner: Scanner, embedder: "Embedder | None" = None) -> None:
+    def __init__(
+        self,
+        requests: ChatRequests,
+        scanner: Scanner,
+        embedder: "Embedder | None" = None,
+        is_overloaded: Callable[[], bool] = lambda: False,
+    ) -> None:
         capacity = requests.config.search_cache
         self._embedder = embedder
         self.cache = ScopeCache(requests.service, scanner, capacity if embedder is None else 2 * capacity)
         self.vectors = VectorCache(self.cache, capacity)
         self.chats = MessageCache(self.cache, int(capacity * USER_MESSAGES_SHARE))
         self.messages = MessageSearch(requests.service, scanner, self.vectors, self.chats)
-        self.words = WordCache(self.cache, self.messages, capacity)
+        self.words = WordCache(self.cache, self.messages, capacity, is_overloaded)
 
     async def meaning_of(self, texts: list[str]) -> Meaning | None:
         return None if self._embedder is None else await self._embedder.meaning_of(texts)

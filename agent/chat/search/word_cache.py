@@ -7,7 +7,7 @@ change, that conversation's stored index is brought up to date and read.
 import asyncio
 import time
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -36,6 +36,7 @@ STEP_WORDS: Final = 100_000
 """Loading in steps bounds its memory, and lets other users' reads in between."""
 UNSTORED_MESSAGES_MAX: Final = 32
 """The stored index of a conversation lags by at most this many. Whichever search reads it next catches up."""
+OVERLOADED_UNSTORED_MAX: Final = 256
 APPENDED_BYTES_MAX: Final = 16 * 1024
 """Of one user's messages that wait in memory for the next update."""
 REPLACED_ROWS_MIN: Final = 8192
@@ -59,9 +60,10 @@ class _Entry:
     def is_outdated(self) -> bool:
         return bool(self.changed or self.appended)
 
-    def on_change(self, key: DocumentKey, edits: list[Edit] | None) -> None:
+    def on_change(self, key: DocumentKey, edits: list[Edit] | None, unstored_max: int) -> None:
         is_reading_storage = self.corpus is None or self.updating.locked()  # that read may or may not see the change
-        if edits is None or is_reading_storage or key in self.changed or not all(self._append(key, edit) for edit in edits):
+        must_read = edits is None or is_reading_storage or key in self.changed or not all(self._append(key, edit) for edit in edits)
+        if must_read or self.unstored[key] > unstored_max:
             self.changed.add(key)
             self.appended.pop(key, None)
 
@@ -74,7 +76,7 @@ class _Entry:
         appended.update((entry.key, entry) for entry in edit.added)
         self.unstored[key] += len(edit.added) - rewritten
         size = sum(len(entry.value) for messages in self.appended.values() for entry in messages.values())
-        return self.unstored[key] <= UNSTORED_MESSAGES_MAX and size <= APPENDED_BYTES_MAX
+        return size <= APPENDED_BYTES_MAX
 
 
 def _ends_reply(edit: Edit) -> bool:
@@ -108,13 +110,17 @@ def _steps(searched: "list[Searched]") -> "Iterator[list[Searched]]":
 
 
 class WordCache(Section[_Entry]):
-    def __init__(self, cache: ScopeCache, search: MessageSearch, capacity: int) -> None:
+    def __init__(self, cache: ScopeCache, search: MessageSearch, capacity: int, is_overloaded: Callable[[], bool] = lambda: False) -> None:
         super().__init__(cache, capacity)
         self._search = search
+        self._is_overloaded = is_overloaded
 
     def on_change(self, scope: Scope, value: _Entry, key: DocumentKey, edits: list[Edit] | None) -> None:
         """A reply is indexed when it ends, so that the next one's first token does not wait for that."""
-        value.on_change(key, edits)
+        if self._is_overloaded():
+            value.on_change(key, edits, OVERLOADED_UNSTORED_MAX)
+            return
+        value.on_change(key, edits, UNSTORED_MESSAGES_MAX)
         if edits and _ends_reply(edits[-1]) and not value.updating.locked():
             self._tasks.start(self._index_stored(key) if value.corpus is None else self._update(scope, value))
 

@@ -8,6 +8,7 @@ from typing import Final, TypeVar
 from msgspec.json import Decoder
 from msgspec.structs import asdict, replace
 
+from agent.chat.admission import Admission, Shed
 from agent.chat.conversations import conversation_model as conversation
 from agent.chat.conversations import importing
 from agent.chat.handlers.conversations import ConversationApi, conversation_key
@@ -19,7 +20,7 @@ from agent.chat.personas.request_names import persona_name
 from agent.chat.personas.stories import ReachOf, default_reach
 from agent.chat.replies.live import Replies, ReplyKey
 from agent.chat.search.context_api import ContextApi
-from agent.chat.turns.begin import begin
+from agent.chat.turns.begin import begin, turn_away
 from agent.chat.turns.calls import PersonaCalls, RouteCaller
 from agent.chat.turns.model import TurnRequest
 from agent.core.crdt.editor import Editor
@@ -31,6 +32,8 @@ from agent.runtime.api.errors import ApiError
 from agent.runtime.api.user_request import TOKEN_PARAMETER
 
 T = TypeVar("T")
+QUEUE_SHARE: Final = 0.6
+"""Of the request's timeout: how long a turn may wait to begin."""
 _REQUEST: Final = Decoder(TurnRequest)
 _CONSISTENCY_NAMES: Final = frozenset(parameter.name for parameter in CONSISTENCY)
 
@@ -124,6 +127,7 @@ class TurnApi:
         conversations: ConversationApi,
         replies: Replies,
         context: ContextApi,
+        admission: Admission,
         routes: RouteCaller,
         reach_of: ReachOf = default_reach,
     ) -> None:
@@ -132,6 +136,7 @@ class TurnApi:
         self._conversations = conversations
         self._replies = replies
         self._context = context
+        self._admission = admission
         self._routes = routes
 
     async def begin(self, call: Call) -> Response:
@@ -139,5 +144,9 @@ class TurnApi:
         request = call.read_body(_REQUEST)
         if request.remember is None and request.bytes:
             request = replace(request, remember=await self._reach_of(calls.persona, request.user))
-        start = await begin(calls, request)
+        async with self._admission.turn(request.user, call.plan.timeout_s * QUEUE_SHARE) as shed:
+            if shed is Shed.STORAGE:
+                return asdict(await turn_away(calls, request))
+            start = await begin(calls, replace(request, bytes=0) if shed is Shed.RECALL else request)
+        start = replace(start, shed=start.shed or shed)
         return asdict(start) if start.reply is None else asdict(start) | calls.written

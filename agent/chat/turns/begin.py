@@ -7,12 +7,14 @@ A backend sends its question only once, so that fails like any other write, and 
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import suppress
 from functools import partial
 from typing import Final, TypeVar
 from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
 
+from agent.chat.admission import Shed
 from agent.chat.personas.context_model import TRANSCRIPT_MESSAGES_MAX, Context, ContextQuery, Passage, Search
 from agent.chat.personas.model import CONTENT_LENGTH_MAX, ImportedMessage, MessageImport
 from agent.chat.scoring.fingerprints import fingerprint
@@ -23,9 +25,9 @@ from agent.chat.transcripts.prompts import Prompt, check_messages, read_prompt
 from agent.chat.transcripts.wording import lines_of
 from agent.chat.turns import api_keys, writer
 from agent.chat.turns.calls import PersonaCalls
-from agent.chat.turns.model import BACKGROUND, RECALL, OpenReply, TurnRequest, TurnStart
+from agent.chat.turns.model import BACKGROUND, OVERLOADED, OpenReply, TurnRequest, TurnStart
 from agent.chat.turns.recognition import Chat, Recognition
-from agent.runtime.api.errors import ApiError
+from agent.runtime.api.errors import NO, ApiError
 
 T = TypeVar("T")
 PATIENCE_SHARE: Final = 0.4
@@ -49,9 +51,20 @@ async def begin(calls: PersonaCalls, request: TurnRequest) -> TurnStart:
         await (turn.from_prompt() if request.question is None else turn.from_question(request.question))
     except _StorageError as error:
         if turn.start.reply is not None:
-            return replace(turn.start, shed=RECALL)
+            return replace(turn.start, shed=Shed.RECALL)
         return replace(turn.start, unstored_reason=error.reason)
     return turn.start
+
+
+async def turn_away(calls: PersonaCalls, request: TurnRequest) -> TurnStart:
+    """Respond for an overloaded owner. A flood must not let a revoked token through to the model."""
+    if request.question is not None:
+        raise ApiError(429, OVERLOADED, "too many turns are waiting at the user's owner", NO)
+    if calls.has_token or request.api_key_issued_at is not None:
+        with suppress(_StorageError):
+            await _Beginning(calls, request).check_credentials()
+    reason = BACKGROUND if request.store == "never" else OVERLOADED
+    return TurnStart(unstored_reason=reason, shed=Shed.STORAGE)
 
 
 def _without_shown_lines(passage: Passage, shown: set[str]) -> Passage:
@@ -84,6 +97,9 @@ class _Beginning:
         """Begin the search, and check the token and the API key."""
         await api_keys.refuse_revoked(self._calls, self._request.user, self._request.api_key_issued_at)
         return await self._calls.search(query)
+
+    async def check_credentials(self) -> None:
+        await self._patiently(self._search(ContextQuery(self._request.user)))
 
     async def _store_beside(self, recall: Coroutine[None, None, None], store: Callable[[], Awaitable[None]]) -> None:
         """Recall and store at once where that is possible, so that other devices see the question early."""
@@ -148,7 +164,7 @@ class _Beginning:
         is_long = len(request.messages) > INLINE_MESSAGES_MAX
         prompt = await asyncio.to_thread(read_prompt, request.messages) if is_long else read_prompt(request.messages)
         if not prompt.messages:
-            await self._patiently(self._search(ContextQuery(request.user)))
+            await self.check_credentials()
             return
         key = (self._calls.persona, request.user, request.story, request.conversation, prompt.messages[-1].text)
         lock = _IN_FLIGHT.setdefault(key, asyncio.Lock())

@@ -55,6 +55,7 @@ class PersonaCalls:
         self.persona = persona
         self._request_key = request_key or secrets.token_hex(16)
         self.timeout_s = timeout_s
+        self.has_token = bool(token)
         self._routes = routes
         self._shared_parameters = {TOKEN_PARAMETER: token} if token else {}
 

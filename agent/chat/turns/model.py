@@ -10,7 +10,8 @@ from agent.chat.personas.stories import Reach, StoryName, story_of
 
 BACKGROUND: Final = "background"
 """The reason for not storing a side call."""
-RECALL: Final = "recall"
+OVERLOADED: Final = "overloaded"
+"""The reason for not storing a turn that the owner has turned away."""
 
 
 class TurnRequest(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -96,4 +97,4 @@ class TurnStart(Struct, frozen=True):
     degraded: bool = False
     """That level is lower than the requested one."""
     shed: str = ""
-    """`recall` if the turn has no context, because the owner is overloaded or its search has failed."""
+    """The last work that an overloaded owner has skipped: `background`, `recall` or `storage`. Also `recall` if only that has failed."""

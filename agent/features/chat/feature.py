@@ -8,8 +8,10 @@ from agent.chat.characters import api as characters
 from agent.chat.replies import token_batches
 from agent.chat.replies.token_feeds import TokenFeeds
 from agent.features.api.spec import API
+from agent.features.chat.metrics import ADMISSION
 from agent.features.documents.spec import BROADCASTS, DOCUMENT_FORWARDER, DOCUMENT_REQUESTS, DOCUMENT_ROUTES, DOCUMENT_SCANNER
 from agent.framework.feature import Feature
+from agent.framework.metrics import Families
 from agent.runtime.api.typed import TypedRoutes
 
 if TYPE_CHECKING:
@@ -50,6 +52,10 @@ class ChatFeature(Feature):
         egress = next(context for context in self.agent.listener_contexts if context.kind == EGRESS)
         server = ModelServer(partial(ClientConnection, egress), config.upstream, "embeddings")
         return Embedder(config, server, self.agent.log)
+
+    def collect(self, families: Families) -> None:
+        if self._owner is not None:
+            ADMISSION.collect(families, self._owner.admission)
 
     async def abort(self) -> None:
         await self.stop()

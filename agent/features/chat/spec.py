@@ -17,6 +17,7 @@ SPEC = FeatureSpec(
     factory="agent.features.chat.feature:ChatFeature",
     validate="agent.features.chat.spec:validate",
     sections=("chat",),
+    metrics="agent.features.chat.metrics:METRICS",
     commands={"characters": ("agent.cli.commands.characters", "define the characters that chat clients can select: set, get, delete")},
     secrets=("chat.qdrant_api_key", "documents.personas.qdrant_api_key"),
 )

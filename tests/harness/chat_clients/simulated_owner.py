@@ -8,6 +8,7 @@ from unittest.mock import Mock, patch
 
 from msgspec.json import decode, encode
 
+from agent.chat.admission import Admission
 from agent.chat.config import ChatConfig
 from agent.chat.handlers.conversations import ConversationApi
 from agent.chat.handlers.personas import PersonaApi
@@ -40,7 +41,8 @@ class Owner:
     def __init__(self, requests, scanner, embedder):
         self.service = requests.service
         self.scanner = scanner
-        self.searches = searches = Searches(requests, scanner, embedder)
+        self.admission = Admission(cpu_s=lambda: 0.0)
+        self.searches = searches = Searches(requests, scanner, embedder, self.admission.is_overloaded)
         recall = Recall(requests, scanner, None, searches.meaning_of)
         replies = Replies(self.service, Mock(), searches.chats.newest)
         conversations = ConversationApi(requests, scanner, replies, searches.chats)
@@ -49,7 +51,7 @@ class Owner:
             "personas": PersonaApi(requests, Memories(requests, scanner), recall, Mock()),
             "context": context,
             "conversations": conversations,
-            "turns": TurnApi(requests, conversations, replies, context, self._route),
+            "turns": TurnApi(requests, conversations, replies, context, self.admission, self._route),
             "subjects": SubjectApi(requests, scanner, EXTENSIONS),
             "chats": UserChatApi(requests, scanner, searches),
         }

@@ -1,0 +1,175 @@
+"""Bounds the turns that an owner begins at once, and decides what it sheds when overloaded.
+
+Further turns wait in one queue for each user, and the users are served in rotation. Waiting alone
+sheds nothing. The owner is *overloaded* once the queue has outlasted a burst and is still growing.
+It then postpones background work. Turns that still wait long skip recall, and last of all storage.
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from enum import StrEnum
+from typing import Final, NamedTuple
+
+from agent.runtime.cpu_demand import cpu_demand_s
+
+RUNNING_MAX: Final = 4
+IDLE_RUNNING_MAX: Final = 128
+"""The limit while CPU time is to spare, because the turns wait for storage, a model or a region."""
+BUSY_SHARE: Final = 0.8
+WAITING_MAX: Final = 1024
+TICK_S: Final = 0.05
+BURST_S: Final = 2.5
+GROWTH_S: Final = 1.5
+FEW_TURNS: Final = 8
+"""A queue of fewer turns, or a growth by fewer in `GROWTH_S`, may be chance."""
+LONG_QUEUE: Final = 24
+RECALL_WAIT_S: Final = 0.3
+STORAGE_WAIT_S: Final = 1.0
+STEP_S: Final = 0.5
+"""For this long, the cheaper steps may end an overload before storage is shed."""
+RECOVERY_S: Final = 2.0
+
+
+class Shed(StrEnum):
+    """The work that a turn goes without. Each includes those before it."""
+
+    NOTHING = ""
+    BACKGROUND = "background"
+    RECALL = "recall"
+    STORAGE = "storage"
+
+
+class _Waiter(NamedTuple):
+    since: float
+    deadline: float
+    decision: asyncio.Future[Shed]
+
+
+class _Sample(NamedTuple):
+    time: float
+    waiting: int
+    cpu_s: float
+
+
+class Admission:
+    """Queues an owner's turns. Its timer runs only while some wait."""
+
+    def __init__(self, cpu_s: Callable[[], float] = cpu_demand_s) -> None:
+        self.waiting = 0
+        self.shed_turns = {shed.value: 0 for shed in Shed if shed}
+        self._cpu_s = cpu_s
+        self._loop = asyncio.get_running_loop()
+        self._running = 0
+        self._queues: dict[str, deque[_Waiter]] = {}
+        """By user, the next to be served first."""
+        self._samples: deque[_Sample] = deque()
+        """Those of the last `GROWTH_S`. Empty while the timer is off."""
+        self._queued_since = 0.0
+        self._overloaded_since = 0.0
+        self._overloaded_until = 0.0
+
+    def is_overloaded(self) -> bool:
+        return self._loop.time() < self._overloaded_until
+
+    @asynccontextmanager
+    async def turn(self, user: str, wait_s: float) -> AsyncIterator[Shed]:
+        """Wait up to about `wait_s` for a place, and yield what the turn must shed."""
+        now = self._loop.time()
+        waiter = _Waiter(now, now + wait_s, self._loop.create_future())
+        self._enqueue(user, waiter)
+        try:
+            yield await asyncio.shield(waiter.decision)
+        finally:
+            if not waiter.decision.done():
+                self._remove(user, waiter)
+            elif waiter.decision.result() is not Shed.STORAGE:
+                self._running -= 1
+                self._admit_up_to(RUNNING_MAX)
+
+    def _enqueue(self, user: str, waiter: _Waiter) -> None:
+        if not self.waiting:
+            self._queued_since = waiter.since
+        self._queues.setdefault(user, deque()).append(waiter)
+        self.waiting += 1
+        self._admit_up_to(RUNNING_MAX)
+        if self.waiting > WAITING_MAX:
+            heaviest = max(self._queues, key=lambda name: len(self._queues[name]))
+            self._note_overload(waiter.since)
+            self._decide(heaviest, self._queues[heaviest][-1], Shed.STORAGE)
+        if self.waiting and not self._samples:
+            self._samples.append(_Sample(waiter.since, self.waiting, self._cpu_s()))
+            self._loop.call_later(TICK_S, self._tick)
+
+    def _remove(self, user: str, waiter: _Waiter) -> None:
+        self.waiting -= 1
+        self._queues[user].remove(waiter)
+        if not self._queues[user]:
+            del self._queues[user]
+
+    def _decide(self, user: str, waiter: _Waiter, shed: Shed) -> None:
+        self._remove(user, waiter)
+        if shed:
+            self.shed_turns[shed] += 1
+        if shed is not Shed.STORAGE:
+            self._running += 1
+        waiter.decision.set_result(shed)
+
+    def _admit_up_to(self, running_max: int) -> None:
+        while self._queues and self._running < running_max:
+            user = next(iter(self._queues))
+            queue = self._queues[user] = self._queues.pop(user)
+            self._decide(user, queue[0], self._shed_for(user, queue[0], self._loop.time()))
+
+    def _shed_for(self, user: str, waiter: _Waiter, now: float) -> Shed:
+        """Return what a turn sheds if it begins now. A few users' floods cost only those users."""
+        if now >= self._overloaded_until:
+            return Shed.NOTHING
+        waited_s = now - waiter.since
+        is_bystander = len(self._queues) < FEW_TURNS and len(self._queues[user]) < FEW_TURNS
+        if is_bystander or waited_s < RECALL_WAIT_S:
+            return Shed.BACKGROUND
+        if waited_s < STORAGE_WAIT_S or now < self._overloaded_since + STEP_S:
+            return Shed.RECALL
+        return Shed.STORAGE
+
+    def _tick(self) -> None:
+        if not self.waiting:
+            self._samples.clear()
+            return
+        self._loop.call_later(TICK_S, self._tick)
+        now = self._loop.time()
+        previous = self._samples[-1]
+        sample = _Sample(now, self.waiting, self._cpu_s())
+        self._samples.append(sample)
+        while self._samples[0].time < now - GROWTH_S:
+            self._samples.popleft()
+        if sample.cpu_s - previous.cpu_s < BUSY_SHARE * (now - previous.time):
+            self._admit_up_to(min(self._running + 2 * RUNNING_MAX, IDLE_RUNNING_MAX))
+        if self._shows_overload(now):
+            self._note_overload(now)
+        self._end_long_waits(now)
+
+    def _shows_overload(self, now: float) -> bool:
+        if now < self._overloaded_until:
+            return self.waiting >= FEW_TURNS
+        is_growing = self.waiting >= self._samples[0].waiting + FEW_TURNS
+        return is_growing and self.waiting >= LONG_QUEUE and now >= self._queued_since + BURST_S
+
+    def _note_overload(self, now: float) -> None:
+        if now >= self._overloaded_until:
+            self._overloaded_since = now
+        self._overloaded_until = now + RECOVERY_S
+
+    def _end_long_waits(self, now: float) -> None:
+        """Turn away what has waited too long. A turn at its deadline begins regardless of the limit."""
+        for user, queue in list(self._queues.items()):
+            while queue:
+                is_due = now >= queue[0].deadline
+                if is_due and self.waiting >= LONG_QUEUE:
+                    self._note_overload(now)
+                shed = self._shed_for(user, queue[0], now)
+                if not is_due and shed is not Shed.STORAGE:
+                    break
+                self._decide(user, queue[0], shed)
