@@ -7,7 +7,7 @@ split into single characters and overlapping pairs, which needs no dictionary. T
 import re
 import unicodedata
 from functools import cache, lru_cache
-from itertools import filterfalse, pairwise
+from itertools import filterfalse, pairwise, repeat
 from typing import Final, NamedTuple
 from zlib import crc32
 
@@ -142,6 +142,12 @@ def _word(word: str, languages: tuple[str, ...]) -> Word:
     return _stemmed_word(word[:_STEMMED_LENGTH_MAX], ())._replace(stems=(_term(word),))
 
 
+def _words(words: list[str], languages: tuple[str, ...]) -> list[Word]:
+    """Stem words. If all are short, those in the cache cost no Python call."""
+    are_short = max(map(len, words), default=0) <= _STEMMED_LENGTH_MAX
+    return list(map(_stemmed_word if are_short else _word, words, repeat(languages)))
+
+
 @lru_cache(maxsize=8192)
 def _stemmed_word(word: str, languages: tuple[str, ...]) -> Word:
     plain = _unaccented(word)
@@ -183,13 +189,13 @@ def analyze(text: str) -> Analysis:
         HAS_DETAIL: _NAME_OR_NUMBER.search(text) is not None,
         HAS_TIME: not _TIME_WORDS.isdisjoint(words),
     }
-    return Analysis([_word(word, languages) for word in words], [trait for trait, applies in traits.items() if applies])
+    return Analysis(_words(words, languages), [trait for trait, applies in traits.items() if applies])
 
 
 def plain_words(text: str) -> list[Word]:
     """With the same first stems and roots as from `analyze`, which stems a short text in every language that it could be in."""
     words, _ = _split(text)
-    return [_word(word, ()) for word in words]
+    return _words(words, ())
 
 
 def query_words(text: str, limit: int = QUERY_WORDS_MAX) -> list[Word]:

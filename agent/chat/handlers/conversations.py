@@ -116,14 +116,30 @@ class ConversationApi:
             return Versioned(list(map(conversation.render, page)), replica.version(key))
 
         async def read_page() -> Versioned[list[Raw]]:
-            is_short_end = 0 < newest <= INLINE_PAGE_MAX and not all_branches
-            if is_short_end and self._chats is not None and (chat := self._chats.get(key)):
-                return Versioned([conversation.render([entry]) for entry in chat.latest(limit)], chat.version)
+            latest, version, _ = self._latest(key, 0 if all_branches else newest)
+            if latest is not None:
+                return Versioned([conversation.render([entry]) for entry in latest], version)
             return await self._service.on_replica(key.partition, read, need=Need(key, selection))
 
         required = self._requests.requirement(call, key)
         served = await self._requests.consistency.read(key, required, read_page)
         return {"messages": served.value, **envelope(served, required)}
+
+    async def latest_in_memory(self, call: Call, name: str, limit: int) -> list[Entry] | None:
+        """Return the end of the history at the request's consistency level, if that needs no read."""
+
+        async def read() -> Versioned[list[Entry] | None]:
+            return self._latest(key, limit)
+
+        key = await self._key(call, name)
+        if self._chats is None or self._chats.get(key) is None:
+            return None
+        return (await self._requests.consistency.read(key, self._requests.requirement(call, key), read)).value
+
+    def _latest(self, key: DocumentKey, limit: int) -> Versioned[list[Entry] | None]:
+        if 0 < limit <= INLINE_PAGE_MAX and self._chats is not None and (chat := self._chats.get(key)):
+            return Versioned(chat.latest(limit), chat.version)
+        return Versioned(None, {})
 
     async def message(self, call: Call) -> Response:
         key = await self._key(call)

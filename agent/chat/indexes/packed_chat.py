@@ -116,8 +116,8 @@ class PackedChat:
         return shown
 
     def _selected(self, messages: list[Entry]) -> list[Entry]:
-        if not self._path:
-            return [entry for entry in messages if branches.branch_of(entry) == branches.TRUNK]
+        if not self._path and b'"branch":' not in b"".join([entry.value for entry in messages]):
+            return messages
         return [entry for entry in messages if branches.is_on(self._path, [entry])]
 
     def apply(self, edit: Edit) -> bool:

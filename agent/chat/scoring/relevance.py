@@ -55,6 +55,7 @@ _WORD_FEATURES: Final = ("words", "roots", "topic", "has_word", "answers_match")
 _WORD_SHARE: Final = 0.35
 """Beside meaning, the features that match words keep this much of their weights."""
 _DEPTH_MAX: Final = 30
+_FEW_TERMS: Final = 1024
 
 
 class Texts(NamedTuple):
@@ -105,18 +106,28 @@ def trait_bit(trait: int) -> int:
 
 
 def find(terms: Array, wanted: list[int]) -> Array:
-    """The indexes of the wanted terms. A table of their high bits rules out most others at once."""
+    """The indexes of the wanted terms. Among many, a table of their high bits rules out most others at once."""
+    ordered = numpy.array(sorted(wanted), numpy.uint32)
+    if wanted and len(terms) <= _FEW_TERMS:
+        return (ordered.take(ordered.searchsorted(terms), mode="clip") == terms).nonzero()[0]
     table = numpy.zeros(1 << 16, bool)
     table[[term >> 16 for term in wanted]] = True
     high_bits = terms[:, None].view("<u2")[:, 1]
     likely = numpy.flatnonzero(table.take(high_bits, mode="wrap"))
-    ordered = numpy.sort(numpy.array(wanted, numpy.uint32))
     return likely[ordered.take(ordered.searchsorted(terms[likely]), mode="clip") == terms[likely]]
 
 
 def ranges(starts: Array, sizes: Array) -> Array:
     """All indexes of these ranges."""
-    return numpy.arange(sizes.sum()) + numpy.repeat(starts - (sizes.cumsum() - sizes), sizes)
+    return numpy.arange(sizes.sum()) + (starts - (sizes.cumsum() - sizes)).repeat(sizes)
+
+
+def previous(values: Array, first: int) -> Array:
+    """Return the item before each, and `first` for the first. NumPy's `roll` and `diff` cost several times as much."""
+    shifted = values.copy()
+    shifted[1:] = values[:-1]
+    shifted[:1] = first
+    return shifted
 
 
 def rarity(holders: Array, count: int) -> Array:
@@ -212,6 +223,8 @@ class Scorer:
         if far <= 0:
             return self._spread(matches, kernel)[self._places]
         is_common = matches.holders > max(COMMON_HOLDERS, self._count // 100)
+        if not is_common.any():
+            return self._spread(matches, kernel)[self._places]
         scores = self._spread(_Matches(*(column[is_common] for column in matches)), kernel[far:-far])
         scores += self._spread(_Matches(*(column[~is_common] for column in matches)), kernel)
         return scores[self._places]
@@ -222,7 +235,8 @@ class Scorer:
             return numpy.zeros(self._width)
         places = self._places[matches.texts]
         steps = numpy.arange(len(kernel))[:, None]
-        gaps = numpy.diff(matches.words * self._width + places, prepend=0)
+        positions = matches.words * self._width + places
+        gaps = positions - previous(positions, 0)
         slots = steps + numpy.minimum(gaps, len(kernel)).cumsum()
         shares = kernel[:, None] * matches.frequencies
         summed = numpy.bincount(slots.ravel(), shares.ravel())[slots]
@@ -264,13 +278,13 @@ class Scorer:
         stems = self._matches([word.stems for word in query], PROMPT_WORDS_MAX)
         roots = self._matches([(root,) for root in {word.root for word in query}], PROMPT_WORDS_MAX)
         own = _scaled(self._bm25(stems, _ALONE))
-        answers = numpy.roll(texts.have(words.ASKS), 1) & (numpy.diff(texts.groups, prepend=-1) == 0)
+        answers = previous(texts.have(words.ASKS), 0) & (texts.groups == previous(texts.groups, 0))
         return {
             "words": _scaled(self._bm25(stems, _NEARBY)),
             "roots": _scaled(self._bm25(roots, _NEARBY)),
             "topic": _scaled(self._bm25(stems, _TOPIC)),
             "has_word": own > 0,
-            "answers_match": numpy.roll(own, 1) * answers,
+            "answers_match": previous(own, 0) * answers,
             "answers": answers,
             "about_speaker": texts.have(words.ABOUT_SPEAKER),
             "about_listener": texts.have(words.ABOUT_LISTENER),
@@ -278,7 +292,7 @@ class Scorer:
             "has_detail": texts.have(words.HAS_DETAIL),
             "has_time": texts.have(words.HAS_TIME),
             "length": numpy.log1p(texts.lengths, dtype=float),
-            "depth": numpy.log1p(texts.depths.clip(max=_DEPTH_MAX)),  # people bring their news at the start of a chat
+            "depth": numpy.log1p(numpy.minimum(texts.depths, _DEPTH_MAX)),  # people bring their news at the start of a chat
         }
 
 

@@ -164,7 +164,7 @@ class Corpus:
         """The first row, the size and the first number of each part, after an empty one."""
         first_rows = numpy.array([-1, *(part.first_row for part in self._parts)])
         order = first_rows.argsort()
-        return first_rows[order], numpy.append(0, self._sizes)[order], numpy.array([0, *self._starts])[order]
+        return first_rows[order], numpy.concatenate([[0], self._sizes])[order], numpy.array([0, *self._starts])[order]
 
     def _numbers_of(self, rows: Array) -> Array:
         """-1 for a row that has been replaced."""
@@ -176,10 +176,10 @@ class Corpus:
     @cached_property
     def _sitting_starts(self) -> Array:
         """A sitting is a run of a conversation's messages that belong together. A long pause ends it."""
-        part_counts = numpy.fromiter(map(len, self._parts_by_key.values()), int)
-        conversation_starts = numpy.array(self._starts)[part_counts.cumsum() - part_counts]
-        after_pauses = numpy.flatnonzero(numpy.diff(self.messages["time"].copy()) > PAUSE_S) + 1
-        return numpy.union1d(conversation_starts, after_pauses)
+        times = self.messages["time"].copy()
+        is_start = times - relevance.previous(times, 0) > PAUSE_S
+        is_start |= self.conversations != relevance.previous(self.conversations, 1)
+        return is_start.nonzero()[0]
 
     def sittings(self) -> Array:
         """Return the number of each message's sitting."""
@@ -224,7 +224,7 @@ class Corpus:
             is_listed = texts >= 0
             found = Occurrences(found.terms[is_listed], texts[is_listed], found.counts[is_listed])
         depths = numbers - self._sitting_starts[self._sitting_starts.searchsorted(numbers, "right") - 1]
-        starts_group = (depths == 0) | (numpy.diff(numbers, prepend=-1) != 1)
+        starts_group = (depths == 0) | (numbers != relevance.previous(numbers, -1) + 1)
         scored = Texts(self.messages["words"][numbers], starts_group.cumsum(), self.messages["traits"][numbers], depths)
         return Scorer(scored, found, population)
 

@@ -4,7 +4,7 @@ People state a fact in the words of the question, and its change in others: "I h
 alone, the first would make the model confidently wrong.
 """
 
-from collections import Counter
+from collections import Counter, defaultdict
 from itertools import compress, islice
 from typing import Final, NamedTuple
 
@@ -42,8 +42,9 @@ def _weights(text: str, query: list[Word]) -> dict[int, float]:
     weights: dict[int, float] = {}
     for sentence in sentences_of(text[:_SEARCHED_LENGTH_MAX]):
         words = [] if asks(sentence) else plain_words(sentence)
-        if any(word.root in asked for word in words):
-            names = {word.root for word in plain_words(" ".join(names_in(sentence)))}
+        if not asked.isdisjoint([word.root for word in words]):
+            capitalized = " ".join(names_in(sentence))
+            names = {word.root for word in plain_words(capitalized)} if capitalized else set()
             others = [word for word in words if word.root not in asked]
             weights |= {word.stems[0]: NAME_WEIGHT if word.root in names else 1.0 for word in others}
     return weights
@@ -88,12 +89,15 @@ def _mentions(corpus: Corpus, statement: Statement, found: Occurrences, is_quota
     if not naming:
         return []
     is_wanted = _are_later(corpus, found.texts, statement) & is_quotable
+    numbers = found.texts[is_wanted]
+    order = numpy.lexsort((numbers, corpus.messages["time"][numbers]))[::-1]
+    latest_first: dict[int, list[int]] = defaultdict(list)
+    for term, number in zip(found.terms[is_wanted][order].tolist(), numbers[order].tolist(), strict=True):
+        latest_first[term].append(number)
     scores: dict[int, float] = {}
-    for term in naming:
-        numbers = found.texts[(found.terms == term) & is_wanted]
-        latest_first = numbers[numpy.lexsort((numbers, corpus.messages["time"][numbers]))][::-1]
+    for term in filter(latest_first.__contains__, naming):
         worth = weights[term] * relevance.rarity(holders[term], len(corpus.messages))
-        for rank, number in enumerate(latest_first[:MENTIONS_PER_STATEMENT].tolist(), 1):
+        for rank, number in enumerate(latest_first[term][:MENTIONS_PER_STATEMENT], 1):
             scores[number] = scores.get(number, 0.0) + worth / rank
     return sorted(scores, key=scores.__getitem__, reverse=True)[:MENTIONS_PER_STATEMENT]
 

@@ -66,7 +66,9 @@ def _ranking(corpus: Corpus, topic: Topic, closeness: Array | None, in_prompt: A
     else:
         return []
     scores = scorer.for_prompt(words, None if closeness is None else closeness[numbers])
-    scores[numpy.isin(numbers, in_prompt) | (corpus.messages["bytes"][numbers] == 0)] = 0.0
+    is_in_prompt = numpy.zeros(len(corpus.messages), bool)
+    is_in_prompt[in_prompt] = True
+    scores[is_in_prompt[numbers] | (corpus.messages["bytes"][numbers] == 0)] = 0.0
     best: list[int] = numbers[relevance.best_first(scores, CANDIDATES_MAX)].tolist()
     return best
 

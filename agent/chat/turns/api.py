@@ -11,6 +11,8 @@ from msgspec.structs import asdict, replace
 from agent.chat.admission import Admission, Shed
 from agent.chat.conversations import conversation_model as conversation
 from agent.chat.conversations import importing
+from agent.chat.conversations.conversation_model import LEASE_FIELD, render
+from agent.chat.conversations.stored_message import StoredMessage
 from agent.chat.handlers.conversations import ConversationApi, conversation_key
 from agent.chat.handlers.writes import ConversationWrite
 from agent.chat.personas.context_model import Context, ContextQuery, Search
@@ -21,7 +23,7 @@ from agent.chat.personas.stories import ReachOf, default_reach
 from agent.chat.replies.live import Replies, ReplyKey
 from agent.chat.search.context_api import ContextApi
 from agent.chat.turns.begin import begin, turn_away
-from agent.chat.turns.calls import PersonaCalls, RouteCaller
+from agent.chat.turns.calls import PersonaCalls, RouteCaller, read_message
 from agent.chat.turns.model import TurnRequest
 from agent.core.crdt.editor import Editor
 from agent.core.crdt.partial import Selection
@@ -96,6 +98,12 @@ class _OwnerCalls(PersonaCalls):
         if handler.startswith("conversations."):
             await self._wait_for_recall()
         return await super().call(handler, body, name=name, **parameters)
+
+    async def history(self, conversation: str, limit: int) -> list[StoredMessage]:
+        latest = await _unless_interrupted(self._conversations.latest_in_memory(self._call, conversation, limit))
+        if latest is None:
+            return await super().history(conversation, limit)
+        return [read_message(render([entry]) if LEASE_FIELD in entry.value else entry.value) for entry in latest]
 
     async def add_turn(self, batch: MessageImport, reply: NewMessage) -> None:
         """In one change. It needs no erasure fence, which never refuses a user's own message."""

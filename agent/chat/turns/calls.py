@@ -7,7 +7,7 @@ from hashlib import blake2b
 from typing import Any, TypeVar
 
 from msgspec import MsgspecError, Raw, Struct
-from msgspec.json import decode, encode
+from msgspec.json import Decoder, decode, encode
 
 from agent.chat.conversations.stored_message import StoredMessage
 from agent.chat.personas import stories
@@ -19,6 +19,7 @@ from agent.runtime.api.user_request import TOKEN_PARAMETER
 T = TypeVar("T")
 RouteCaller = Callable[[str, str, dict[str, bytes], bytes, float], Awaitable[bytes]]
 """Takes a route's handler, the name in its path, its parameters, its body and a timeout. See `Routes.call`."""
+_decode_message = Decoder(StoredMessage).decode
 
 
 class _Page(Struct):
@@ -38,9 +39,9 @@ class _Position(Struct):
     position: str = ""
 
 
-def _read_message(raw: Raw) -> StoredMessage:
+def read_message(raw: Raw | bytes) -> StoredMessage:
     try:
-        return decode(raw, type=StoredMessage)
+        return _decode_message(raw)
     except MsgspecError:  # written through the document API in another shape
         return StoredMessage()
 
@@ -97,11 +98,11 @@ class PersonaCalls:
 
     async def history(self, conversation: str, limit: int) -> list[StoredMessage]:
         page = await self.query(_Page, "conversations.history", conversation=conversation, limit=str(limit))
-        return list(map(_read_message, page.messages))
+        return list(map(read_message, page.messages))
 
     async def all_branches(self, conversation: str, limit: int) -> list[Placed]:
         page = await self.query(_Page, "conversations.history", conversation=conversation, limit=str(limit), all_branches="true")
-        return [Placed(_read_message(raw), decode(raw, type=_Position).position) for raw in page.messages if bytes(raw).startswith(b"{")]
+        return [Placed(read_message(raw), decode(raw, type=_Position).position) for raw in page.messages if bytes(raw).startswith(b"{")]
 
     async def title(self, conversation: str) -> object:
         page = await self.query(_Listing, "conversations.list_of_persona", prefix=conversation)
