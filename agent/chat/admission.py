@@ -15,11 +15,13 @@ from typing import Final, NamedTuple
 from agent.runtime.cpu_demand import cpu_demand_s
 
 RUNNING_MAX: Final = 4
-IDLE_RUNNING_MAX: Final = 128
+IDLE_RUNNING_MAX: Final = 64
 """The limit while CPU time is to spare, because the turns wait for storage, a model or a region."""
 BUSY_SHARE: Final = 0.8
 WAITING_MAX: Final = 1024
 TICK_S: Final = 0.05
+LATE_S: Final = 0.01
+"""A later tick shows a busy event loop."""
 BURST_S: Final = 2.5
 GROWTH_S: Final = 1.5
 FEW_TURNS: Final = 8
@@ -143,10 +145,11 @@ class Admission:
         previous = self._samples[-1]
         sample = _Sample(now, self.waiting, self._cpu_s())
         self._samples.append(sample)
-        while self._samples[0].time < now - GROWTH_S:
+        while self._samples[1].time < now - GROWTH_S:
             self._samples.popleft()
-        if sample.cpu_s - previous.cpu_s < BUSY_SHARE * (now - previous.time):
-            self._admit_up_to(min(self._running + 2 * RUNNING_MAX, IDLE_RUNNING_MAX))
+        elapsed_s = now - previous.time
+        if elapsed_s < TICK_S + LATE_S and sample.cpu_s - previous.cpu_s < BUSY_SHARE * elapsed_s:
+            self._admit_up_to(min(self._running + RUNNING_MAX, IDLE_RUNNING_MAX))
         if self._shows_overload(now):
             self._note_overload(now)
         self._end_long_waits(now)
@@ -154,7 +157,8 @@ class Admission:
     def _shows_overload(self, now: float) -> bool:
         if now < self._overloaded_until:
             return self.waiting >= FEW_TURNS
-        is_growing = self.waiting >= self._samples[0].waiting + FEW_TURNS
+        lengths = [sample.waiting for sample in self._samples]
+        is_growing = self.waiting >= max(lengths[0] + FEW_TURNS, *lengths)
         return is_growing and self.waiting >= LONG_QUEUE and now >= self._queued_since + BURST_S
 
     def _note_overload(self, now: float) -> None:
@@ -163,13 +167,14 @@ class Admission:
         self._overloaded_until = now + RECOVERY_S
 
     def _end_long_waits(self, now: float) -> None:
-        """Turn away what has waited too long. A turn at its deadline begins regardless of the limit."""
+        """Turn away what has waited too long. The rest of a burst begins at its deadline, beyond the limit."""
+        is_draining = self.waiting < max(self._samples[0].waiting, FEW_TURNS)
         for user, queue in list(self._queues.items()):
             while queue:
                 is_due = now >= queue[0].deadline
-                if is_due and self.waiting >= LONG_QUEUE:
+                if is_due and not is_draining:
                     self._note_overload(now)
                 shed = self._shed_for(user, queue[0], now)
                 if not is_due and shed is not Shed.STORAGE:
                     break
-                self._decide(user, queue[0], shed)
+                self._decide(user, queue[0], Shed.STORAGE if shed is Shed.RECALL else shed)

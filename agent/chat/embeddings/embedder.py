@@ -18,6 +18,7 @@ from agent.chat.scoring.relevance import Array, numpy
 from agent.runtime.destinations.webhook import requested_pause_s
 from agent.runtime.local_request import ResponseError
 from agent.runtime.log import Logger
+from agent.runtime.task_set import TaskSet
 
 BATCH_TIMEOUT_S: Final = 60.0
 QUERY_TIMEOUT_S: Final = 5.0
@@ -92,7 +93,7 @@ class Embedder:
         self._latencies_s: deque[float] = deque(maxlen=LATENCIES_MAX)
         self._warn_at = 0.0
         self._misses = 0
-        self._queries: set[asyncio.Task[Meaning | None]] = set()
+        self._queries = TaskSet()
 
     async def probe(self) -> Model:
         """Learn what the server's vectors are like. Raises EmbeddingError."""
@@ -137,9 +138,7 @@ class Embedder:
         self.queried_at = time.monotonic()
         is_failing = self._misses >= MISSES_MAX
         if self.model is not None and len(self._queries) < (1 if is_failing else QUERIES_MAX):
-            query = asyncio.create_task(self._embed_query(self.model, pieces))
-            self._queries.add(query)
-            query.add_done_callback(self._queries.discard)
+            query = self._queries.start(self._embed_query(self.model, pieces))
             if not is_failing:
                 await asyncio.wait([query], timeout=self.wait_s)
                 if query.done() and (meaning := query.result()) is not None:

@@ -1,10 +1,7 @@
 """Starts the work that a change to a conversation has left for later, because it takes many jobs of the storage thread."""
 
-import asyncio
-from collections.abc import Coroutine
 from contextlib import suppress
 from functools import partial
-from typing import Any
 
 from agent.chat.conversations import recency
 from agent.chat.conversations.pruning import Pruner
@@ -17,6 +14,7 @@ from agent.documents.interface.jobs import Need, Phase
 from agent.documents.interface.service import Changed, DocumentService, NotOwnerError, State
 from agent.documents.keys import DocumentKey
 from agent.runtime.api.errors import ApiError
+from agent.runtime.task_set import TaskSet
 
 
 class FollowUps:
@@ -25,7 +23,7 @@ class FollowUps:
     def __init__(self, service: DocumentService, pruner: Pruner) -> None:
         self._service = service
         self._pruner = pruner
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = TaskSet()
         self._ranking: set[DocumentKey] = set()
         self._checking: set[DocumentKey] = set()
         self._unchecked: set[DocumentKey] = set()
@@ -38,20 +36,15 @@ class FollowUps:
             key = index.awaiting_rank.popleft()
             if key not in self._ranking:
                 self._ranking.add(key)
-                self._start(self._rank(key))
+                self._tasks.start(self._rank(key))
         while index.awaiting_check:
             key = index.awaiting_check.popleft()
             self._unchecked.add(key)
             if key not in self._checking:
                 self._checking.add(key)
-                self._start(self._check_index(key))
+                self._tasks.start(self._check_index(key))
         while index.deleted_elsewhere:
-            self._start(self._pruner.prune_concurrent(*index.deleted_elsewhere.popleft()))
-
-    def _start(self, work: Coroutine[Any, Any, None]) -> None:
-        task = asyncio.create_task(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+            self._tasks.start(self._pruner.prune_concurrent(*index.deleted_elsewhere.popleft()))
 
     async def _check_index(self, key: DocumentKey) -> None:
         """If it fails, the next search does the same."""

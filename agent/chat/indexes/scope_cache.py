@@ -86,7 +86,7 @@ class Section(Generic[T]):
 
     def _drop(self, scope: Scope) -> None:
         sections = self._scopes.peek(scope)
-        if sections is not None and sections.pop(self, None):
+        if sections is not None and sections.pop(self, None) is not None:
             self._scopes.resize(scope, sections, sum(kept.size for kept in sections.values()))
 
     async def _conversations(self, scope: Scope) -> list[DocumentKey]:

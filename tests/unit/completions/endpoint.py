@@ -97,7 +97,7 @@ class Model(asyncio.Protocol):
 
 
 class Endpoint:
-    def __init__(self, *memories, default_user="ann", **persona):
+    def __init__(self, *memories, default_user="ann", require_storage=False, **persona):
         self.model = Model()
         self.log = Mock()
         self.results = {
@@ -108,7 +108,7 @@ class Endpoint:
         """The store's, by handler: a response, an exception or `HANG`."""
         self.calls = defaultdict(list)
         personas = {"mira": CompletionsPersona(**persona)}
-        config = CompletionsConfig(model="small", default_user=default_user, personas=personas)
+        config = CompletionsConfig(model="small", default_user=default_user, personas=personas, require_storage=require_storage)
         self.catalog = Catalog(config, {"mira": load_character(config, "mira")}, self._route, 5.0)
         self.server = ApiServer(ApiConfig())
         proxy = ModelProxy(ModelServer(lambda: self.model, "http://llm:80/v1", "chat/completions"), lambda *_: None)
