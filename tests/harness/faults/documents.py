@@ -110,8 +110,12 @@ class SharedDatabase(Documents):
         ports = {f"postgres-{number}": server.port for number, server in enumerate(self.servers)}
         targets = [(account, self.network.serve(account, port), port) for account, port in ports.items()]
         self.links = {name: [self.network.link(*target) for target in targets] for name in OWNERS}
-        self.region = self.enter_context(Region(self.folder, self._storage, postgres={"eu": ""}, over=self.network))
+        self.region = self.enter_context(Region(self.folder, self._storage, postgres={"eu": ""}, over=self.network, **self.sections()))
         wait_until(self._is_balanced, "both owners to serve from both servers", 90, interval_s=0.2)
+
+    def sections(self):
+        """Further settings of every agent."""
+        return {}
 
     def _storage(self, name):
         urls = [f"postgresql://app@{link.address}/postgres?application_name={name}" for link in self.links[name]]

@@ -14,6 +14,7 @@ from tests.harness.faults.mesh import ShortLivedSidecars, Sidecars
 from tests.harness.faults.qdrant import Personas
 from tests.harness.faults.redis import OneServer, WithSentinels
 from tests.harness.faults.sql import SqlShards, SqlShardsWithStandby
+from tests.harness.faults.turns import Turns
 
 SLOW = "slow"
 HUNG = "hung"
@@ -205,7 +206,16 @@ DISK = (
     cell(EMPTY, "A SQLite replica restarts without its file", LocalDisks, documents.empty_replica, cut_off="eu-2 "),
 )
 
-TABLE = (*POSTGRESQL, *REDIS, *QDRANT, *PEER, *CONSENSUS, *COORDINATOR, *INJECTOR, *DNS, *DISK)
+cell = partial(Cell, "Turn")
+TURN = (
+    cell(SLOW, "Round trips to PostgreSQL take 50 ms", Turns, documents.slow),
+    cell(HUNG, "An owner of chats freezes", Turns, documents.hung_owner),
+    cell(HUNG, "Every PostgreSQL server hangs", Turns, documents.hung_for_all, cut_off=".", cause="reason=(storage_unavailable|timeout)"),
+    cell(PARTIAL, "PostgreSQL refuses one owner of chats", Turns, documents.refuses_one_owner),
+    cell(EMPTY, "An owner of chats is killed and restarted", Turns, documents.owner_restarted),
+)
+
+TABLE = (*POSTGRESQL, *REDIS, *QDRANT, *PEER, *CONSENSUS, *COORDINATOR, *INJECTOR, *DNS, *DISK, *TURN)
 UNDER_STRICT_MTLS = tuple(replace(one, strict_mtls=True) for one in TABLE if issubclass(one.deployment, Documents | Personas))
 """The rows of documents and chat again. Those of `Sidecars` always have strict mTLS."""
 OF_DOCUMENTS = tuple(one for one in TABLE if issubclass(one.deployment, Documents))
