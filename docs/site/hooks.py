@@ -85,7 +85,14 @@ USER_SECTIONS = {
     "Other guides": ("guides/*",),
     "Concepts": ("concepts/comparison", "concepts/*"),
     "Reference": ("reference/*",),
-    "Benchmarks": ("benchmarks/README", "benchmarks/completions", "benchmarks/documents", "benchmarks/performance", "benchmarks/*"),
+    "Benchmarks": (
+        "benchmarks/README",
+        "benchmarks/turns",
+        "benchmarks/completions",
+        "benchmarks/documents",
+        "benchmarks/performance",
+        "benchmarks/*",
+    ),
 }
 CONTRIBUTOR_SECTIONS = {
     "Internals": ("architecture", "internals/*"),

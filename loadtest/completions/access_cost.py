@@ -18,8 +18,8 @@ from typing import Any
 
 import uvloop
 
+from loadtest.completions.access_trial import PERSONA, Trial
 from loadtest.completions.chat_client import ChatClient
-from loadtest.completions.turn_cost import PERSONA, Trial
 from loadtest.cost.systems import OneRegion
 from loadtest.documents.fleet import database_server
 from loadtest.users.builds import THIS_BUILD, add_build_options, chosen_builds
@@ -60,7 +60,7 @@ async def rounds(plain: Trial, checked: Trial, tokens: int, seconds: float) -> A
     end = time.monotonic() + seconds
     while time.monotonic() < end:
         for order in ((plain, checked), (checked, plain)):
-            costs = await asyncio.gather(*(trial.cost(trial.endpoint, tokens, 1) for trial in order))
+            costs = await asyncio.gather(*(trial.cost(tokens, 1) for trial in order))
             cpu_ms = {trial: cost for trial, (cost, _) in zip(order, costs, strict=True)}
             yield cpu_ms[plain], cpu_ms[checked]
 
@@ -89,8 +89,8 @@ def main(arguments: list[str] | None = None) -> None:
     parser.add_argument("--control", action="store_true", help="leave the setting out of both regions, which shows the method's own error")
     add_build_options(parser)
     options = parser.parse_args(arguments)
-    if options.release:
-        parser.error("the release has no access.members")
+    if options.release or options.release_build:
+        parser.error("this benchmark measures one build")
     print(f"Load average {os.getloadavg()[0]:.1f} before the run\n")
     uvloop.run(measure(chosen_builds(options)[THIS_BUILD], options))
 

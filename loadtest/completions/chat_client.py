@@ -57,23 +57,11 @@ class ChatClient(AsyncExitStack):
         messages = [*self._transcripts[user], {"role": "user", "content": question}]
         return {"model": persona, "user": user, "stream": True, "messages": messages[-self.resent :]}
 
-    async def proxied(self, egress: str, persona: str, user: str, question: str, generate: Generate) -> str:
-        """The reply to the same request through the plain proxy, which stores nothing."""
-        self._replies[user] = generate
-        url = f"http://{egress}/v1/chat/completions"
-        async with self._http.post(url, json=self._body(persona, user, question), headers={"Host": MODEL_HOST}) as response:
-            return _text_of(await response.read())
-
-    async def turn(
-        self, api: str, persona: str, user: str, question: str, generate: Generate, on_data: Callable[[bytes], None] = lambda data: None
-    ) -> str:
+    async def turn(self, api: str, persona: str, user: str, question: str, generate: Generate) -> str:
         """The reply. Raises RuntimeError unless the prompt had recalled text, and the turn was stored in `USER/chat`."""
         self._replies[user] = generate
-        events = b""
         async with self._http.post(f"http://{api}/v1/chat/completions", json=self._body(persona, user, question)) as response:
-            async for data in response.content.iter_any():
-                on_data(data)
-                events += data
+            events = await response.read()
         if response.headers.get("Pilotfish-Chat") != f"{user}/chat" or b"Pilotfish-Stored: false" in events:
             raise RuntimeError(f"a turn was not stored in its chat: {response.status} {response.headers.get('Pilotfish-Stored')}")
         if not self._has_recalled.pop(user, False):

@@ -1,7 +1,5 @@
 """A hand-built chat server: aiohttp, a group commit to PostgreSQL, and Redis for fan-out and for each reply's tokens.
 
-It recalls with PostgreSQL's text search.
-
 Usage: python -m loadtest.cost.chat_server PORT DATABASE_URL REDIS_URL
 """
 
@@ -26,12 +24,6 @@ SCHEMA = """
 CREATE TABLE message (chat text COLLATE "C", id text COLLATE "C", owner text COLLATE "C", json text, position bigserial, UNIQUE (chat, id));
 CREATE INDEX history ON message (chat, position);
 CREATE INDEX erasure ON message (owner);
-"""
-SEARCH_SCHEMA = "ALTER TABLE message ADD words tsvector GENERATED ALWAYS AS (to_tsvector('english', \"json\"::jsonb ->> 'content')) STORED"
-"""A search goes through the index of owners. A GIN index would cover all users, and make each write dearer."""
-_SEARCH = """
-WITH asked AS MATERIALIZED (SELECT replace(plainto_tsquery('english', $2)::text, '&', '|')::tsquery AS query)
-SELECT json FROM message, asked WHERE owner = $1 AND words @@ query ORDER BY ts_rank(words, query) DESC LIMIT 32
 """
 _SAVE = """
 INSERT INTO message SELECT unnest($1::text[]), unnest($2::text[]), unnest($3::text[]), unnest($4::text[])
@@ -72,8 +64,7 @@ class Batches:
 
 
 class ChatServer:
-    def __init__(self, database: Any, searches: Any, redis: Any) -> None:
-        self._searches = searches
+    def __init__(self, database: Any, redis: Any) -> None:
         self._database = database
         self._redis = redis
         self._channels = redis.pubsub()
@@ -84,8 +75,6 @@ class ChatServer:
     async def run(self, port: int) -> None:
         application = web.Application()
         application.router.add_post("/v1/personas/{name}/messages", self._post_message)
-        application.router.add_post("/v1/personas/{name}/import", self._import)
-        application.router.add_post("/v1/personas/{name}/context", self._recall)
         application.router.add_post("/v1/tokens", self._post_tokens)
         application.router.add_get("/watch", self._watch)
         runner = web.AppRunner(application, access_log=None)
@@ -96,23 +85,6 @@ class ChatServer:
 
     async def _post_message(self, request: web.Request) -> web.Response:
         return await self._save(await request.json())
-
-    async def _import(self, request: web.Request) -> web.Response:
-        batch = await request.json()
-        rows = [Row(request.query["conversation"], one["id"], batch["user"], json.dumps(one)) for one in batch["messages"]]
-        await self._searches.execute(_SAVE, *zip(*rows, strict=True))
-        return web.json_response({})
-
-    async def _recall(self, request: web.Request) -> web.Response:
-        """The user's messages that best match any word of the query, up to a size."""
-        query = await request.json()
-        room = query["bytes"]
-        passages = []
-        for (stored,) in await self._searches.fetch(_SEARCH, query["user"], query["query"]):
-            if room > 0:
-                passages.append(json.loads(stored))
-                room -= len(passages[-1]["content"])
-        return web.json_response({"passages": passages})
 
     async def _save(self, message: dict[str, Any]) -> web.Response:
         stored = json.dumps({**message, "time": time.time()})
@@ -160,14 +132,9 @@ class ChatServer:
                 await reader.send_str(str(event["data"]))
 
 
-async def _keep_session(connection: Any) -> None:
-    """Spares each search the statement with which the pool would reset its connection."""
-
-
 async def main(port: str, database_url: str, redis_url: str) -> None:
-    searches = await asyncpg.create_pool(database_url, min_size=2, max_size=2, reset=_keep_session)
     redis = Redis.from_url(redis_url, decode_responses=True, socket_timeout=None)
-    server = ChatServer(await asyncpg.connect(database_url), searches, redis)
+    server = ChatServer(await asyncpg.connect(database_url), redis)
     gc.freeze()
     gc.set_threshold(10_000)
     await server.run(int(port))

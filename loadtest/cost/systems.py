@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import secrets
 import shutil
 import subprocess
 import sys
@@ -14,13 +13,10 @@ from typing import Any, NamedTuple
 
 import jwt
 
-from agent.documents.storage.postgres import NAMESPACE
-from loadtest.completions.chat_client import ChatClient, Generate
 from loadtest.cost import chat_server
 from loadtest.documents.fleet import Client, database_server, total_cpu_s
 from loadtest.harness.builds import ROOT
 from loadtest.harness.processes import Process, free_port, get, until
-from loadtest.users.crowd import PERSONAS
 from loadtest.users.deliveries import Deliveries
 from loadtest.users.readers import LiveReader, Participant, Reader
 from loadtest.users.rig import BROWSER_PORT, OWNERS, UserFleet
@@ -29,8 +25,6 @@ from tests.compat.builds import Build
 from tests.harness.postgres.server import PostgresServer
 from tests.harness.redis.servers import RedisServer
 
-CONTEXT_BYTES = 8000
-"""The default of the SDKs and the completions endpoint."""
 NODE_PACKAGES = ("@hocuspocus/server@3.4.4", "pg@8.23.1", "yjs@13.6.33")
 
 
@@ -65,21 +59,6 @@ class System(ABC):
         await asyncio.sleep(seconds)
         return {kind: (total_s - before[kind]) / seconds for kind, total_s in self.cpu_s().items()}
 
-    async def import_chat(self, chat: Chat, name: str, messages: list[dict[str, Any]]) -> None:
-        path = f"personas/{chat.persona}/import?conversation={name}&timeout=30s"
-        await self._apis[0].call("POST", path, {"messages": messages, "user": chat.user})
-
-    async def recall(self, server: int, chat: Chat, question: str) -> None:
-        query = {"user": chat.user, "query": question, "bytes": CONTEXT_BYTES}
-        context = await self._apis[server].call("POST", f"personas/{chat.persona}/context?timeout=30s", query)
-        if not json.loads(context)["passages"]:
-            raise RuntimeError("nothing was recalled")
-
-    async def turn(self, server: int, chat: Chat, question: str, generate: Generate) -> None:
-        """The question is stored during the recall, and the reply is opened while the model reads the prompt."""
-        await asyncio.gather(self.recall(server, chat, question), self.post(server, chat, secrets.token_hex(8), question))
-        await self.reply(server, chat, secrets.token_hex(8), generate())
-
     async def post(self, server: int, chat: Chat, id: str, content: str) -> None:
         await self._apis[server].call("POST", f"personas/{chat.persona}/messages?timeout=30s", chat.message(id, content=content))
 
@@ -107,9 +86,6 @@ class OneRegion(UserFleet):
 class Pilotfish(System):
     """Two client agents and their owners. Every room has participants at both client agents."""
 
-    has_turns = True
-    """False for release 0.5.0, which needs a request for each part of a turn."""
-    follows_tokens = True
     backup_regions: tuple[str, ...] = ()
     """Each has one owner, its own PostgreSQL and no users."""
 
@@ -118,9 +94,9 @@ class Pilotfish(System):
         self.database = self.databases["eu"]
         urls = {region: server.url() for region, server in self.databases.items()}
         names = *OWNERS[:owners], *self.backup_regions, "eu-0-client", "eu-1-client"
-        sections = {"documents": {"history": f"{history_s}s"}, **self._sections()}
+        sections: dict[str, Any] = {"documents": {"history": f"{history_s}s"}}
         fleet_class = UserFleet if self.backup_regions else OneRegion
-        fleet = self._fleet = fleet_class(folder, *names, postgres=urls, relayed=False, **sections)
+        fleet = self.fleet = fleet_class(folder, *names, postgres=urls, relayed=False, **sections)
         fleet.build = build
         stack.enter_context(fleet)
         clients = fleet.client_names
@@ -134,36 +110,19 @@ class Pilotfish(System):
             pids[f"{region}'s PostgreSQL"] = [self.databases[region].process.pid]
         super().__init__(name, pids, [fleet.api(client) for client in clients])
         self._owner = Client(fleet.api(OWNERS[0]))
-        self._listeners = [f"{fleet.hosts[client]}:{BROWSER_PORT}" for client in clients]
-        self._sidecars = [AsyncSidecar(fleet.api(client), timeout_s=30) for client in clients]
-        for sidecar in self._sidecars:
+        self.listeners = [f"{fleet.hosts[client]}:{BROWSER_PORT}" for client in clients]
+        self.sidecars = [AsyncSidecar(fleet.api(client), timeout_s=30) for client in clients]
+        for sidecar in self.sidecars:
             stack.push_async_exit(sidecar)
 
-    def _sections(self) -> dict[str, Any]:
-        return {}
-
-    def has_trimmed(self) -> bool:
-        """Whether some partition's log has lost its first change."""
-        return bool(self.database.query(f"SELECT part FROM {NAMESPACE}.partition_changes GROUP BY part HAVING min(revision) > 1"))
-
-    async def turn(self, server: int, chat: Chat, question: str, generate: Generate) -> None:
-        if not self.has_turns:
-            await super().turn(server, chat, question, generate)
-            return
-        async with self._sidecars[server].persona(chat.persona).turn(chat.user, question, conversation=chat.name) as turn:
-            if not turn.context.passages:
-                raise RuntimeError("nothing was recalled")
-            async for text in generate():
-                turn.reply.write(text)
-
     async def watch(self, server: int, chat: Chat) -> Reader:
-        token = await self._sidecars[server].user_token(chat.user, conversations={chat.persona: "read"})
-        reader = LiveReader(self.deliveries, chat.persona, chat.name, token, follows_tokens=self.follows_tokens)
-        await reader.connect(self._listeners[server], "/v1/live?push=1")
+        token = await self.sidecars[server].user_token(chat.user, conversations={chat.persona: "read"})
+        reader = LiveReader(self.deliveries, chat.persona, chat.name, token)
+        await reader.connect(self.listeners[server], "/v1/live?push=1")
         return reader
 
     async def reply(self, server: int, chat: Chat, id: str, tokens: AsyncIterator[str]) -> None:
-        persona = self._sidecars[server].persona(chat.persona)
+        persona = self.sidecars[server].persona(chat.persona)
         async with persona.stream_message(chat.name, chat.persona, id=id, user=chat.user) as writer:
             async for text in tokens:
                 writer.write(text)
@@ -171,7 +130,7 @@ class Pilotfish(System):
     async def join(self, room: int, seat: int) -> Participant:
         issued = json.loads(await self._apis[0].call("POST", "room-tokens", {"room": str(room), "access": "write", "ttl": "1h"}))
         participant = Participant(self.deliveries)
-        await participant.connect(self._listeners[(room + seat) % 2], f"/v1/rooms/{room}?token={issued['token']}")
+        await participant.connect(self.listeners[(room + seat) % 2], f"/v1/rooms/{room}?token={issued['token']}")
         return participant
 
     async def stored(self, place: Chat | int) -> bytes:
@@ -181,36 +140,10 @@ class Pilotfish(System):
         return await self._owner.call("GET", f"room-content/{place}")
 
 
-class ThroughEndpoint(Pilotfish):
-    """Users have unmodified chat clients, which get the tokens in their own responses. Their live connections get only the messages."""
-
-    follows_tokens = False
-
-    def __init__(self, name: str, stack: AsyncExitStack, folder: Path, build: Build, client: ChatClient, *, history_s: float) -> None:
-        self._client = client
-        self._readers: dict[Chat, Reader] = {}
-        super().__init__(name, stack, folder, build, owners=1, history_s=history_s)
-
-    def _sections(self) -> dict[str, Any]:
-        return self._client.sections([f"persona-{number}" for number in range(PERSONAS)])
-
-    async def import_chat(self, chat: Chat, name: str, messages: list[dict[str, Any]]) -> None:
-        await super().import_chat(chat, name, messages)
-        self._client.open_chat(chat.user, messages)
-
-    async def watch(self, server: int, chat: Chat) -> Reader:
-        self._readers[chat] = await super().watch(server, chat)
-        return self._readers[chat]
-
-    async def turn(self, server: int, chat: Chat, question: str, generate: Generate) -> None:
-        api = self._fleet.api(self._fleet.client_names[server])
-        await self._client.turn(api, chat.persona, chat.user, question, generate, self._readers[chat].report_marks)
-
-
 class HandBuilt(System):
     """Two of `chat_server.py` with Redis, and two Hocuspocus servers. All participants of a room use the same one."""
 
-    def __init__(self, stack: AsyncExitStack, folder: Path, *, searches: bool = False) -> None:
+    def __init__(self, stack: AsyncExitStack, folder: Path) -> None:
         def start(command: list[str], *arguments: str) -> str:
             port = free_port()
             process = Process([*command, str(port), *arguments], None, folder / f"{port}.log", ROOT)
@@ -221,8 +154,6 @@ class HandBuilt(System):
 
         self.database = stack.enter_context(database_server())
         self.database.query(chat_server.SCHEMA + "CREATE TABLE room (name text PRIMARY KEY, content bytea)")
-        if searches:
-            self.database.query(chat_server.SEARCH_SCHEMA)
         url = self.database.url("postgres")
         redis = stack.enter_context(RedisServer())
         pids: dict[str, list[int]] = {"servers": [], "Redis": [redis.pid], "PostgreSQL": [self.database.process.pid]}

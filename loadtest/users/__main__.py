@@ -115,7 +115,7 @@ def main(arguments: list[str] | None = None) -> int:
     print(f"load average {os.getloadavg()[0]:.1f} before the run")
     held, is_complete = measure(builds[THIS_BUILD], options, kills_owner=True)
     print(f"{held:,} active users at a p99 of {P99_MS_MAX:g} ms")
-    if options.release:
+    if RELEASE in builds:
         held_before, _ = measure(builds[RELEASE], options, kills_owner=False)
         print(f"release {RELEASE}: {held_before:,}")
     return 0 if is_complete else 1

@@ -7,7 +7,7 @@ from pathlib import Path
 from loadtest.harness.builds import build, installed_release
 from tests.compat.builds import CURRENT, Build
 
-RELEASE = "0.5.0"
+RELEASE = "0.6.0"
 THIS_BUILD = "this build"
 
 
@@ -22,6 +22,7 @@ def release_build(*, compiled: bool = True) -> Build:
 
 def add_build_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--release", action="store_true", help=f"then also measure release {RELEASE}")
+    parser.add_argument("--release-build", type=Path, metavar="FOLDER", help="the same, with this existing build of the release")
     which = parser.add_mutually_exclusive_group()
     which.add_argument("--interpreted", action="store_true", help="compile nothing")
     which.add_argument("--build", type=Path, metavar="FOLDER", help="measure this earlier build, even if the checkout has changed since")
@@ -33,7 +34,9 @@ def chosen_builds(options: argparse.Namespace) -> dict[str, Build]:
         builds = {THIS_BUILD: Build(sys.executable, options.build.resolve())}
     else:
         builds = {THIS_BUILD: CURRENT if options.interpreted else current_build()}
-    if options.release:
+    if options.release_build:
+        builds[RELEASE] = Build(sys.executable, options.release_build.resolve(), "sdk")
+    elif options.release:
         builds[RELEASE] = release_build(compiled=not options.interpreted)
     return builds
 

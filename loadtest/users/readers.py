@@ -71,9 +71,8 @@ class Reader(asyncio.Protocol):
 class LiveReader(Reader):
     """Watches a conversation and the tokens of its replies, as the SDKs do."""
 
-    def __init__(self, deliveries: Deliveries, persona: str, conversation: str, token: str, *, follows_tokens: bool = True) -> None:
+    def __init__(self, deliveries: Deliveries, persona: str, conversation: str, token: str) -> None:
         super().__init__(deliveries)
-        self._follows_tokens = follows_tokens
         self._token = token
         self._targets = [f"/v1/personas/{persona}/changes?conversation={conversation}"]
         """By watch ID."""
@@ -95,7 +94,7 @@ class LiveReader(Reader):
             self.deliveries.problems.append(f"watch: {page['error']}")
             return
         for message in page.get("messages", ()):
-            if self._follows_tokens and message.get("status") == "streaming":
+            if message.get("status") == "streaming":
                 self._follow(message["id"], len(message["content"]))
         if not frame.get("continues") and page.get("status", "streaming") == "streaming":
             self._request(frame["id"], page)

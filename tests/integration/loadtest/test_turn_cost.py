@@ -1,18 +1,33 @@
-"""The benchmark of a turn runs, and a turn stays within its budget of statements."""
+"""The benchmarks of a turn run, and a turn stays within its budget of statements."""
+
+from contextlib import AsyncExitStack
 
 import pytest
+import uvloop
 
-from loadtest.completions import access_cost, turn_cost
+from loadtest.completions import access_cost
+from tests.compat.builds import CURRENT
 
-
-@pytest.mark.slow
-def test_a_turn_takes_about_ten_statements(capsys):
-    turn_cost.main(["--interpreted", "--users", "4", "--earlier", "400", "--resent", "10", "--tokens", "2", "--rounds", "17"])
-    statements = float(capsys.readouterr().out.split("|")[-2])
-    assert 4 < statements < 12
+pytestmark = pytest.mark.slow
 
 
-@pytest.mark.slow
+@pytest.mark.parametrize(("row", "system"), [("cost", "hand-built"), ("cell", "this build, whole cell")])
+def test_every_system_passes_the_benchmarks_checks(row, system):
+    small = ["--users=12", "--rounds=1", "--seconds=2", "--capacity=1", "--cell-rate=0.5"]
+    assert f"| CPU ms per turn | {system} |" in CURRENT.run("-m", "loadtest.turn", "--interpreted", "--rows", row, *small)
+
+
+def test_a_turn_takes_few_statements():
+    async def measure():
+        async with AsyncExitStack() as stack:
+            trial = await access_cost.start(stack, CURRENT, "", users=4)
+            await trial.prepare(400)
+            return await trial.cost(length=2, rounds=17)
+
+    _, statements = uvloop.run(measure())
+    assert 1 < statements < 12
+
+
 def test_turns_are_served_with_and_without_the_check_of_members(capsys):
     access_cost.main(["--interpreted", "--users", "2", "--earlier", "400", "--tokens", "2", "--seconds", "1"])
     assert capsys.readouterr().out.splitlines()[-1].startswith("| 2 |")

@@ -1,0 +1,1 @@
+"""The benchmark of a chat turn. See docs/benchmarks/turns.md."""
