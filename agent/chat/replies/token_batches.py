@@ -27,9 +27,9 @@ from agent.runtime.api.call import Call
 from agent.runtime.api.declaration import Endpoint
 from agent.runtime.api.errors import ApiError
 from agent.runtime.api.typed import typed_api
-from agent.runtime.token_clock import TokenClock
+from agent.runtime.token_clock import INTERVAL_S, TokenClock
 
-OWNER_WAIT_S: Final = 0.25
+OWNER_WAIT_S: Final = 0.25 + INTERVAL_S
 """An owner that hangs delays the other owners' replies once, by this long."""
 
 
