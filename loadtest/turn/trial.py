@@ -3,6 +3,7 @@
 import asyncio
 import gc
 from collections import deque
+from contextlib import suppress
 from math import ceil
 from random import Random
 from time import monotonic
@@ -15,6 +16,7 @@ from loadtest.users.crowd import for_each
 BUSY_SHARE = 0.85
 """A system's capacity is the rate at which its owner uses this much of a core."""
 QUEUEING_MS = 200
+SEARCH_RETRIES = 3
 DRAIN_S = 120.0
 
 
@@ -69,7 +71,12 @@ class Trial:
         await self.system.call("import", {"messages": messages, "user": user.name}, conversation=f"{user.name}/{chat}")
 
     async def _search(self, user: User) -> None:
-        await self.system.call("context", {"user": user.name, "query": COMMON_WORDS, "bytes": RECALL_BYTES})
+        query = {"user": user.name, "query": COMMON_WORDS, "bytes": RECALL_BYTES}
+        for _ in range(SEARCH_RETRIES):
+            with suppress(RuntimeError):  # indexing yields to all other work on the machine
+                await self.system.call("context", query)
+                return
+        await self.system.call("context", query)
 
     async def load_indexes(self) -> None:
         await for_each(self.users, self._search, 3)
