@@ -73,7 +73,7 @@ class Trial:
     async def _search(self, user: User) -> None:
         query = {"user": user.name, "query": COMMON_WORDS, "bytes": RECALL_BYTES}
         for _ in range(SEARCH_RETRIES):
-            with suppress(RuntimeError):  # indexing yields to all other work on the machine
+            with suppress(RuntimeError):  # a first search can time out on a busy machine
                 await self.system.call("context", query)
                 return
         await self.system.call("context", query)

@@ -46,7 +46,7 @@ class Turns(SharedDatabase):
         if outcomes[-1] != "true":
             raise RequestError(f"Pilotfish-Stored: {outcomes[-1]}")
         self._chats[users[0]].add(response.headers["Pilotfish-Chat"])
-        if time.monotonic() - began > REPLY_S + timeout_s:
+        if time.monotonic() - began > REPLY_S + 2 * timeout_s:  # for its beginning and its end
             raise RequestError("the turn was late")
         users.rotate()
 
