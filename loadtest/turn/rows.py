@@ -7,6 +7,7 @@ from loadtest.turn.checks import Checks
 from loadtest.turn.systems import OWNER, OneAgent
 from loadtest.turn.trial import Trial
 from loadtest.turn.window import Window
+from loadtest.turn.workload import REPLY_S
 from loadtest.users.crowd import TURN_S
 
 PLANNED_LOAD = 0.6
@@ -14,6 +15,8 @@ PLANNED_USERS = 100_000
 P99_MS_MAX = 100
 RATE_STEP = 1.4
 STEPS_MAX = 4
+OVERLOAD_WAIT_S = 1.5
+"""Under overload, there are enough users for every turn to wait this long."""
 REFUSE_WHEN_OVERLOADED: dict[str, object] = {"require_storage": True}
 
 
@@ -56,6 +59,7 @@ class Rows:
     async def overload(self, trial: Trial) -> None:
         """Offer twice the capacity to an agent that may refuse turns. It may also shed recall."""
         assert isinstance(trial.system, OneAgent)
+        await trial.grow_to(ceil(2 * trial.capacity * (REPLY_S + OVERLOAD_WAIT_S)))
         trial.system.completions = REFUSE_WHEN_OVERLOADED
         await trial.system.restart()
         await trial.load_indexes()

@@ -44,6 +44,12 @@ class Trial:
         await for_each(self.users, self._begin_visit, 3)
         self.report(f"{len(self.users)} users seeded in {monotonic() - began:.0f} s")
 
+    async def grow_to(self, users: int) -> None:
+        newcomers = [User(number) for number in range(len(self.users), users)]
+        await for_each(newcomers, self._add, 3)
+        self.users += newcomers
+        self._free += newcomers
+
     async def _add(self, user: User) -> None:
         for chat in range(len(user.chats)):
             await self._import(user, chat)
