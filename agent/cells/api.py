@@ -30,11 +30,11 @@ def _user_of(call: Call) -> str:
 
 
 class CellsApi:
-    def __init__(self, cell: Cell, router: Router, census: Census) -> None:
+    def __init__(self, cell: Cell, router: Router, census: Census, ownership: Ownership) -> None:
         self._cell = cell
         self._router = router
         self._census = census
-        self._ownership = Ownership(cell, router)
+        self._ownership = ownership
 
     async def report(self, timeout_s: float) -> CellsStatus:
         config = self._cell.config

@@ -1,7 +1,8 @@
 """This owner's view of its cell: the store, the settings and the way to the other cells."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from functools import partial
 from typing import Final, TypeVar
 
@@ -22,6 +23,16 @@ from agent.runtime.api.errors import NO, ApiError, bad
 
 T = TypeVar("T")
 _EARLIER_DATA: Final = "its database has documents from before it became a cell; give it an empty one, or remove `cells`"
+
+
+@contextmanager
+def unless_too_old() -> Iterator[None]:
+    """Skip the rest of the block if an owner of 0.6 lacks an operation."""
+    try:
+        yield
+    except ApiError as error:
+        if error.code != "not_implemented":
+            raise
 
 
 class Cell:

@@ -4,6 +4,7 @@ import asyncio
 from typing import Final
 
 from msgspec.msgpack import encode
+from msgspec.structs import replace
 
 from agent.cells.api import CellsApi
 from agent.cells.cell import Cell
@@ -11,12 +12,15 @@ from agent.cells.config import CellsConfig
 from agent.cells.directory import records
 from agent.cells.directory.adoption import adopt_all, mark_as_cell
 from agent.cells.directory.census import Census
+from agent.cells.directory.forgetting import Forgetting
 from agent.cells.directory.homes import Homes
 from agent.cells.directory.started import MetCells
 from agent.cells.moves.late_writes import LateWrites
+from agent.cells.moves.ownership import Ownership
 from agent.cells.moves.recent import RecentMoves
 from agent.cells.moves.recovery import Recovery
 from agent.cells.moves.removal import LogScrubber
+from agent.cells.moves.revocations import Revocations
 from agent.cells.moves.shared import SharedDocuments
 from agent.cells.moves.source import MoveSource
 from agent.cells.moves.target import MoveTarget
@@ -27,7 +31,7 @@ from agent.cells.routing.listings import Listings
 from agent.cells.routing.requests import RequestRouter
 from agent.cells.routing.residency import CellResidency
 from agent.cells.routing.rooms import RoomRouter
-from agent.cells.routing.router import Routed, Router, Use
+from agent.cells.routing.router import CONFIRM, Routed, Router, Use
 from agent.cells.routing.scenes import SCENE, SceneRequest, SceneRoutes
 from agent.documents.api.routes import Routes
 from agent.documents.interface.changes import Broadcasts
@@ -55,19 +59,21 @@ class CellOwner:
         router = self._router = Router(cell, homes, census, recovery)
         LateWrites(cell, router)
         gathering = Gathering(cell, homes, router, recent)
-        self.api = CellsApi(cell, router, census)
-        routes.handle_in_cell = RequestRouter(cell, routes, router, gathering, Listings(cell, routes, homes), shared).handle
+        ownership = Ownership(cell, homes, router)
+        forgetting = Forgetting(cell, homes, ownership)
+        revocations = Revocations(cell)
+        self.api = CellsApi(cell, router, census, ownership)
+        listings = Listings(cell, routes, homes)
+        routes.handle_in_cell = RequestRouter(cell, routes, router, gathering, listings, shared, revocations).handle
         RoomRouter(cell, router, broadcasts)
         router.handlers[SCENE.name] = scenes.serve
         cell.forwarder.handle(SCENE, self._route_scene)
         cell.service.residency = CellResidency(cell, gathering)
         cell.service.change_listeners.insert(0, self._on_changes)
         work = [cell.spreading.run(), moves.resume_all(), recovery.run(), LogScrubber(cell).run(), self._keep_report()]
-        work.append(MetCells(cell).run())
-        if cell.is_directory:
-            work += [shared.run(), adopt_all(cell, homes)]
-        else:
-            work.append(mark_as_cell(cell))
+        work += [MetCells(cell).run(), adopt_all(cell, ownership), revocations.run()]
+        work += [forgetting.follow_changes(), forgetting.sweep()]
+        work.append(shared.run() if cell.is_directory else mark_as_cell(cell))
         self._tasks = list(map(asyncio.create_task, work))
 
     def configure(self, config: CellsConfig) -> None:
@@ -85,10 +91,15 @@ class CellOwner:
 
     async def _route_scene(self, request: SceneRequest, peer: str) -> bytes:
         name = name_in(request.name)
-        if not self._router.is_remote(await self._router.run(Routed(name, Use.WATCH, request.timeout_s))):
+        use = Use.READ if request.route.startswith("GET") else Use.WRITE
+        routed = Routed(name, use, request.timeout_s, is_whole_name=name == request.name)
+        answer = await self._router.run(routed)
+        if answer.home is not None and not self._router.is_remote(answer):
+            answer = await self._router.run(replace(routed, kind=CONFIRM))
+        may_begin_elsewhere = answer.home is None and request.wait_s and self.cell.scene_group
+        if not may_begin_elsewhere and not self._router.is_remote(answer):
             return b""
-        use = Use.WATCH if request.route.startswith("GET") else Use.WRITE
-        answer = await self._router.run(Routed(name, use, request.timeout_s, SCENE.name, encode(request), request.wait_s))
+        answer = await self._router.run(replace(routed, kind=SCENE.name, payload=encode(request), wait_s=request.wait_s))
         return answer.result
 
     async def _keep_report(self) -> None:

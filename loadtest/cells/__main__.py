@@ -26,6 +26,7 @@ PERSONA = "mira"
 EARLIER_MESSAGES = 200
 ROUND_TRIP_S = 0.08
 SETTLE_S = 3.0
+RATIO_MAX = 1.1
 
 
 class Load(NamedTuple):
@@ -111,9 +112,13 @@ async def measure(options: argparse.Namespace) -> None:
             link.latency_s = ROUND_TRIP_S / 2
         await asyncio.sleep(SETTLE_S)
 
+        await asyncio.gather(joined.play(CELLS), apart.play(CELLS))  # the cells' first comparison and the indexing end meanwhile
         costs = [(await joined.cpu_ms_per_turn(), await apart.cpu_ms_per_turn()) for _ in range(options.rounds)]
         print(f"CPU ms per turn: {spread([one for one, _ in costs])} in four cells, {spread([one for _, one in costs])} without cells")
-        print(f"Ratio: {spread([one / other for one, other in costs], 2)}")
+        ratios = [one / other for one, other in costs]
+        print(f"Ratio: {spread(ratios, 2)}, {'within' if median(ratios) <= RATIO_MAX else 'above'} the target of {RATIO_MAX}")
+        if options.cpu_only:
+            return
         await asyncio.sleep(SETTLE_S)
         beside_busy = await joined.load_of(["eu"], joined.play(["us"]))
         idle = await joined.load_of(["eu"], apart.play(["us"]))
@@ -134,6 +139,7 @@ def main() -> None:
     parser.add_argument("--users", type=int, default=10, help="users who stream at once in each cell (default: %(default)s)")
     parser.add_argument("--turns", type=int, default=3, help="turns of each user in one measurement (default: %(default)s)")
     parser.add_argument("--rounds", type=int, default=3, help="measurements of each figure (default: %(default)s)")
+    parser.add_argument("--cpu-only", action="store_true", help="measure only the CPU time of a turn")
     add_build_options(parser)
     options = parser.parse_args()
     print(f"Load average {os.getloadavg()[0]:.1f} before the run")

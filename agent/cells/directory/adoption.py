@@ -1,4 +1,5 @@
-"""Gives a record to every name that the directory's cell stored before there were cells.
+"""Gives a record to every name that the directory's cell stored before there were cells, and a tenancy to
+every name that any cell stored with version 0.6.
 
 Until a partition is done, placing a new name searches it for data, and its users count only once they return.
 """
@@ -11,9 +12,8 @@ from typing import Final
 from agent.cells import names
 from agent.cells.cell import Cell
 from agent.cells.directory import records
-from agent.cells.directory.homes import Homes
-from agent.cells.directory.records import Home, Record, Tenancy
-from agent.cells.moves.ownership import authors_of
+from agent.cells.directory.records import Home, Record
+from agent.cells.moves.ownership import Ownership
 from agent.documents.interface.jobs import Need, Replica
 from agent.documents.interface.scans import id_scans
 from agent.documents.interface.service import NotOwnerError
@@ -23,11 +23,10 @@ from agent.runtime.ticks import next_tick
 
 INTERVAL_S: Final = 2.0
 STEP_DOCUMENTS: Final = 64
-CLAIM_S: Final = 10.0
 PAUSE_S: Final = 0.02
 
 
-async def adopt_all(cell: Cell, homes: Homes) -> None:
+async def adopt_all(cell: Cell, ownership: Ownership) -> None:
     """Runs until cancelled. It waits for a second cell: before that, some owners may still write without `cells`."""
     adopted: set[int] = set()
     while True:
@@ -37,12 +36,12 @@ async def adopt_all(cell: Cell, homes: Homes) -> None:
             continue
         for partition in pending:
             with suppress(ApiError, NotOwnerError):  # the service logs storage failures
-                await _adopt_partition(cell, homes, partition)
+                await _adopt_partition(cell, ownership, partition)
                 adopted.add(partition)
 
 
 async def mark_as_cell(cell: Cell) -> None:
-    """Any other cell has nothing to adopt. It stores that at once, so that a restart does not take its documents for earlier ones."""
+    """Mark any other cell's store at once, so that a restart does not take its documents for earlier ones."""
     service = cell.service
     await service.wait_for(lambda: service.has_joined, None)
     while cell.is_home_region and not service.state.has_received(records.COLLECTION):
@@ -56,7 +55,7 @@ async def _mark_adopted(cell: Cell, partition: int) -> None:
     await cell.commit(partition, partial(records.set_summary, partition=partition, field="is_adopted", value=True))
 
 
-async def _adopt_partition(cell: Cell, homes: Homes, partition: int) -> None:
+async def _adopt_partition(cell: Cell, ownership: Ownership, partition: int) -> None:
     if (await records.load_summary(cell.service, partition)).has_adopted_authors:
         return
     for collection in filter(names.has_names, cell.collections(partition)):
@@ -66,30 +65,24 @@ async def _adopt_partition(cell: Cell, homes: Homes, partition: int) -> None:
             (found,) = await cell.scanner.run([partition], scan)
             if not found:
                 break
-            await _adopt(cell, homes, partition, [DocumentKey(collection, one) for one in found])
+            await _adopt(cell, ownership, partition, [DocumentKey(collection, one) for one in found])
             after = found[-1]
             await asyncio.sleep(PAUSE_S)
     await _mark_adopted(cell, partition)
     await cell.commit(partition, partial(records.set_summary, partition=partition, field="has_adopted_authors", value=True))
 
 
-async def _adopt(cell: Cell, homes: Homes, partition: int, keys: list[DocumentKey]) -> None:
+async def _adopt(cell: Cell, ownership: Ownership, partition: int, keys: list[DocumentKey]) -> None:
     of_memories = await cell.service.inspect_each(list(filter(names.is_memory, keys)), names.stored_name)
     found = {*map(names.name_of, keys), *of_memories.value} - {""}
     found = {name for name in found if records.key_of(name).partition == partition}  # the others are left from the first layout
-    owners = {}
-    for name in found:
-        authors = await authors_of(cell, name)
-        if authors is not None and len(authors) == 1:
-            owners[name] = names.name_in(authors.pop())
-    for user in set(owners.values()):  # a user whose chats all have random IDs has no name of her own
-        await homes.claim(user, cell.name, cell.now() + CLAIM_S)
 
     def store_missing(replica: Replica) -> None:
         for name in found:
             if records.read(replica, records.key_of(name)) is None:
-                records.store(replica, cell.name, name, Record(Home(0, cell.name)))
-            if name in owners and records.read_tenancy(replica, name) == Tenancy():
-                records.store_tenancy(replica, cell.name, name, Tenancy(is_private=True))
+                records.store(replica, cell.name, name, Record(Home(0, cell.name), is_forgettable=True))
 
-    await cell.commit(partition, store_missing, [Need(records.key_of(name)) for name in found])
+    if cell.is_directory:
+        await cell.commit(partition, store_missing, [Need(records.key_of(name)) for name in found])
+    for name in found:
+        await ownership.adopt(name)

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from functools import partial
 from math import inf
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec import Struct
 
@@ -14,6 +14,7 @@ from agent.cells.directory import records
 from agent.cells.directory.records import Home
 from agent.cells.responses import CellStatus, CellUsers
 from agent.core.replication.partitions import PARTITIONS
+from agent.documents.interface.jobs import Replica
 from agent.documents.interface.owners import Operation
 from agent.documents.interface.scans import id_scans
 from agent.documents.keys import PREFIXES, DocumentKey, public
@@ -37,8 +38,8 @@ class Count(Struct, frozen=True, array_like=True):
     is_failing: bool
     """It cannot store a new user's data."""
     lost: int = 0
-    private: int = 0
-    """The names that belong to a user, which `users` leaves out."""
+    uncounted: int = 0
+    """The chats, documents and emptied names, which `users` leaves out."""
 
 
 class Cursor(Struct, frozen=True, array_like=True):
@@ -50,6 +51,8 @@ class RecordPage(Struct, frozen=True, array_like=True):
     homes: dict[str, Home]
     last: str
     """The name after which the next page starts. Empty at the partition's end."""
+    revocations: dict[str, float] = {}
+    placed: list[str] = []
 
 
 _COUNT_CELL: Final = Operation("cells.count", float, Count)
@@ -59,15 +62,33 @@ RECORDS: Final = Operation("cells.records", Cursor, RecordPage)
 
 async def homes_in(cell: Cell, other: str, partition: int) -> AsyncIterator[tuple[str, Home]]:
     """Yield the names and homes that another cell knows in one partition."""
+    async for page in pages_in(cell, other, partition):
+        for name, home in page.homes.items():
+            yield name, home
+
+
+async def pages_in(cell: Cell, other: str, partition: int) -> AsyncIterator[RecordPage]:
     after = ""
     while True:
         page = await cell.call(other, partition, RECORDS, Cursor(partition, after), cell.now() + PAGE_S)
-        for name, home in page.homes.items():
-            yield name, home
+        yield page
         if not page.last:
             return
         after = page.last
         await asyncio.sleep(PAUSE_S)
+
+
+class _Listed(NamedTuple):
+    name: str
+    record: records.Record | None
+    revoked_at: float
+    is_placed: bool
+
+
+def _read_listed(replica: Replica, key: DocumentKey) -> _Listed:
+    name = public(key.id)
+    is_placed = records.read_tenancy(replica, name).is_placed
+    return _Listed(name, records.read(replica, key), records.read_revocation(replica, key), is_placed)
 
 
 class Census:
@@ -149,7 +170,7 @@ class Census:
             status["problem"] = "it does not respond" if error.code == CELL_UNAVAILABLE else error.detail
             return status
         status["users"] = count.users
-        status["names"] = count.users + count.private
+        status["names"] = count.users + count.uncounted
         status["headroom"] = max(member.capacity - count.users, 0)
         status["moving"] = count.moving
         status["problem"] = count.problem
@@ -175,9 +196,9 @@ class Census:
         shares = await self._cell.forwarder.scatter(range(PARTITIONS), _COUNT_SHARE, list, self._cell.now() + timeout_s)
         problem = max(share.problem for share in shares)
         is_failing = any(share.is_failing for share in shares)
-        private = sum(share.private for share in shares)
+        uncounted = sum(share.uncounted for share in shares)
         lost = sum(share.lost for share in shares)
-        return Count(sum(share.users for share in shares), sum(share.moving for share in shares), problem, is_failing, lost, private)
+        return Count(sum(share.users for share in shares), sum(share.moving for share in shares), problem, is_failing, lost, uncounted)
 
     async def _count_share(self, partitions: list[int], peer: str) -> Count:
         summaries = await asyncio.gather(*(records.load_summary(self._cell.service, partition) for partition in partitions))
@@ -188,10 +209,10 @@ class Census:
         if is_restored and self._cell.others and not problem:
             problem = _COMPARING
         is_failing |= self._cell.has_earlier_data()
-        private = sum(summary.private for summary in summaries)
-        users = sum(summary.residents for summary in summaries) - private
+        uncounted = sum(summary.uncounted for summary in summaries)
+        users = sum(summary.residents for summary in summaries) - uncounted
         lost = sum(summary.lost for summary in summaries)
-        return Count(users, self._moving(), problem, is_failing, lost, private)
+        return Count(users, self._moving(), problem, is_failing, lost, uncounted)
 
     async def _list_here(self, cursor: Cursor, peer: str) -> RecordPage:
         cell = self._cell
@@ -199,6 +220,10 @@ class Census:
         after = PREFIXES[cursor.partition] + cursor.after
         scan = partial(id_scans.following, collection=records.COLLECTION, after=after, limit=PAGE_RECORDS)
         (found,) = await cell.scanner.run([cursor.partition], scan)
-        stored = await cell.service.inspect_each([DocumentKey(records.COLLECTION, one) for one in found], records.read)
-        homes = {public(one): record.home for one, record in zip(found, stored.value, strict=True) if record is not None}
-        return RecordPage(homes, public(found[-1]) if len(found) == PAGE_RECORDS else "")
+        stored = await cell.service.inspect_each([DocumentKey(records.COLLECTION, one) for one in found], _read_listed)
+        return RecordPage(
+            homes={one.name: one.record.home for one in stored.value if one.record is not None},
+            last=public(found[-1]) if len(found) == PAGE_RECORDS else "",
+            revocations={one.name: one.revoked_at for one in stored.value if one.revoked_at},
+            placed=[one.name for one in stored.value if one.is_placed],
+        )

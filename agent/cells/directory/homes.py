@@ -19,7 +19,7 @@ from agent.cells.directory.records import Home, Record, Stage
 from agent.cells.directory.started import meet
 from agent.core.replication.partitions import partition_of
 from agent.documents.erasure.records import erasure_state, repeat_erasure
-from agent.documents.interface.jobs import Need, Replica
+from agent.documents.interface.jobs import Need, Replica, Write
 from agent.documents.interface.owners import Operation
 from agent.documents.interface.service import NotOwnerError
 from agent.runtime.api.errors import ApiError
@@ -91,15 +91,39 @@ class Homes:
                 deadline = cell.now() + wait_s + SEARCH_S
                 await cell.call(cell.config.directory, partition_of(name), _AWAIT, (name, wait_s), deadline)
             with suppress(ApiError, NotOwnerError):
-                if home := await self.find(name, cell.now() + 2 * SEARCH_S):
-                    await self.learn(name, home)
+                deadline = cell.now() + 2 * SEARCH_S
+                if home := await self.find(name, deadline):
+                    await self.accept(name, home, deadline, may_place=False)
                     return
             await asyncio.sleep(SEARCH_S)
 
     async def claim(self, name: str, wanted: str, deadline: float) -> Home:
-        """Give a name its first home, and return the one that it has then."""
+        """Give a name its first home, and return the one that it has then. Call it at the name's owner."""
         claim = _Placed(name, Home(0, wanted))
-        return await self._cell.call(self._cell.config.directory, partition_of(name), _CLAIM, claim, deadline)
+        home = await self._cell.call(self._cell.config.directory, partition_of(name), _CLAIM, claim, deadline)
+        await self.learn(name, home)
+        return home
+
+    async def accept(self, name: str, home: Home, deadline: float, *, may_place: bool) -> Home | None:
+        """Learn a reported home, and return the true one.
+
+        Only the directory makes this cell a first home, since the name may have been forgotten.
+        """
+        cell = self._cell
+        record = await records.load(self._service, name)
+        if record is not None and home.is_same(record.home):
+            return home
+        if home.epoch or home.cell != cell.name or cell.is_directory:
+            await self.learn(name, home)
+            return home
+        if may_place or await self.find(name, deadline):
+            return await self.claim(name, cell.name, deadline)
+        return None
+
+    async def unlearn(self, name: str, home: Home) -> None:
+        """Drop the record of another cell's name, which has been forgotten."""
+        if not self._cell.is_directory:
+            await self._cell.commit(partition_of(name), partial(records.drop, cell=self._cell.name, name=name, home=home))
 
     async def learn(self, name: str, home: Home) -> None:
         """Keep a home that another cell has reported. Call it at the name's owner. A read must not fail because the disk is full."""
@@ -152,14 +176,26 @@ class Homes:
         parts = await self._cell.forwarder.scatter(set(map(partition_of, names)), _KNOWN, share, deadline)
         return {name: home for part in parts for name, home in part.items()}
 
+    async def known_to_directory(self, names: set[str], deadline: float) -> dict[str, Home]:
+        """Return the homes that the directory has records of, as far as it responds."""
+        cell = self._cell
+        shares: dict[int, list[str]] = {}
+        for name in names:
+            shares.setdefault(partition_of(name), []).append(name)
+        calls = (cell.call_nearest(cell.config.directory, number, _KNOWN, share, deadline) for number, share in shares.items())
+        parts = await asyncio.gather(*calls, return_exceptions=True)
+        return {name: home for part in parts if isinstance(part, dict) for name, home in part.items()}
+
     # -- at the name's owner
 
     async def _await_here(self, request: tuple[str, float], peer: str) -> bool:
-        name, wait_s = request
+        await self.await_record(*request)
+        return True
+
+    async def await_record(self, name: str, wait_s: float) -> None:
         with self._service.watching(records.key_of(name)) as changed, suppress(TimeoutError):
             if await records.load(self._service, name) is None:
                 await asyncio.wait_for(changed.wait(), wait_s)
-        return True
 
     async def _known_here(self, names: list[str], peer: str) -> dict[str, Home]:
         found = await asyncio.gather(*(records.load(self._service, name) for name in names))
@@ -179,7 +215,9 @@ class Homes:
         return None
 
     async def _claim_here(self, claim: _Placed, peer: str) -> Home:
-        if home := await self._find_here(claim.name, peer):
+        home = await self._find_here(claim.name, peer)
+        is_renewal = claim.home.is_same(home) and claim.home.cell != self._cell.name and self._cell.is_home_region
+        if home is not None and not is_renewal:
             return home
         self._cell.require_authority()
         await meet(self._cell, self._cell.check_member(claim.home.cell))
@@ -189,7 +227,9 @@ class Homes:
         record = records.read(replica, records.key_of(claim.name))
         if record is None:
             home = Home(0, claim.home.cell, erasure_state(replica, claim.name).requested_at)
-            record = records.store(replica, self._cell.name, claim.name, Record(home))
+            record = records.store(replica, self._cell.name, claim.name, self._new_record(home))
+        elif claim.home.is_same(record.home):
+            replica.write(records.key_of(claim.name), Write(lambda editor: None))  # see `forgetting`
         return record.home
 
     async def _learn_here(self, placed: _Placed, peer: str) -> bool:
@@ -204,4 +244,7 @@ class Homes:
             if home.epoch:
                 return  # only the move itself knows that the data has arrived
             repeat_erasure(replica, name, home.erased_at)
-        records.store(replica, self._cell.name, name, Record(home))
+        records.store(replica, self._cell.name, name, self._new_record(home))
+
+    def _new_record(self, home: Home) -> Record:
+        return Record(home, is_forgettable=home.cell == self._cell.name)

@@ -4,15 +4,16 @@ A record is a document in the name's own partition, so it commits together with 
 counts: a backup region that stores what it has just learned cannot undo a move.
 """
 
+from collections.abc import Iterable
 from enum import IntEnum
 from functools import partial
-from hashlib import blake2b
 from typing import Final
 
 from msgspec import Struct
 from msgspec.json import Decoder
 from msgspec.structs import replace
 
+from agent.cells.directory.tenancy import Role, Tenancy
 from agent.core.crdt.editor import Editor
 from agent.core.crdt.entries import Kind
 from agent.core.replication.partitions import partition_of
@@ -24,6 +25,7 @@ from agent.documents.keys import PREFIXES, DocumentKey
 COLLECTION: Final = InternalCollection.CELLS
 _FIELD: Final = ("home",)
 _TENANCY: Final = ("tenancy",)
+_REVOKED_AT: Final = ("revoked_at",)
 
 
 class Home(Struct, frozen=True, array_like=True, order=True):
@@ -32,6 +34,9 @@ class Home(Struct, frozen=True, array_like=True, order=True):
     cell: str
     erased_at: float = 0.0
     """The name's last erasure before it got this home. A cell that joined later needs it to refuse earlier tokens."""
+
+    def is_same(self, other: "Home | None") -> bool:
+        return other is not None and (self.epoch, self.cell) == (other.epoch, other.cell)
 
 
 class Stage(IntEnum):
@@ -73,6 +78,8 @@ class Record(Struct, frozen=True, array_like=True, order=True):
     """At the source of the move to `home`: when the name left."""
     restored_epoch: int = -1
     """After a restore: the earlier stay that this cell's copy comes from. -1 if it lacks no stay."""
+    is_forgettable: bool = False
+    """At a first home. A record of 0.6 may stand for a placement, and a restored cell needs that of a move."""
 
     @property
     def copy_epoch(self) -> int:
@@ -92,27 +99,6 @@ def departed(home: Home, store: str, copy_epoch: int) -> Record:
     return Record(home, stage=Stage.LEFT, target=home.cell, late_writer=store, restored_epoch=copy_epoch)
 
 
-def writer_digest(name: str, writer: str) -> str:
-    """Stand in for an author's ID, since a tenancy outlives that author's erasure."""
-    return blake2b(f"{name}/{writer}".encode(), digest_size=8).hexdigest()
-
-
-class Tenancy(Struct, frozen=True, array_like=True):
-    """Says whom a name belongs to. Its home keeps this beside the record, and a move takes it along."""
-
-    is_placed: bool = False
-    """The name is a user whose cell or region a backend has chosen."""
-    is_private: bool = False
-    """The name is one user's chat or document."""
-    writers: frozenset[str] = frozenset()
-    """The `writer_digest` of each author who has been considered as its owner."""
-    is_shared: bool = False
-    """No further author can become its owner."""
-
-    def has_considered(self, name: str, writer: str) -> bool:
-        return self.is_placed or self.is_shared or writer_digest(name, writer) in self.writers
-
-
 class Summary(Struct, frozen=True):
     """What a cell stores about a whole partition."""
 
@@ -127,10 +113,10 @@ class Summary(Struct, frozen=True):
     """How many residents' data is missing."""
     met: tuple[str, frozenset[str]] = ("", frozenset())
     """In the first partition: a store's ID, and the cells that it has met. See `started`."""
-    private: int = 0
-    """How many residents have an owner, and so are not users."""
+    uncounted: int = 0
+    """How many residents take up no capacity."""
     has_adopted_authors: bool = False
-    """The authors of the data from before cells have records too. Version 0.6 gave them none."""
+    """The earlier names have tenancies, and their owners have homes. Version 0.6 stored neither."""
     searched: str = ""
     """In the directory: the store that has searched every cell for second homes."""
 
@@ -138,6 +124,7 @@ class Summary(Struct, frozen=True):
 class _Rendered(Struct):
     home: list[Record] = []
     tenancy: list[Tenancy] = []
+    revoked_at: list[float] = []
 
 
 _decode_record = Decoder(Record).decode
@@ -184,26 +171,58 @@ def store(replica: Replica, cell: str, name: str, record: Record) -> Record:
     was_here = former is not None and former.home.cell == cell
     arrivals = int(record.home.cell == cell) - int(was_here)
     _count(replica, key, "residents", arrivals)
-    if read_tenancy(replica, name).is_private:
-        _count(replica, key, "private", arrivals)
+    if not read_tenancy(replica, name).is_counted:
+        _count(replica, key, "uncounted", arrivals)
     was_lost = former is not None and former.lost_at > 0
     _count(replica, key, "lost", int(record.lost_at > 0) - int(was_lost))
     return record
 
 
+def drop(replica: Replica, cell: str, name: str, home: Home) -> None:
+    """Delete a settled record of this home. The store later removes its tombstone, like an expired document's."""
+    key = key_of(name)
+    record = read(replica, key)
+    if record is None or record.stage != Stage.SETTLED or not record.home.is_same(home):
+        return
+
+    def delete(editor: Editor) -> None:
+        editor.gone_by = replica.store.environment.wall_time()
+        editor.delete()
+
+    if home.cell == cell:
+        store_tenancy(replica, cell, name, Tenancy())
+        _count(replica, key, "residents", -1)
+    replica.write(key, Write(delete))
+
+
+def was_dropped(replica: Replica, key: DocumentKey) -> bool:
+    document = replica.document(key)
+    return bool(document.entries) and not document.exists
+
+
+def _highest(tenancies: Iterable[Tenancy]) -> Tenancy:
+    """Choose among those that two regions have stored concurrently."""
+    return max(tenancies, key=lambda one: (one.role, one.is_empty, one.is_shared, len(one.authors), one.owner), default=Tenancy())
+
+
 def read_tenancy(replica: Replica, name: str) -> Tenancy:
     members = replica.document(key_of(name)).field(_TENANCY).entries(Kind.SET)
-    return _decode_tenancy(members[0].key) if members else Tenancy()
+    return _highest(_decode_tenancy(member.key) for member in members)
+
+
+def has_stored_tenancy(store: str, name: str, replica: Replica) -> bool:
+    """Return whether this store has written the name's tenancy, which its backup then lacked."""
+    members = replica.document(key_of(name)).field(_TENANCY).entries(Kind.SET)
+    return any(member.id[0].startswith(store) for member in members)
 
 
 async def load_tenancy(service: DocumentService, name: str) -> Tenancy:
     rendered, _, _ = await service.read(key_of(name))
-    members = _decode_rendered(rendered.value or b"{}").tenancy
-    return members[0] if members else Tenancy()
+    return _highest(_decode_rendered(rendered.value or b"{}").tenancy)
 
 
 def store_tenancy(replica: Replica, cell: str, name: str, tenancy: Tenancy) -> None:
-    """Replace a name's tenancy, and keep the count of the private names at home in `cell`."""
+    """Replace a name's tenancy, and keep the count of the users at home in `cell`."""
     key = key_of(name)
     former = read_tenancy(replica, name)
     if tenancy == former:
@@ -211,7 +230,28 @@ def store_tenancy(replica: Replica, cell: str, name: str, tenancy: Tenancy) -> N
     replica.write(key, Write(partial(_replace, _TENANCY, tenancy)))
     record = read(replica, key)
     if record is not None and record.home.cell == cell:
-        _count(replica, key, "private", tenancy.is_private - former.is_private)
+        _count(replica, key, "uncounted", former.is_counted - tenancy.is_counted)
+
+
+def note_placed(cell: str, user: str, replica: Replica) -> None:
+    store_tenancy(replica, cell, user, Tenancy(Role.PLACED))
+
+
+def read_revocation(replica: Replica, key: DocumentKey) -> float:
+    """Return the time up to which another cell has revoked the user's API keys, or 0."""
+    members = replica.document(key).field(_REVOKED_AT).entries(Kind.SET)
+    return max((float(member.key) for member in members), default=0.0)
+
+
+async def load_revocation(service: DocumentService, user: str) -> float:
+    rendered, _, _ = await service.read(key_of(user))
+    return max(_decode_rendered(rendered.value or b"{}").revoked_at, default=0.0)
+
+
+def note_revocations(times: dict[str, float], replica: Replica) -> None:
+    for user, time in times.items():
+        if time > read_revocation(replica, key_of(user)):
+            replica.write(key_of(user), Write(partial(_replace, _REVOKED_AT, time)))
 
 
 def _count(replica: Replica, key: DocumentKey, field: str, change: int) -> None:
@@ -219,7 +259,7 @@ def _count(replica: Replica, key: DocumentKey, field: str, change: int) -> None:
         replica.write(summary_key(key.partition), Write(partial(Editor.increment, path=(field,), by=change)))
 
 
-def _replace(path: tuple[str], value: Record | Tenancy, editor: Editor) -> None:
+def _replace(path: tuple[str], value: Record | Tenancy | float, editor: Editor) -> None:
     editor.remove(path)
     editor.add(path, value)
 

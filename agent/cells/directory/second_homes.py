@@ -1,22 +1,26 @@
 """Finds the names with two homes, which a restored directory can create while it is cut off.
 
 The directory compares each cell's residents with its own records, once for each store. The home that has
-moved less often merges into the other, and among equals the directory's choice merges into the earlier one.
+moved less often merges into the other, and among equals the directory's choice merges into the earlier one,
+unless a backend has placed the user only there. A restored cell can also bring back a name that was forgotten since.
 """
 
 from functools import partial
 from typing import Final
 
-from agent.cells.cell import Cell
+from agent.cells.cell import Cell, unless_too_old
 from agent.cells.directory import records
 from agent.cells.directory.census import PAGE_S, homes_in
 from agent.cells.directory.homes import Homes
 from agent.cells.directory.records import Home
+from agent.cells.directory.tenancy import Author
 from agent.core.replication.partitions import partition_of
 from agent.documents.interface.owners import Operation
 
 _MERGE: Final = Operation("cells.merge_home", tuple[str, Home, bool], bool)
 """Runs `Homes.give_up` in the cell that may be a second home."""
+_REGISTER: Final = Operation("cells.register_home", tuple[str, Home], bool)
+DESCRIBE: Final = Operation("cells.author", str, Author)
 
 
 class SecondHomes:
@@ -28,6 +32,26 @@ class SecondHomes:
         self._searched: dict[tuple[str, int], set[str]] = {}
         """By store and partition, the cells of the last search."""
         cell.forwarder.handle(_MERGE, self._merge_here)
+        cell.forwarder.handle(_REGISTER, self._register_here)
+
+    async def register(self, partition: int, in_directory: dict[str, Home]) -> None:
+        """Correct the first homes in a restored cell that the directory has forgotten or decided again."""
+        cell = self._cell
+        async for name, home in homes_in(cell, cell.name, partition):
+            if home.epoch or home.is_same(in_directory.get(name)):
+                continue
+            if home.cell != cell.name:
+                if not (await records.load_tenancy(cell.service, name)).is_placed:  # the directory may be restored too
+                    await self._homes.unlearn(name, home)
+                continue
+            with unless_too_old():
+                await cell.call(cell.config.directory, partition, _REGISTER, (name, home), cell.now() + PAGE_S)
+
+    async def _register_here(self, request: tuple[str, Home], peer: str) -> bool:
+        name, home = request
+        await self._homes.claim(name, home.cell, self._cell.now() + PAGE_S)
+        await self._compare(name, home)
+        return True
 
     async def search(self, partition: int, cells: set[str]) -> None:
         """Search the cells whose moves this directory has learned. A further one starts it again."""
@@ -53,8 +77,15 @@ class SecondHomes:
         older, newer = sorted((record.home, claimed), key=lambda home: home.epoch)
         is_duplicate = older.epoch == newer.epoch
         if is_duplicate:
+            if await self._is_placed(name, older) and not await self._is_placed(name, newer):
+                older, newer = newer, older
             newer = Home(newer.epoch + 1, newer.cell)  # corrects every cell that has learned of the other
         await cell.call(older.cell, partition_of(name), _MERGE, (name, newer, is_duplicate), cell.now() + PAGE_S)
+
+    async def _is_placed(self, name: str, home: Home) -> bool:
+        with unless_too_old():
+            return (await self._cell.call(home.cell, partition_of(name), DESCRIBE, name, self._cell.now() + PAGE_S)).is_placed
+        return False
 
     async def _merge_here(self, request: tuple[str, Home, bool], peer: str) -> bool:
         name, home, is_duplicate = request

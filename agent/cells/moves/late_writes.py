@@ -10,45 +10,80 @@ from msgspec import Struct
 from msgspec.msgpack import Decoder, encode
 from msgspec.structs import replace
 
-from agent.cells.cell import Cell
+from agent.cells.cell import Cell, unless_too_old
+from agent.cells.directory import records
 from agent.cells.directory.records import Record
+from agent.cells.directory.tenancy import Role
 from agent.cells.moves import parcels
 from agent.cells.moves.copy import CALL_S
+from agent.cells.moves.late_scenes import EventId, event_id, request_for
 from agent.cells.moves.parcels import START, Parcel
 from agent.cells.moves.removal import needs_of
 from agent.cells.routing.router import Routed, Router, Use
+from agent.cells.routing.scenes import SCENE, parse_response
 from agent.core.clocks.hybrid import physical_ms
 from agent.core.crdt.document import Document
 from agent.core.crdt.editor import EditError
 from agent.core.crdt.entries import Entry, EntryId, Kind
+from agent.core.replication.partitions import partition_of
 from agent.documents.interface.jobs import Need, Replica
 from agent.documents.interface.owners import Operation
 from agent.documents.interface.subjects import erasure_state
 from agent.documents.keys import DocumentKey
+from agent.runtime.api.errors import ApiError
+from agent.scenes.model import SceneState
 from agent.scenes.records import COLLECTION as SCENES
+from agent.scenes.records import head_of
 
 
 class _Late(Struct, frozen=True, array_like=True):
     name: str
     parcel: Parcel
+    turn_s: float = 0.0
+    """With a scene's event."""
 
 
 _MERGE: Final = Operation("cells.move.merge", _Late, bool)
+_MERGE_EVENT: Final = Operation("cells.move.merge_event", _Late, bool)
+MERGE_ROLE: Final = Operation("cells.move.merge_role", tuple[str, Role, str], bool)
+"""Takes a name, its role at the sender, and the sender if it got that role as a second home."""
 _decode_late = Decoder(_Late).decode
 
 
 async def send_late_writes(cell: Cell, name: str, record: Record) -> None:
-    """It can be repeated. A scene has one order of events, into which no others can merge."""
-    for key in await cell.documents_of(name):
-        if key.collection != SCENES:
-            await _send_document(cell, name, key, record)
-
-
-async def _send_document(cell: Cell, name: str, key: DocumentKey, record: Record) -> None:
-    async def send(parcel: Parcel) -> None:
-        await cell.call(record.target, key.partition, _MERGE, _Late(name, parcel), cell.now() + CALL_S)
-
+    """Send the name's late entries to its home. It can be repeated."""
     writer = "" if record.is_duplicate else record.late_writer
+    keys = await cell.documents_of(name)
+    for key in keys:
+        if key.collection != SCENES:
+            await _send_document(cell, name, key, record.target, writer)
+    for event in sorted(filter(None, map(event_id, keys))):
+        await _send_event(cell, name, event, record.target, writer)
+
+
+async def send_role(cell: Cell, name: str, record: Record) -> None:
+    """Tell a name's home what this cell knows it to be, such as a placed user."""
+    role = (await records.load_tenancy(cell.service, name)).role
+    was_late = partial(records.has_stored_tenancy, record.late_writer, name)
+    is_late = record.late_writer and await cell.service.on_replica(partition_of(name), was_late)
+    request = name, role, cell.name if record.is_duplicate or is_late else ""
+    with unless_too_old():
+        await cell.call(record.target, partition_of(name), MERGE_ROLE, request, cell.now() + CALL_S)
+
+
+async def _send_event(cell: Cell, name: str, event: EventId, home: str, writer: str) -> None:
+    head, _, _ = await cell.service.inspect(event.head, head_of)
+    stored, _, _ = await cell.service.inspect(event.key, lambda document: list(document.entries.values()))
+    entries = [entry for entry in stored if entry.kind == Kind.REGISTER and entry.id[0].startswith(writer)]
+    if entries and event.generation == head.generation:
+        late = _Late(name, Parcel(event.key, [max(entries, key=Entry.order)]), head.scene.turn_s)
+        await cell.call(home, event.key.partition, _MERGE_EVENT, late, cell.now() + CALL_S)
+
+
+async def _send_document(cell: Cell, name: str, key: DocumentKey, home: str, writer: str) -> None:
+    async def send(parcel: Parcel) -> None:
+        await cell.call(home, key.partition, _MERGE, _Late(name, parcel), cell.now() + CALL_S)
+
     has_late_writes = False
     after: EntryId | None = START
     while after is not None:
@@ -81,18 +116,44 @@ def _is_erased(replica: Replica, late: _Late, entry: Entry) -> bool:
     return False
 
 
+def _scene_lacking(late: _Late, event: EventId, replica: Replica) -> SceneState | None:
+    """Return the scene's state, unless it has the event, or has deleted or erased it."""
+    (entry,) = late.parcel.entries
+    document = replica.document(event.key)
+    is_deleted = any(not one.path and one.stamp > entry.stamp for one in document.entries.values())
+    if is_deleted or not _missing([entry], document) or _is_erased(replica, late, entry):
+        return None
+    return head_of(replica.document(event.head)).scene
+
+
 class LateWrites:
     """Receives them. The name may have moved on meanwhile, so they are routed like any write."""
 
     def __init__(self, cell: Cell, router: Router) -> None:
         self._cell = cell
         self._router = router
-        cell.forwarder.handle(_MERGE, self._route)
-        router.handlers[_MERGE.name] = self._merge_here
+        for operation, handler in ((_MERGE, self._merge_here), (_MERGE_EVENT, self._merge_event_here)):
+            cell.forwarder.handle(operation, partial(self._route, operation.name))
+            router.handlers[operation.name] = handler
 
-    async def _route(self, late: _Late, peer: str) -> bool:
-        await self._router.run(Routed(late.name, Use.WRITE, CALL_S / 2, _MERGE.name, encode(late)))
+    async def _route(self, kind: str, late: _Late, peer: str) -> bool:
+        await self._router.run(Routed(late.name, Use.WRITE, CALL_S / 2, kind, encode(late)))
         return True
+
+    async def _merge_event_here(self, payload: bytes, wait_s: float) -> bytes:
+        late = _decode_late(payload)
+        event = event_id(late.parcel.key)
+        assert event is not None
+        find = partial(_scene_lacking, late, event.in_group(self._cell.scene_group))
+        state = await self._cell.service.on_replica(event.key.partition, find, fresh=True)
+        if state is None or (request := request_for(event, late.parcel.entries[0], state, late.turn_s)) is None:
+            return b""
+        try:
+            parse_response(await self._router.handlers[SCENE.name](encode(request), 0.0))
+        except ApiError as error:
+            if error.code != "idempotency_mismatch":  # an earlier attempt has added it as an action
+                raise
+        return b""
 
     async def _merge_here(self, payload: bytes, wait_s: float) -> bytes:
         late = _decode_late(payload)

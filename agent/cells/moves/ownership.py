@@ -1,8 +1,4 @@
-"""Decides whom a name belongs to, such as a chat with a random ID. Writes and moves share this one rule.
-
-A name is *private* if one user has written all of it. A placed user's chat stays private beside a few
-authors who are not users, such as a narrator: they are not placed, and have no data of their own.
-A placed user is never private, and neither is a name with documents below it.
+"""Records the role and the owner of each name before it is written, by the rule in `directory.tenancy`.
 
 Before a placed user's first write to her private name, its home moves it to her cell.
 """
@@ -10,28 +6,31 @@ Before a placed user's first write to her private name, its home moves it to her
 import asyncio
 from contextlib import suppress
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 from agent.cells import names
-from agent.cells.cell import Cell
+from agent.cells.cell import Cell, unless_too_old
 from agent.cells.directory import records
-from agent.cells.directory.records import Stage, Tenancy, writer_digest
+from agent.cells.directory.homes import SEARCH_S, Homes
+from agent.cells.directory.records import Home, Stage
+from agent.cells.directory.second_homes import DESCRIBE
+from agent.cells.directory.tenancy import AUTHORS_MAX, Author, Role, Tenancy, role_of_write
+from agent.cells.moves.late_writes import MERGE_ROLE
 from agent.cells.moves.source import MOVE, MoveQuery
 from agent.cells.routing.router import CONFIRM, Routed, Router, Use
 from agent.chat.personas import ids
 from agent.chat.personas.model import COLLECTION as PERSONAS
 from agent.core.replication.partitions import partition_of
+from agent.core.yjs.versions import SUFFIX as VERSIONS_SUFFIX
 from agent.documents.interface.jobs import Need, Replica
 from agent.documents.interface.owners import Operation
 from agent.documents.interface.scans import Reader, documents_of_subject
 from agent.documents.keys import FIRST_PUBLIC, DocumentKey
 from agent.runtime.api.errors import NO, ApiError
+from agent.scenes.records import COLLECTION as SCENES
 
-AUTHORS_MAX: Final = 8
-"""A chat with more authors is a group chat, even if only one is a user."""
 LOOKUP_S: Final = 3.0
 _SUBJECTS: Final = "SELECT DISTINCT subject || '' FROM $entries WHERE {scope} AND collection = ? AND document = ?"
 
@@ -46,17 +45,8 @@ class _OwnerSearch(Struct, frozen=True, array_like=True):
     partitions: list[int]
 
 
-class Author(Struct, frozen=True, array_like=True):
-    """Describes an author as their home knows them. `cell` is empty without a home."""
-
-    name: str
-    cell: str = ""
-    is_placed: bool = False
-    has_data: bool = False
-
-
-_DESCRIBE: Final = Operation("cells.author", str, Author)
 _PLACE: Final = Operation("cells.place_user", str, bool)
+_NOTE_PLACED: Final = Operation("cells.note_placed", tuple[str, Home], bool)
 _USER_OF: Final = Operation("cells.private.user", str, str)
 _SEARCH_CELL: Final = Operation("cells.private.search", _CellSearch, list[str])
 _SEARCH_OWNER: Final = Operation("cells.private.scan", _OwnerSearch, list[str])
@@ -76,31 +66,40 @@ def _users_in(keys: list[DocumentKey], reader: Reader) -> set[str]:
     for key in keys:
         persona = ids.parse(key.id).persona if key.collection == PERSONAS else ""
         users.update(subject for (subject,) in reader.query(_SUBJECTS, *key) if subject and subject != persona)
-    return {user for user in users if user >= FIRST_PUBLIC}
+    return {names.name_in(user) for user in users if user >= FIRST_PUBLIC}
 
 
-async def authors_of(cell: Cell, name: str) -> set[str] | None:
-    """Return the authors of a name's data, or None if the name cannot be private. Call it at the name's owner."""
-    if (await records.load_tenancy(cell.service, name)).is_placed:
-        return None
-    keys = await cell.documents_of(name)
-    if not all(map(names.is_whole_name, keys)):
-        return None
-    if not keys:
-        return set()
-    (authors,) = await cell.scanner.run([partition_of(name)], partial(_users_in, keys), slow=True)
-    return None if name in authors else authors
+def _is_part_of_item(key: DocumentKey) -> bool:
+    """Return whether a document is a whole name, or an event or a saved version of one."""
+    separator = "/@" if key.collection == SCENES else VERSIONS_SUFFIX
+    return names.is_whole_name(DocumentKey(key.collection, key.id.partition(separator)[0]))
+
+
+class _Contents(NamedTuple):
+    role: Role
+    authors: set[str]
+    """Empty unless the name can be private."""
+    has_only_chats: bool = False
+
+
+def _with_contents(tenancy: Tenancy, contents: _Contents) -> Tenancy:
+    if tenancy.role == Role.UNKNOWN and contents.role == Role.ITEM:
+        return Tenancy(Role.ITEM, is_inferred=bool(contents.authors))
+    return tenancy.raised_to(contents.role)
 
 
 class Ownership:
     """Places users, and keeps their private names with them. Methods raise ApiError."""
 
-    def __init__(self, cell: Cell, router: Router) -> None:
+    def __init__(self, cell: Cell, homes: Homes, router: Router) -> None:
+        self._cell = cell
+        self._homes = homes
         self._router = router
         router.admit_writer = self._admit
-        cell.forwarder.handle(_DESCRIBE, self._describe_here)
+        cell.forwarder.handle(DESCRIBE, self._describe_here)
+        cell.forwarder.handle(MERGE_ROLE, self._merge_role_here)
         cell.forwarder.handle(_PLACE, self._place_here)
-        self._cell = cell
+        cell.forwarder.handle(_NOTE_PLACED, self._note_placed_here)
         cell.forwarder.handle(_USER_OF, self._user_here)
         cell.forwarder.handle(_SEARCH_CELL, self._search_cell)
         cell.forwarder.handle(_SEARCH_OWNER, self._search_owner)
@@ -127,44 +126,79 @@ class Ownership:
         return [name for name in owned if await self._user_here(name, peer) == search.user]
 
     async def _user_here(self, name: str, peer: str) -> str:
-        authors = await authors_of(self._cell, name)
-        return await self._owner_among(authors or set(), LOOKUP_S)
-
-    async def _owner_among(self, authors: set[str], timeout_s: float) -> str:
-        if len(authors) == 1:
-            return min(authors)
-        if len(authors) > AUTHORS_MAX:
+        """Return the recorded owner. Authors whom 0.6 or a backup region has admitted are recorded first."""
+        stored = await records.load_tenancy(self._cell.service, name)
+        if stored.role > Role.ITEM or (stored.is_shared and not stored.is_inferred):
             return ""
-        described = await asyncio.gather(*(self.describe(one, timeout_s) for one in authors))
-        users = [one for one in described if one.is_placed or one.has_data]
-        return users[0].name if len(users) == 1 and users[0].is_placed else ""
+        contents = await self._contents(name)
+        if contents.role == Role.UNKNOWN:
+            return ""
+        is_open = stored.is_inferred and not stored.owner  # `place_user` may have been repeated since
+        tenancy = _with_contents(Tenancy() if is_open else stored, contents)
+        if not tenancy.covers(name, Role.ITEM, contents.authors):
+            candidates, failures = await self._describe_candidates(name, tenancy, contents.authors, LOOKUP_S)
+            tenancy = tenancy.with_authors(name, contents.authors, candidates)
+            if failures and not tenancy.is_shared:
+                raise next(iter(failures.values()))
+            await self._register(tenancy.owner_among(name, contents.authors), LOOKUP_S)
+        await self.store(name, stored, tenancy)
+        return tenancy.owner_among(name, contents.authors)
+
+    async def adopt(self, name: str) -> None:
+        """Record the tenancy of a resident that was written without one. Call it at the name's owner."""
+        record = await records.load(self._cell.service, name)
+        if record is not None and record.home.cell == self._cell.name:
+            await self._user_here(name, "")
+
+    async def _contents(self, name: str) -> _Contents:
+        keys = await self._cell.documents_of(name)
+        if not keys:
+            return _Contents(Role.UNKNOWN, set(), has_only_chats=True)
+        if not all(map(names.is_whole_name, keys)):
+            return _Contents(Role.ITEM if all(map(_is_part_of_item, keys)) else Role.PREFIX, set())
+        (authors,) = await self._cell.scanner.run([partition_of(name)], partial(_users_in, keys), slow=True)
+        role = role_of_write(name, authors, is_whole_name=True)
+        return _Contents(role, authors, all(key.collection == PERSONAS for key in keys))
+
+    async def _describe_candidates(
+        self, name: str, tenancy: Tenancy, authors: set[str], timeout_s: float
+    ) -> tuple[list[Author], dict[str, ApiError]]:
+        """Return the possible owners whose homes respond, and the errors for the others."""
+        described: list[Author] = []
+        failures: dict[str, ApiError] = {}
+
+        async def describe(author: str) -> None:
+            try:
+                described.append(await self.describe(author, timeout_s))
+            except ApiError as error:
+                failures[author] = error
+
+        if len(authors) <= AUTHORS_MAX:
+            await asyncio.gather(*map(describe, tenancy.candidates(name, authors)))
+        return described, failures
 
     # -- users
 
     async def describe(self, name: str, timeout_s: float) -> Author:
         """Ask a name's home about it. A cell of 0.6 knows of no placement."""
-        cell = self._cell
-        deadline = cell.now() + timeout_s
-        home_name = names.name_in(name)
-        answer = await self._router.run(Routed(home_name, Use.READ, timeout_s, CONFIRM, needs_data=False))
+        deadline = self._cell.now() + timeout_s
+        answer = await self._router.run(Routed(name, Use.READ, timeout_s, CONFIRM, needs_data=False))
         if answer.home is None:
             return Author(name)
-        try:
-            author = await cell.call_nearest(answer.home.cell, partition_of(name), _DESCRIBE, home_name, deadline)
-        except ApiError as error:
-            if error.code != "not_implemented":
-                raise
-            return Author(name, answer.home.cell, has_data=True)
-        return replace(author, name=name)
+        with unless_too_old():
+            return await self._cell.call_nearest(answer.home.cell, partition_of(name), DESCRIBE, name, deadline)
+        return Author(name, answer.home.cell, has_data=True)
 
     async def place(self, user: str, home: str, deadline: float) -> bool:
         """Store that a backend has chosen the user's home. Returns False if she is leaving it."""
-        try:
+        with unless_too_old():
             return await self._cell.call_nearest(home, partition_of(user), _PLACE, user, deadline)
-        except ApiError as error:
-            if error.code != "not_implemented":
-                raise
-            return True
+        return True
+
+    async def _register(self, owner: str, timeout_s: float) -> None:
+        """Make an owner a user, who lives in this cell unless she has a home."""
+        if owner:
+            await self._router.run(Routed(owner, Use.WATCH, timeout_s, CONFIRM, cell=self._cell.name, needs_data=False))
 
     async def _describe_here(self, name: str, peer: str) -> Author:
         is_placed = (await records.load_tenancy(self._cell.service, name)).is_placed
@@ -172,39 +206,86 @@ class Ownership:
         return Author(name, self._cell.name, is_placed, has_data)
 
     async def _place_here(self, name: str, peer: str) -> bool:
-        return await self._store(name, Tenancy(is_placed=True))
+        stored = await records.load_tenancy(self._cell.service, name)
+        if not await self.store(name, stored, Tenancy(Role.PLACED), stays_in_region=not stored.is_placed):
+            return False
+        cell = self._cell
+        witnesses = cell.others[:1] if cell.is_directory else [cell.config.directory]
+        record = await records.load(cell.service, name)
+        if record is None:
+            return False
+        for other in filter(cell.is_connected, witnesses):
+            with suppress(ApiError):  # only a restore needs it
+                await cell.call(other, partition_of(name), _NOTE_PLACED, (name, record.home), cell.now() + SEARCH_S)
+        return True
+
+    async def _note_placed_here(self, request: tuple[str, Home], peer: str) -> bool:
+        user, home = request
+        await self._homes.learn(user, home)
+        await self._cell.commit(partition_of(user), partial(records.note_placed, self._cell.name, user))
+        return True
+
+    async def _merge_role_here(self, request: tuple[str, Role, str], peer: str) -> bool:
+        """Take over another copy's role. A user whom only a second home has placed returns to that region."""
+        name, role, second_home = request
+        cell = self._cell
+        stored = await records.load_tenancy(cell.service, name)
+        if role <= stored.role:
+            return True
+        if role == Role.PLACED and self._is_abroad(second_home):
+            await cell.call_here(partition_of(name), MOVE, MoveQuery(name, second_home, 0.0), cell.now() + LOOKUP_S)
+        if not await self.store(name, stored, Tenancy(role)):
+            raise ApiError(503, "moving", f"{name} is moving to another cell", NO)
+        return True
 
     # -- writes
 
     async def _admit(self, write: Routed) -> bool:
-        """Record the owner before an author's first write. Returns False if the name is moving to that author's cell."""
-        cell = self._cell
-        tenancy = await records.load_tenancy(cell.service, write.name)
-        if tenancy.has_considered(write.name, write.near) or not cell.is_home_region:
+        """Record what a request shows about its name. Returns False if it must be routed again."""
+        name = write.name
+        role = role_of_write(name, write.authors, is_whole_name=write.is_whole_name) if write.use == Use.WRITE else Role.USER
+        stored = await records.load_tenancy(self._cell.service, name)
+        if stored.covers(name, role, write.authors):
             return True
-        earlier = await authors_of(cell, write.name) if write.is_whole_name else None
-        if earlier is None or max(len(earlier), len(tenancy.writers)) >= AUTHORS_MAX:
-            await self._store(write.name, Tenancy(is_shared=True))
-            return True
+        tenancy = stored.raised_to(role)
+        if tenancy.role == Role.ITEM:
+            contents = await self._contents(name)
+            tenancy = _with_contents(stored, contents).raised_to(role)
+            if not tenancy.covers(name, role, write.authors):
+                return await self._admit_authors(write, stored, tenancy, contents)
+        return await self._store_for_write(name, stored, tenancy)
+
+    async def _admit_authors(self, write: Routed, stored: Tenancy, tenancy: Tenancy, contents: _Contents) -> bool:
+        name = write.name
+        authors = contents.authors | write.authors
         timeout_s = min(write.timeout_s / 2, LOOKUP_S)
-        try:
-            owner = await self._owner_among({*earlier, write.near}, timeout_s)
-            target = await self._cell_to_follow(write, timeout_s) if owner == write.near else ""
-        except ApiError:
-            if not earlier:
-                raise
-            return True  # a chat that has begun goes on while a member's cell is down
-        if target:
-            return await self._follow(write, target, has_written=write.near in earlier)
-        writers = tenancy.writers | {writer_digest(write.name, write.near)}
-        await self._store(write.name, Tenancy(is_private=bool(owner), writers=writers))
-        return True
+        candidates, failures = await self._describe_candidates(name, tenancy, authors, timeout_s)
+        tenancy = tenancy.with_authors(name, authors, candidates)
+        owner = tenancy.owner_among(name, authors)
+        # Only a chat follows its owner. A document may be another's, such as a profile.
+        writers = write.authors if contents.has_only_chats else set()
+        target = next((one.cell for one in candidates if one.name == owner and one.is_placed), self._cell.name)
+        must_follow = owner in writers and target != self._cell.name
+        if failures and not tenancy.is_shared:
+            newcomers = writers - contents.authors
+            may_belong_elsewhere = (must_follow and owner in newcomers) or (not owner and newcomers & failures.keys())
+            if may_belong_elsewhere:
+                raise next(iter(failures.values()))
+            return True  # the chat goes on, and a later write records its authors
+        if must_follow:
+            return await self._follow(write, target, has_written=owner in contents.authors)
+        if tenancy.owner != stored.owner:
+            try:
+                await self._register(owner, timeout_s)
+            except ApiError:
+                return True
+        return await self._store_for_write(name, stored, tenancy)
 
     async def _follow(self, write: Routed, target: str, *, has_written: bool) -> bool:
         """Move a chat to its writer's cell. Returns True if the write need not wait, since her words are here already."""
         cell = self._cell
         query = MoveQuery(write.name, target, 0.0 if has_written else min(write.timeout_s / 2, LOOKUP_S))
-        moving = cell.call_here(partition_of(write.name), MOVE, query, cell.now() + write.timeout_s)
+        moving = cell.call(cell.name, partition_of(write.name), MOVE, query, cell.now() + write.timeout_s)
         if has_written:
             with suppress(ApiError):  # her next write tries again
                 await moving
@@ -214,29 +295,30 @@ class Ownership:
             raise ApiError(503, "moving", f"{write.name} must first move to cell {target}, but {move['problem']}", NO)
         return False
 
-    async def _cell_to_follow(self, write: Routed, timeout_s: float) -> str:
-        """Return the placed writer's cell, if the name must move there. Another's document, such as a profile, must not."""
-        keys = await self._cell.documents_of(write.name)
-        if any(key.collection != PERSONAS for key in keys):
-            return ""
-        writer = await self.describe(write.near, timeout_s)
-        return writer.cell if writer.is_placed and writer.cell != self._cell.name else ""
+    async def _store_for_write(self, name: str, stored: Tenancy, tenancy: Tenancy) -> bool:
+        """Store a tenancy if possible. A deletion must work on a full volume, and only the home region counts users."""
+        if self._cell.is_home_region and await records.load(self._cell.service, name) is not None:
+            with suppress(ApiError):
+                return await self.store(name, stored, tenancy)
+        return True
 
-    async def _store(self, name: str, tenancy: Tenancy) -> bool:
-        """Returns False if a move has taken the name, or is about to."""
-        own = self._cell.name
+    def _is_abroad(self, cell: str) -> bool:
         members = self._cell.config.members
-        abroad = {cell for cell, member in members.items() if member.region != members[own].region}
+        return cell in members and members[cell].region != members[self._cell.name].region
+
+    async def store(self, name: str, former: Tenancy, tenancy: Tenancy, *, stays_in_region: bool = False) -> bool:
+        """Replace a tenancy. Returns False if it has changed, or if a move has taken the name or is about to."""
+        own = self._cell.name
 
         def store(replica: Replica) -> bool:
-            if records.read_tenancy(replica, name).is_placed:
-                return True
             record = records.read(replica, records.key_of(name))
             if record is None or record.home.cell != own or record.stage == Stage.FROZEN:
                 return False
-            if tenancy.is_placed and record.stage == Stage.COPYING and record.target in abroad:
+            if stays_in_region and record.stage == Stage.COPYING and self._is_abroad(record.target):
+                return False
+            if records.read_tenancy(replica, name) not in (former, tenancy):
                 return False
             records.store_tenancy(replica, own, name, tenancy)
             return True
 
-        return await self._cell.commit(partition_of(name), store, [Need(records.key_of(name))])
+        return tenancy == former or await self._cell.commit(partition_of(name), store, [Need(records.key_of(name))])

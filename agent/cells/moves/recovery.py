@@ -16,7 +16,7 @@ from typing import Final
 
 from agent.cells.cell import Cell
 from agent.cells.directory import records
-from agent.cells.directory.census import homes_in
+from agent.cells.directory.census import RecordPage, pages_in
 from agent.cells.directory.homes import Homes
 from agent.cells.directory.records import Home, Record, Stage
 from agent.cells.directory.second_homes import SecondHomes
@@ -154,10 +154,36 @@ class Recovery:
         await self._erasures.learn_all(other, partitions)
         for partition in partitions:
             with suppress(ApiError, NotOwnerError):  # one of its owners may be down
-                async for name, home in homes_in(self._cell, other, partition):
-                    if home.epoch or (self._cell.is_directory and home.cell == other):
-                        await self._correct(name, home)
+                await self._compare_records(other, partition)
                 self._unread[store, partition].discard(other)
+
+    async def _compare_records(self, other: str, partition: int) -> None:
+        cell = self._cell
+        homes: dict[str, Home] = {}
+        async for page in pages_in(cell, other, partition):
+            if page.revocations:
+                await cell.commit(partition, partial(records.note_revocations, page.revocations))
+            for name, home in page.homes.items():
+                if home.epoch or (cell.is_directory and home.cell == other):
+                    await self._correct(name, home)
+            await self._learn_placements(page)
+            homes |= page.homes
+        if other == cell.config.directory:
+            await self._second_homes.register(partition, homes)
+
+    async def _learn_placements(self, page: RecordPage) -> None:
+        """Store which residents have been placed since the backup. The directory keeps that for all cells."""
+        cell = self._cell
+        for user in page.placed:
+            home = page.homes.get(user)
+            if home is None or not (cell.is_directory or home.cell == cell.name):
+                continue
+            record = await records.load(self._service, user)
+            is_leaving = record is not None and record.stage == Stage.LEFT  # the note would pass for a placement here
+            if not is_leaving and not (await records.load_tenancy(self._service, user)).is_placed:
+                if not home.epoch:
+                    await self._homes.accept(user, home, cell.now() + LOOKUP_S, may_place=True)
+                await cell.commit(partition_of(user), partial(records.note_placed, cell.name, user))
 
     async def _finish(self, partition: int, connected: set[str]) -> None:
         """Search for second homes, and store the end of the comparison."""

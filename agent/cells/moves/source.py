@@ -24,7 +24,7 @@ from agent.cells.directory.started import meet
 from agent.cells.moves import scene_keys, target
 from agent.cells.moves.copy import Copy, Progress
 from agent.cells.moves.deliveries import wait_for_deletions
-from agent.cells.moves.late_writes import send_late_writes
+from agent.cells.moves.late_writes import send_late_writes, send_role
 from agent.cells.moves.recent import RecentMoves
 from agent.cells.moves.recovery import RECORD, data_lost, settle_if_erased
 from agent.cells.moves.removal import remove_documents
@@ -43,7 +43,6 @@ from agent.documents.interface.subjects import erasure_state
 from agent.documents.keys import public
 from agent.runtime.api.errors import NO, ApiError
 from agent.runtime.ticks import next_tick
-from agent.scenes.records import COLLECTION as SCENES
 
 RESUME_INTERVAL_S: Final = 1.0
 RETRY_S: Final = (0.2, 5.0)
@@ -265,10 +264,8 @@ class MoveSource:
         merges_all = is_newer or record.is_duplicate
         if merges_all or record.late_writer:
             await send_late_writes(self._cell, name, replace(record, is_duplicate=merges_all))
+            await send_role(self._cell, name, record)
         keys = await self._cell.documents_of(name)
-        if merges_all and any(key.collection == SCENES for key in keys):  # they cannot merge, and have no other copy
-            self._service.log.warning("cell_scenes_left_behind", user=name)
-            keys = [key for key in keys if key.collection != SCENES]
         await remove_documents(self._cell, keys, partial(_check_unchanged, name, record))
         if is_newer:
             await copy.tell(target.MERGED)

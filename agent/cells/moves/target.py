@@ -11,7 +11,8 @@ from msgspec.structs import replace
 
 from agent.cells.cell import Cell
 from agent.cells.directory import records
-from agent.cells.directory.records import OUTGOING, Home, Record, Stage, Tenancy
+from agent.cells.directory.records import OUTGOING, Home, Record, Stage
+from agent.cells.directory.tenancy import Tenancy
 from agent.cells.moves import parcels, scene_keys
 from agent.cells.moves.parcels import Parcel
 from agent.cells.moves.recent import RecentMoves

@@ -125,7 +125,10 @@ class Listings:
         page = _decode_page((await self._routes.run_request(request)).body)
         self._cell.refuse_earlier_data()
         named = [name_of(DocumentKey(request.name.decode(), _decode_listed(one).id)) for one in page.documents]
-        homes = await self._homes.known(set(named) - {""}, self._cell.now() + request.timeout_s)
+        deadline = self._cell.now() + request.timeout_s
+        homes = await self._homes.known(set(named) - {""}, deadline)
+        if not self._cell.is_directory:  # a name that was deleted and forgotten here may live elsewhere now
+            homes |= await self._homes.known_to_directory(set(named) - {"", *homes}, deadline)
         away = {name for name, home in homes.items() if home.cell != self._cell.name}
         documents = [one for one, name in zip(page.documents, named, strict=True) if name not in away]
         return json.encode(replace(page, documents=documents))

@@ -10,12 +10,14 @@ from msgspec.structs import replace
 
 from agent.cells import names
 from agent.cells.cell import Cell
+from agent.cells.moves.revocations import Revocations
 from agent.cells.moves.shared import SharedDocuments
 from agent.cells.routing.gathering import UNREACHABLE, Gathering
 from agent.cells.routing.listings import Listings
 from agent.cells.routing.router import Routed, Router, Use
 from agent.chat.personas.model import COLLECTION as PERSONAS
 from agent.chat.personas.request_names import persona_name
+from agent.chat.turns import api_keys
 from agent.core.replication.partitions import partition_of
 from agent.documents.api.routes import ForwardedRequest, Reply, Routes
 from agent.documents.interface.owners import Operation
@@ -26,6 +28,7 @@ from agent.runtime.api.call import Call
 from pilotfish.adapters.graph_ids import is_item_of
 
 _KIND: Final = "request"
+_REVOCATIONS: Final = f"{api_keys.COLLECTION}/".encode()
 _MEMORY_WRITES: Final = frozenset({"personas.remember", "personas.forget", "personas.forget_matching"})
 _WRITE_SHARED: Final = Operation("cells.write_shared", ForwardedRequest, Reply)
 
@@ -39,6 +42,11 @@ class _Addressed(Struct):
     lore: bool = False
 
 
+class _Import(Struct):
+    messages: list[_Addressed]
+
+
+_decode_import = json.Decoder(_Import).decode
 _decode_addressed = json.Decoder(_Addressed).decode
 _decode_fields = json.Decoder(dict[str, Raw]).decode
 _decode_request = Decoder(ForwardedRequest).decode
@@ -56,6 +64,16 @@ def _addressed(call: Call) -> _Addressed | None:
     return None
 
 
+def _authors(endpoint: DocumentEndpoint, call: Call, addressed: _Addressed) -> list[str]:
+    """Return whose data a request adds to a chat, in order. A persona's own messages belong to no user."""
+    messages = [addressed]
+    if endpoint.handler == "conversations.import_messages":
+        with suppress(MsgspecError, ValueError, RecursionError):
+            messages += _decode_import(call.body).messages
+    authors = dict.fromkeys(one.user or addressed.user or one.author for one in messages)
+    return [author for author in authors if author and author != path_name(call)]
+
+
 def _use_of(endpoint: DocumentEndpoint, call: Call) -> Use:
     if not endpoint.is_read:
         return Use.WRITE
@@ -66,8 +84,16 @@ def _use_of(endpoint: DocumentEndpoint, call: Call) -> Use:
 
 class RequestRouter:
     def __init__(
-        self, cell: Cell, routes: Routes, router: Router, gathering: Gathering, listings: Listings, shared: SharedDocuments
+        self,
+        cell: Cell,
+        routes: Routes,
+        router: Router,
+        gathering: Gathering,
+        listings: Listings,
+        shared: SharedDocuments,
+        revocations: Revocations,
     ) -> None:
+        self._revocations = revocations
         self._cell = cell
         self._routes = routes
         self._router = router
@@ -89,10 +115,9 @@ class RequestRouter:
         identifier = endpoint.partition_by(call) if endpoint.partition_by else ""
         if not identifier:
             return await self._handle_here(endpoint, call)
-        user = addressed.user or ""
-        if not user and "/" not in identifier and addressed.author != path_name(call):
-            user = addressed.author or ""
-        return await self._send(endpoint, call, identifier, near=user)
+        if "/" in identifier or identifier == addressed.user:
+            return await self._send(endpoint, call, identifier, addressed.user or "")
+        return await self._send(endpoint, call, identifier, *_authors(endpoint, call, addressed))
 
     async def _handle_documents(self, endpoint: DocumentEndpoint, call: Call) -> Reply:
         plan = call.plan
@@ -126,7 +151,7 @@ class RequestRouter:
         if not user:
             return await self._write_shared(request, persona)
         if not addressed.lore:
-            return await self._send(endpoint, call, user)
+            return await self._send(endpoint, call, user, near=user)
         of_lore = await self._write_shared(replace(request, body=_with_fields(request.body, user=None)), persona)
         own = replace(request, body=_with_fields(request.body, lore=False))
         of_user = await self._run(Routed(names.name_in(user), Use.WRITE, request.timeout_s, _KIND, encode(own)))
@@ -148,11 +173,12 @@ class RequestRouter:
         pending += [f"cell {cell}" for cell in sorted(unreachable)]
         return replace(reply, body=_with_fields(reply.body, complete=False, pending=pending))
 
-    async def _send(self, endpoint: DocumentEndpoint, call: Call, identifier: str, near: str = "") -> Reply:
+    async def _send(self, endpoint: DocumentEndpoint, call: Call, identifier: str, near: str = "", *further: str) -> Reply:
         payload = encode(ForwardedRequest.of(endpoint, call))
         name = names.name_in(identifier)
         request = Routed(name, _use_of(endpoint, call), call.plan.timeout_s, _KIND, payload, wait_time(call))
-        return await self._run(replace(request, near=names.name_in(near), is_whole_name=name == identifier))
+        request = replace(request, near=names.name_in(near), further_authors=tuple(map(names.name_in, further)))
+        return await self._run(replace(request, is_whole_name=name == identifier))
 
     async def _run(self, request: Routed) -> Reply:
         answer = await self._router.run(request)
@@ -165,6 +191,8 @@ class RequestRouter:
         request = _decode_request(payload)
         if "wait" in request.parameters:
             request.parameters["wait"] = b"%.3fs" % wait_s
+        if request.handler == "documents.get" and request.name.startswith(_REVOCATIONS):
+            await self._revocations.apply(request.name.removeprefix(_REVOCATIONS).decode())
         return encode(await self._routes.run_request(request))
 
     async def _write_shared(self, request: ForwardedRequest, identifier: str) -> Reply:

@@ -7,6 +7,7 @@ from agent.cells import names
 from agent.cells.cell import Cell
 from agent.cells.directory import records
 from agent.cells.directory.records import Stage
+from agent.cells.directory.tenancy import role_of_write
 from agent.cells.routing.gathering import Gathering
 from agent.cells.routing.spans import SPANS
 from agent.chat.personas import ids
@@ -23,14 +24,12 @@ SYNC_S: Final = 2.0
 FOREIGN_MAX: Final = 4096
 
 
-def _has_new_author(replica: Replica, key: DocumentKey, subject: str) -> bool:
-    """Return whether the router must see a write first, because it may decide the name's owner."""
-    name = names.name_of(key)
-    author = names.name_in(subject)
-    if author in ("", name) or not names.is_whole_name(key):
-        return False
+def _changes_tenancy(replica: Replica, name: str, key: DocumentKey, subject: str) -> bool:
+    """Return whether the router must see a write first, to record the name's role or owner."""
     is_persona = key.collection == PERSONAS and subject == ids.parse(key.id).persona
-    return not is_persona and not records.read_tenancy(replica, name).has_considered(name, author)
+    authors = [names.name_in(subject)] if subject and not is_persona else []
+    role = role_of_write(name, authors, is_whole_name=names.is_whole_name(key))
+    return not records.read_tenancy(replica, name).covers(name, role, authors)
 
 
 class CellResidency:
@@ -53,10 +52,10 @@ class CellResidency:
             return
         record = records.read(replica, record_key)
         if record is None:
-            is_allowed = is_routed
+            is_allowed = is_routed and not records.was_dropped(replica, record_key)
         else:
             is_allowed = record.home.cell == self._cell.name and record.stage != Stage.FROZEN
-            if not is_routed and (record.lost_at or _has_new_author(replica, key, subject)):
+            if not is_routed and (record.lost_at or _changes_tenancy(replica, name, key, subject)):
                 is_allowed = False
         may_be_frozen = isinstance(replica, Partition) and record_key in replica.inbox.documents
         if not is_allowed or may_be_frozen:

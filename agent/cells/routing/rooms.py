@@ -1,7 +1,8 @@
 """Lets an agent serve a room of another cell. It holds the room in memory as usual, and the room's cell stores it.
 
 Stored edits arrive by long polls. Presence and unsaved edits are broadcasts: a cell that polls a room is its *guest* for a while, and
-the room's owners in the two cells pass them to each other.
+the room's owners in the two cells pass them to each other. A room has no cell before its first edit, so until then
+the cells that have it open find each other by its name.
 """
 
 import asyncio
@@ -15,6 +16,7 @@ from msgspec.msgpack import Decoder, encode
 from msgspec.structs import replace
 
 from agent.cells.cell import Cell
+from agent.cells.directory import records
 from agent.cells.names import name_in
 from agent.cells.routing.router import Routed, Router, Use
 from agent.documents.interface.changes import Broadcasts
@@ -26,7 +28,7 @@ from agent.rooms.storage.versions import Query as VersionQuery
 from agent.runtime.api.errors import ApiError
 
 _USES: Final = {
-    "yjs.poll": Use.WATCH,
+    "yjs.poll": Use.READ,
     "yjs.append": Use.WRITE,
     "yjs.remove": Use.WRITE,
     "yjs.versions": Use.READ,
@@ -52,6 +54,8 @@ class _Passed(Struct, frozen=True, array_like=True):
 
 
 _BROADCAST: Final = Operation("cells.broadcast", _Passed, bool)
+_OPENED: Final = Operation("cells.room_opened", tuple[DocumentKey, str], bool)
+"""Returns whether the receiver also has this room without a home open."""
 _decode_request = Decoder(_RoomRequest).decode
 
 
@@ -61,24 +65,36 @@ class RoomRouter:
         self._router = router
         self._broadcasts = broadcasts
         self._linked: dict[DocumentKey, dict[str, asyncio.TimerHandle]] = {}
-        """By room, its guests or its home."""
+        """By room, its guests or its home. For one without a home, the cells that have it open, including this one."""
         self._sending: dict[str, set[asyncio.Task[None]]] = {}
         for name in _USES:
             operation, handler = cell.forwarder.handler_of(name)
             router.handlers[name] = partial(self._serve, operation, handler)
             cell.forwarder.handle(operation, partial(self._route, operation))
         cell.forwarder.handle(_BROADCAST, self._receive)
+        cell.forwarder.handle(_OPENED, self._on_opened)
         broadcasts.on_passed = self._pass_on
 
     async def _route(self, operation: Operation[Any, Any], query: Any, peer: str) -> Any:
         room = query.room if isinstance(query, VersionQuery) else query.key
         payload = encode(_RoomRequest(encode(query), self._cell.name, peer))
         wait_s = query.wait_s if isinstance(query, Poll) else 0.0
-        answer = await self._router.run(Routed(name_in(room.id), _USES[operation.name], TIMEOUT_S, operation.name, payload, wait_s))
+        name = name_in(room.id)
+        if wait_s and await records.load(self._cell.service, name) is None:
+            await self._router.await_home(name, wait_s)
+            wait_s = 0.0
+        request = Routed(name, _USES[operation.name], TIMEOUT_S, operation.name, payload, wait_s, is_whole_name=name == room.id)
+        answer = await self._router.run(request)
         result = operation.decode_result(Raw(answer.result))
-        if not isinstance(query, Poll) or answer.home is None or not self._router.is_remote(answer):
+        if not isinstance(query, Poll):
             return result
-        self._link(room, answer.home.cell)
+        if answer.home is None:
+            self._link(room, self._cell.name)
+            await asyncio.gather(*(self._announce(room, other) for other in filter(self._cell.is_connected, self._cell.others)))
+        elif self._router.is_remote(answer):
+            self._link(room, answer.home.cell)
+        else:
+            return result
         return replace(result, is_remote=True)
 
     async def _serve(
@@ -95,6 +111,19 @@ class RoomRouter:
 
     # -- broadcasts
 
+    async def _announce(self, room: DocumentKey, other: str) -> None:
+        cell = self._cell
+        with suppress(ApiError):
+            if await cell.call(other, room.partition, _OPENED, (room, cell.name), cell.now() + BROADCAST_S):
+                self._link(room, other)
+
+    async def _on_opened(self, opened: tuple[DocumentKey, str], peer: str) -> bool:
+        room, other = opened
+        is_open = self._cell.name in self._linked.get(room, ())
+        if is_open:
+            self._link(room, other)
+        return is_open
+
     def _link(self, room: DocumentKey, cell: str) -> None:
         linked = self._linked.setdefault(room, {})
         if cell in linked:
@@ -110,7 +139,7 @@ class RoomRouter:
         room = DocumentKey(broadcast.collection, broadcast.topic)
         for cell in self._linked.get(room, ()):
             sending = self._sending.setdefault(cell, set())
-            if cell != source and len(sending) < SENDING_MAX:
+            if cell not in (source, self._cell.name) and len(sending) < SENDING_MAX:
                 task = asyncio.create_task(self._send(cell, room, broadcast))
                 sending.add(task)
                 task.add_done_callback(sending.discard)

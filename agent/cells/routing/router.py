@@ -40,7 +40,7 @@ CONFIRM: Final = "confirm"
 class Use(IntEnum):
     READ = 0
     WATCH = 1
-    """Gives a new name a home without writing, as for a placement or the members of a new room."""
+    """Gives a new name a home without writing, as for a placement. Version 0.6 also sends it for a watch."""
     WRITE = 2
     AT_HOME = 3
     """A read that must neither wait nor leave this cell."""
@@ -64,6 +64,12 @@ class Routed(Struct, frozen=True, array_like=True):
     """The request fails if a restore has lost the name's data."""
     is_whole_name: bool = True
     """The ID has nothing after the name, so it may be the random ID of `near`'s private data."""
+    further_authors: tuple[str, ...] = ()
+    """Those of an import, besides `near`."""
+
+    @property
+    def authors(self) -> set[str]:
+        return {self.near, *self.further_authors} - {""}
 
     def after(self, elapsed_s: float) -> "Routed":
         """What is left of its times. It uses up `wait_s` first."""
@@ -95,7 +101,7 @@ class Router:
         self.handlers: dict[str, Serve] = {CONFIRM: _confirm}
         """By kind."""
         self.admit_writer: Callable[[Routed], Awaitable[bool]] | None = None
-        """Runs before a user's write to another name. If it returns False, the name is leaving."""
+        """Runs at the home before a write or a placement. If it returns False, the write is routed again."""
         self._cell = cell
         self._service = cell.service
         self._homes = homes
@@ -110,6 +116,14 @@ class Router:
         remaining = partial(self._remaining, request, began)
         deadline = began + request.timeout_s + request.wait_s
         return await self._cell.forwarder.call_anew(partition_of(request.name), _ROUTE, remaining, deadline)
+
+    async def await_home(self, name: str, wait_s: float) -> None:
+        """Wait until a name has a home, or the time is up. Call it at the name's owner."""
+        placement = asyncio.create_task(self._homes.await_first(name, wait_s))
+        try:
+            await self._homes.await_record(name, wait_s)
+        finally:
+            placement.cancel()
 
     def is_remote(self, answer: Answer) -> bool:
         return answer.home is not None and answer.home.cell != self._cell.name
@@ -141,9 +155,8 @@ class Router:
             raise held_watch()
         if record is not None and (reported is None or reported.epoch <= record.home.epoch):
             home = record.home
-        elif found := reported or await self._first_home(request):
+        elif found := await self._learn_home(request, reported):
             home = found
-            await self._homes.learn(request.name, home)
         elif request.wait_s:
             return await self._wait_unplaced(request, changed)
         else:
@@ -166,11 +179,18 @@ class Router:
         if record is not None and record.lost_at and request.needs_data:
             await self._recovery.refuse_lost(request.name)
         if request.use == Use.WRITE:
-            names_writer = request.near not in ("", request.name)
-            if names_writer and self.admit_writer and not await self.admit_writer(request):
+            if self.admit_writer and not await self.admit_writer(request):
                 return Answer(home, is_redirect=True)
             return Answer(home, await self._handle(request))  # its transaction checks the record again
+        if request.use == Use.WATCH and request.kind == CONFIRM and self.admit_writer:
+            await self.admit_writer(request)
         return await self._read(request, home, changed)
+
+    async def _learn_home(self, request: Routed, reported: Home | None) -> Home | None:
+        deadline = self._cell.now() + request.timeout_s
+        if home := reported or await self._first_home(request):
+            return await self._homes.accept(request.name, home, deadline, may_place=request.use != Use.READ)
+        return None
 
     async def _handle(self, request: Routed) -> bytes:
         return await self.handlers[request.kind](request.payload, request.wait_s) if request.kind else b""
@@ -198,12 +218,15 @@ class Router:
         sent = replace(request, home=home, timeout_s=max(request.timeout_s - REPORT_S, request.timeout_s / 2))
         deadline = began + request.timeout_s + request.wait_s
         try:
-            return await cell.links.call(home.cell, partition_of(request.name), _ROUTE, partial(self._remaining, sent, began), deadline)
+            answer = await cell.links.call(home.cell, partition_of(request.name), _ROUTE, partial(self._remaining, sent, began), deadline)
         except ApiError as error:
             # A former home whose database is down cannot name the next one.
             if error.code == "storage_unavailable" and (newer := await self._homes.search(request.name, beyond=home)):
                 return Answer(newer, is_redirect=True)
             raise
+        if not home.epoch and (answer.home is None or (not answer.home.epoch and answer.home.cell != home.cell)):
+            await self._homes.unlearn(request.name, home)
+        return answer
 
     async def _read(self, request: Routed, home: Home, changed: asyncio.Event) -> Answer:
         result: bytes | None = None

@@ -42,6 +42,16 @@ SCENE: Final = Operation("cells.scene", SceneRequest, bytes)
 _decode_request = Decoder(SceneRequest).decode
 
 
+def parse_response(response: bytes) -> tuple[int, bytes]:
+    """Return the status and the body of a success. Raises ApiError."""
+    head, _, body = response.partition(b"\r\n\r\n")
+    status = int(head.split()[1])
+    if status >= 400:
+        fields = json.decode(body)
+        raise ApiError(status, fields.pop("error"), **fields)
+    return status, body
+
+
 class SceneRoutes:
     """Stands in front of an agent's routes for scenes."""
 
@@ -78,11 +88,7 @@ class SceneRoutes:
         if not response:
             self._handlers[plan.route](call)
             return
-        head, _, body = response.partition(b"\r\n\r\n")
-        status = int(head.split()[1])
-        if status >= 400:
-            fields = json.decode(body)
-            raise ApiError(status, fields.pop("error"), **fields)
+        status, body = parse_response(response)
         call.reply(status, wire.JSON, body)
 
     async def serve(self, payload: bytes, wait_s: float) -> bytes:

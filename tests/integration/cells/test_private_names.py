@@ -6,6 +6,7 @@ from pilotfish import Update
 from pilotfish.adapters.langgraph import PilotfishStore
 from tests.harness.documents.cells import Cells
 from tests.harness.postgres.server import PostgresServer
+from tests.harness.wait import wait_until
 from tests.integration.cells.conftest import texts
 
 
@@ -79,3 +80,15 @@ def test_closed_cell_is_safe_to_remove_only_after_its_placed_user_was_named(tmp_
         assert "safe to remove" not in cells.command("status").stdout
         assert cells.command("move", "ann", "--to", "eu").returncode == 0
         assert "safe to remove" in cells.command("status").stdout
+
+
+@pytest.mark.slow
+def test_expired_name_leaves_no_row_in_any_cell(tmp_path):
+    def rows():
+        return [row for name in cells.cells for row in cells.query(name, "SELECT id FROM partition_documents WHERE id LIKE '%77c1'")]
+
+    with PostgresServer() as server, Cells(tmp_path, "eu", "us", postgres={"us": server.url()}, documents={"history": "2s"}) as cells:
+        cells.client("us").documents.document("drafts", "77c1").put({"text": "Hel"}, subject="ann", ttl_s=3)
+        assert len(rows()) == 3
+        wait_until(lambda: not rows(), "the cells to forget the name", 120, interval_s=0.5)
+        assert cells.statuses("eu")["us"]["names"] == 1

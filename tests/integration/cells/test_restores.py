@@ -131,3 +131,23 @@ def test_move_is_repeated_if_only_the_directory_remembers_it(tmp_path):
         restore(cells, "ap", "us")
         assert texts(cells.client("eu"), "ann/1") == ["in the backup"]
         wait_until(lambda: cells.holders("in the backup") == {"ap"}, "the source to remove its copy", interval_s=0.2)
+
+
+def test_scenes_of_a_second_home_merge(tmp_path):
+    with Cells(tmp_path, "eu", "us", scenes=True) as cells:
+        us = cells.client("us")
+        back_up(cells, "eu")
+        us.scene("ann/inn").post("ann", "first home")
+        cells.cut()
+        restart_from_backups(cells, "eu")
+        eu = cells.client("eu")
+        eu.scene("ann/inn").post("ann", "second home")
+        eu.scene("ann/duel").set_turns(["ann", "bob"], turn_s=3600)
+        eu.scene("ann/duel").act("ann", "second home's move")
+        duel = [(event.kind, event.data) for event in eu.scene("ann/duel").history()]
+        cells.heal()
+
+        wait_until(lambda: cells.holders("second home") == {"us"}, "the homes to merge", interval_s=0.2)
+        assert [event.data for event in eu.scene("ann/inn").history()] == ["first home", "second home"]
+        assert [(event.kind, event.data) for event in us.scene("ann/duel").history()] == duel
+        assert eu.scene("ann/duel").act("bob", "answer").sequence == 3

@@ -195,7 +195,21 @@ def test_room_is_shared_across_cells(cells, eu, us, user):
         wait_until(lambda: "guest" in str(host.presence()) and "host" in str(guest.presence()), "presence in both cells")
     eu.rooms.save_version(f"hall-{user}", "one")
     assert [version.name for version in us.rooms.versions(f"hall-{user}")] == ["one"]
-    assert cells.holders(f"guest {user}") == {"us"}
+    assert cells.holders(f"guest {user}") == {"eu"}
+
+
+def test_watching_a_room_or_a_scene_places_nothing(cells, eu, us, user):
+    with ThreadPoolExecutor() as pool, eu.rooms.join(f"{user}/desk") as here, us.rooms.join(f"{user}/desk") as there:
+        watch = pool.submit(cells.request, "eu", "GET", f"scenes/{user}/events", after=0, wait="60s")
+        assert eu.scene(user).history() == []
+        here.set_presence({"name": "early"})
+        wait_until(lambda: "early" in str(there.presence()), "presence in the other cell")
+        assert cells.home_of(user) is None
+        eu.place_user(user, cell="us")
+        eu.scene(user).post(user, "first")
+        assert [event["data"] for event in watch.result().json()["events"]] == ["first"]
+        there.append_text("story", "Once")
+        wait_until(lambda: here.text("story") == "Once", "the first edit")
 
 
 def test_scene_is_played_across_cells(cells, eu, us, user):

@@ -26,7 +26,8 @@ def test_other_cells_store_only_a_users_home(world, ap, eu, us):
     us.put("ann/a", "secret")
     assert ap.get("ann/a") == "secret"
     assert world.holders("secret") == {"us"}
-    assert [agent.record("ann") for agent in (ap, eu, us)] == [Record(Home(0, "us", 0.0), 0, Stage.SETTLED, "", 0, 0)] * 3
+    assert [agent.record("ann") for agent in (ap, eu)] == [Record(Home(0, "us", 0.0), 0, Stage.SETTLED, "", 0, 0)] * 2
+    assert us.record("ann") == Record(Home(0, "us"), is_forgettable=True)
     assert [one.query.home for one in world.take("cells.claim")] == [Home(0, "us")]
 
 
@@ -115,7 +116,7 @@ def test_earlier_users_are_counted_once_a_second_cell_responds(world, eu, monkey
     monkeypatch.setattr(adoption, "STEP_DOCUMENTS", 2)
     moved, *earlier = neighbours("ann", 4)
     for name in (moved, *earlier):
-        eu.write_unrouted(name)
+        eu.write_unrouted(f"{name}/1")
     for chat in first_layout_chats(moved):
         eu.write_unrouted(chat, collection="personas")
     eu.set_record(moved, Record(Home(1, "us")))
@@ -144,7 +145,7 @@ def test_only_its_home_region_marks_a_new_store_as_a_cell(world, region):
 
 def test_the_status_gives_each_cells_users_headroom_and_problem(world, ap, eu, us):
     for name in ("ann", "bob", "cy"):
-        eu.put(name)
+        eu.put(f"{name}/1")
     eu.move("cy", "us")
     eu.reload(eu=1, us=5)
     assert statuses(eu, "users", "headroom", "moving", "problem") == [(0, 100, 0, ""), (2, 0, 0, ""), (1, 4, 0, "")]
@@ -158,18 +159,18 @@ def test_the_status_gives_each_cells_users_headroom_and_problem(world, ap, eu, u
 
 
 def test_a_backup_region_counts_its_users_but_places_none(world, eu, us):
-    eu.put("ann")
+    eu.put("ann/1")
     backup = world.start("eu", eu.backup(), region="eu-backup")
     assert statuses(backup, "users", "problem")[1] == (1, "only its backup region, eu-backup, responds")
     assert world.run(Census(backup.cell, int).choose()) == "eu"
-    assert us.get("ann") == "hello"
+    assert us.get("ann/1") == "hello"
     assert us.attempt("PUT", "documents/notes/new", {}).status == 503
 
 
 def test_placement_reuses_a_count_for_two_seconds(world, eu):
     eu.reload(eu=1, ap=0)
     for name, delay_s in (("ann", 1.8), ("bob", 0.3), ("cy", 0)):
-        eu.put(name)
+        eu.put(f"{name}/1")
         world.sleep(delay_s)
     assert list(map(eu.home_of, ("ann", "bob", "cy"))) == ["eu", "eu", "us"]
     assert world.timeouts("cells.count") == [about(1)]

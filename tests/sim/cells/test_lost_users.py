@@ -138,3 +138,30 @@ def test_export_is_incomplete_while_the_home_cannot_confirm_the_data(world, eu):
     lose(world, "us")
     world.cut_off.add("ap")
     assert "cell us" in eu.request("GET", "subjects/ann")["pending"]
+
+
+@pytest.mark.parametrize("moves", [[], [("us", "ap"), ("ap", "us")]], ids=["first home", "moved"])
+def test_placement_at_a_second_home_holds_after_the_merge(world, eu, us, moves):
+    backup = eu.backup()
+    us.say("ann/1", "said before")
+    for source, target in moves:
+        world[source].move("ann", target)
+    world.cut_off.add("eu")
+    eu = world.start("eu", backup, is_restored=True)
+    eu.request("PUT", "users/ann/cell", {"region": "eu"})
+    eu.say("ann/1", "said after")
+    world.cut_off.clear()
+    world.tick(recovery, 8)
+    assert (us.texts("ann/1"), world.holders("said")) == (["said before", "said after"], {"eu"})
+    assert us.request("GET", "users/ann/names")["placed"]
+
+
+@pytest.mark.parametrize("home", ["eu", "us"])
+def test_placement_survives_a_restore_from_before_it(world, ap, home):
+    backup = world[home].backup()
+    world[home].request("PUT", "users/ann/cell", {"region": home})
+    world.start(home, backup, is_restored=True)
+    world.tick(recovery, 4)
+    ap.say("f3a9", "Welcome", "mira")
+    ap.say("f3a9", "secret")
+    assert world.holders("secret") == {home}

@@ -2,7 +2,7 @@
 
 import pytest
 
-from agent.cells.moves import missed_erasures, recovery
+from agent.cells.moves import missed_erasures, recovery, revocations
 from tests.sim.cells.test_lost_users import problems, read_error
 from tests.sim.cells.world import neighbours
 
@@ -56,3 +56,19 @@ def test_only_an_erasure_after_the_move_leaves_nothing_to_lose(world, eu, us, er
     world.start("us", backup, is_restored=True)
     world.tick(recovery, 4)
     assert (problems(eu), read_error(eu)) == expected
+
+
+@pytest.mark.parametrize("has_compared", [False, True])
+@pytest.mark.parametrize("home", ["eu", "us"])
+def test_restored_cell_learns_revoked_keys(world, home, has_compared):
+    path = "documents/revoked-api-keys/ann"
+    world[home].request("PUT", path, {"revoked_at": 1.5})
+    world.tick(revocations)
+    backup = world[home].backup()
+    world[home].request("PUT", path, {"revoked_at": 2.5})
+    world.tick(revocations)
+    restored = world.start(home, backup, is_restored=True)
+    if has_compared:
+        world.tick(recovery, 4)
+        world.cut_off.add(home)
+    assert restored.request("GET", path)["value"] == {"revoked_at": 2.5}

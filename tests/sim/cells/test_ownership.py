@@ -106,3 +106,65 @@ def test_chats_record_does_not_name_its_authors(world, eu):
     eu.say("f3a9", "hello", "ann@example.com")
     rendered, _, _ = world.run(eu.service.read(records.key_of("f3a9")))
     assert b"tenancy" in rendered.value and b"ann@" not in rendered.value
+
+
+def test_owner_stays_although_the_narrator_later_gets_data(eu):
+    place(eu, "ann", "eu")
+    for author in ("ann", "narrator", *map("extra{}".format, range(10))):
+        eu.say("f3a9", "hello", author)
+    eu.put("narrator/style")
+    eu.say("f3a9", "hello", "innkeeper")
+    assert private_names(eu, "ann") == ["f3a9"]
+    assert eu.move("f3a9", "us")["complete"]
+    assert eu.request("GET", "users/f3a9/names")["belongs_to"] == "ann"
+
+
+def test_group_chat_stays_shared_after_a_member_has_gone(eu):
+    for user in ("ann", "bob"):
+        place(eu, user, "eu")
+        eu.say("inn", "toast", user, id=user)
+    eu.request("DELETE", "personas/mira/messages", conversation="inn", id="bob")
+    assert private_names(eu, "ann") == []
+
+
+def test_chat_of_an_earlier_release_gets_its_owner_once_she_is_placed_again(world, eu):
+    with patch.object(eu.router, "admit_writer", None):
+        eu.say("f3a9", "hello", "ann")
+        eu.say("f3a9", "Night falls", "narrator")
+    world.tick(adoption, 2)
+    place(eu, "ann", "eu")
+    assert private_names(eu, "ann") == ["f3a9"]
+
+
+@pytest.mark.parametrize("opener", ["mira", "narrator"])
+def test_her_first_word_is_refused_abroad_while_her_cell_is_down(world, us, opener):
+    place(us, "ann", "ap")
+    us.say("f3a9", "Welcome", opener)
+    world.cut_off.add("ap")
+    refused = us.attempt("POST", "personas/mira/messages", {"conversation": "f3a9", "author": "ann", "content": "secret"})
+    assert (refused.status, world.holders("secret")) == (503, set())
+    world.cut_off.clear()
+    us.say("f3a9", "secret")
+    assert world.holders("secret") == {"ap"}
+
+
+@pytest.mark.parametrize("opener", ["mira", "narrator"])
+def test_imported_chat_goes_to_its_authors_cell(world, us, opener):
+    place(us, "ann", "eu")
+    messages = [{"id": author, "author": author, "time": 1, "content": "secret"} for author in (opener, "ann")]
+    us.request("POST", "personas/mira/import", {"messages": messages}, conversation="f3a9")
+    assert world.holders("secret") == {"eu"}
+
+
+def test_user_who_only_answered_a_greeting_is_counted_and_found(eu, us):
+    us.say("f3a9", "Welcome", "mira")
+    us.put("ownerless")
+    assert counts(eu)["us"] == (0, 2)
+    eu.say("f3a9", "hello")
+    assert (counts(eu)["us"], private_names(eu, "ann")) == ((1, 3), ["f3a9"])
+
+
+def test_follower_does_not_own_a_name_that_turns_out_to_be_a_user(eu):
+    eu.put("bob", subject="ann")
+    eu.say("bob/1", "hello", "bob")
+    assert (counts(eu)["eu"], private_names(eu, "ann")) == ((2, 2), [])

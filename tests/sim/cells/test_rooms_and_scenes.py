@@ -37,6 +37,8 @@ def broadcast(agent, *payloads):
 
 
 def test_a_room_is_stored_and_polled_in_its_own_cell(world, ap, eu, us):
+    eu.put("inn")
+    us.set_record("inn", eu.record("inn"))
     news = eu.call("yjs.poll", Poll(ROOM))
     assert not news.is_remote
     began = world.loop.time()
@@ -56,6 +58,7 @@ def test_a_room_is_stored_and_polled_in_its_own_cell(world, ap, eu, us):
 def test_broadcasts_reach_the_cells_that_have_polled_a_room_recently(world, ap, eu, us, monkeypatch):
     for name, value in {"POLL_S": 0.4, "TIMEOUT_S": 0.2, "SENDING_MAX": 2}.items():
         monkeypatch.setattr(rooms, name, value)
+    eu.put("inn")
     received = list(map(subscribe, (ap, eu, us)))
     for agent in (eu, ap, us):
         agent.call("yjs.poll", Poll(ROOM))
@@ -69,6 +72,20 @@ def test_broadcasts_reach_the_cells_that_have_polled_a_room_recently(world, ap, 
     world.sleep(0.3)
     broadcast(eu, b"expired")
     assert received == [[b"u"], [b"a", b"u"], [b"a", b"1", b"2"]]
+
+
+def test_an_open_room_has_no_home_until_it_is_written_but_shares_presence(world, ap, eu, us):
+    received = list(map(subscribe, (ap, eu, us)))
+    for agent in (ap, us):
+        agent.call("yjs.poll", Poll(ROOM))
+    broadcast(ap, b"a")
+    broadcast(us, b"u")
+    assert (received, eu.home_of("inn")) == ([[b"u"], [], [b"a"]], None)
+    began = world.loop.time()
+    us.begin("PUT", "documents/notes/inn", {})
+    assert ap.call("yjs.poll", Poll(ROOM, wait_s=4.0)).is_remote
+    assert world.loop.time() - began < 0.2
+    assert eu.home_of("inn") == "us"
 
 
 def scene_routes(cell, call_owner):

@@ -47,7 +47,7 @@ def test_uses_keep_the_numbers_that_earlier_releases_send():
     assert list(map(Use, range(4))) == [Use.READ, Use.WATCH, Use.WRITE, Use.AT_HOME]
 
 
-def test_only_a_write_or_a_watch_gives_a_name_a_home(world, route, ap, eu, us):
+def test_only_a_write_or_a_placement_gives_a_name_a_home(world, route, ap, eu, us):
     assert world.run(route(us, "ann")) == Answer(None, b"us", False)
     assert world.run(us.router.run(Routed("ann", Use.READ, 5.0))) == Answer(None)
     assert world.run(route(us, "ann", Use.WATCH, near="ann")) == Answer(Home(0, "us"), b"us")
@@ -142,6 +142,7 @@ def test_a_read_that_a_move_overtakes_runs_again_but_a_write_never_does(world, r
         world.run(asyncio.wait(requests))
         return [one.exception().code if one.exception() else one.result().result for one in requests]
 
+    eu.put("ann/a")
     serve = eu.router.handlers["probe"] = AsyncMock(side_effect=eu.router.handlers["probe"])
     assert outcomes(Home(0, "eu")) == [b"eu", b"eu", b"eu", "not_found", b"eu"]
     assert serve.call_count == 6, "without a move, only the watch starts again"
@@ -178,6 +179,7 @@ def test_the_store_accepts_writes_only_for_names_that_are_at_home_and_not_frozen
     assert not eu.commit("ann", partial(accepts, is_routed=False))
     assert eu.commit("ann", partial(accepts, key=DocumentKey("persona-characters", "ann"), is_routed=False))
     assert not eu.commit("ann", partial(residency.is_away, key=key))
+    eu.put("ann/a")
     for cell, stage, is_accepted in [
         ("ap", Stage.ARRIVED, False),
         ("us", Stage.LEFT, False),

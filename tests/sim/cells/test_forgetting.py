@@ -1,0 +1,106 @@
+"""Cells forget the names whose data is gone, and a name that returns has one home."""
+
+import pytest
+from msgspec.structs import replace
+
+from agent.cells.directory import forgetting
+from agent.cells.directory.records import Home, Record
+from agent.cells.moves import recovery
+from tests.sim.cells.test_ownership import counts, place
+
+
+def pass_history(world):
+    for agent in world.agents.values():
+        agent.service.config = replace(agent.service.config, history=0.5)
+    world.sleep(0.6)
+    world.tick(forgetting, 0.4)
+
+
+def put_and_delete(agent, name="77c1"):
+    agent.put(name)
+    agent.request("DELETE", f"documents/notes/{name}")
+
+
+def knowing(world, name="77c1"):
+    return {cell for cell, agent in world.agents.items() if agent.record(name)}
+
+
+@pytest.mark.parametrize("home", ["eu", "us"])
+def test_only_names_without_data_are_forgotten(world, ap, home):
+    agent = world[home]
+    for name in ("77c1", "job/1", "bob/1"):
+        put_and_delete(agent, name)
+    agent.remember("likes tea", user="bob")
+    for chat in ("gone", "kept"):
+        agent.say(chat, "hello")
+        ap.texts(chat)
+    agent.request("DELETE", "personas/mira/conversations", conversation="gone")
+    pass_history(world)
+    assert [name for name in ("77c1", "job", "bob", "gone", "kept", "ann") if knowing(world, name)] == ["bob", "kept", "ann"]
+    assert counts(ap)[home] == (2, 3)
+
+
+def test_name_is_kept_while_a_retry_may_come(world, us):
+    put_and_delete(us)
+    world.tick(forgetting)
+    assert knowing(world) == {"eu", "us"}
+
+
+def test_restarted_owner_finds_earlier_deletions(world, us):
+    put_and_delete(us)
+    world.start("us", us.backup())
+    pass_history(world)
+    world.sleep(2)
+    assert knowing(world) == set()
+
+
+def test_erased_user_frees_her_place_and_keeps_her_region(world, eu):
+    place(eu, "ann", "us")
+    eu.say("ann/1", "hello")
+    eu.request("DELETE", "subjects/ann")
+    pass_history(world)
+    assert counts(eu)["us"] == (0, 1)
+    eu.say("f3a9", "back again")
+    assert (counts(eu)["us"], world.holders("back again")) == ((1, 2), {"us"})
+
+
+def test_record_of_an_earlier_release_stays_since_it_may_be_a_placement(world, eu):
+    eu.set_record("ann", Record(Home(0, "eu")))
+    pass_history(world)
+    assert (counts(eu)["eu"], eu.home_of("ann")) == ((0, 1), "eu")
+
+
+@pytest.mark.parametrize("step", ["cells.record_version", "cells.forget"])
+@pytest.mark.parametrize("writer", ["ap", "eu", "us"])
+def test_write_during_forgetting_is_kept(world, eu, us, step, writer):
+    put_and_delete(us)
+    with eu.pausing(step):
+        pass_history(world)
+        world[writer].put("77c1", "again")
+    world.sleep(0.1)
+    assert [agent.get("77c1") for agent in world.agents.values()] == ["again"] * 3
+
+
+@pytest.mark.parametrize("method", ["GET", "PUT"])
+def test_outdated_record_makes_no_second_home(world, ap, eu, us, method):
+    put_and_delete(us)
+    pass_history(world)
+    eu.put("77c1", "again")
+    assert [one["value"] for one in ap.request("GET", "documents/notes", after="eu:")["documents"]] == [{"text": "again"}]
+    ap.set_record("77c1", Record(Home(0, "us")))
+    ap.request(method, "documents/notes/77c1", {"text": "again"})
+    assert (world.holders("again"), ap.home_of("77c1")) == ({"eu"}, "eu")
+
+
+@pytest.mark.parametrize("is_reused", [False, True])
+def test_restore_brings_a_forgotten_name_back_for_all_cells(world, ap, us, is_reused):
+    us.put("job/1")
+    backup = us.backup()
+    put_and_delete(us, "job/1")
+    pass_history(world)
+    if is_reused:
+        ap.put("job/2")
+    world.start("us", backup, is_restored=True)
+    world.tick(recovery, 4)
+    for agent in world.agents.values():
+        assert len(agent.request("GET", "documents/notes", prefix="job/")["documents"]) == 1 + is_reused
