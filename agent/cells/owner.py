@@ -15,6 +15,7 @@ from agent.cells.directory.census import Census
 from agent.cells.directory.forgetting import Forgetting
 from agent.cells.directory.homes import Homes
 from agent.cells.directory.started import MetCells
+from agent.cells.moves.abandoned import remove_abandoned_copies
 from agent.cells.moves.late_writes import LateWrites
 from agent.cells.moves.ownership import Ownership
 from agent.cells.moves.recent import RecentMoves
@@ -51,11 +52,11 @@ class CellOwner:
         self._subscriptions = broadcasts.subscriptions
         homes = Homes(cell)
         recent = RecentMoves(cell)
-        moves = MoveSource(cell, homes, recent)
+        recovery = Recovery(cell, homes)
+        moves = MoveSource(cell, homes, recent, recovery)
         MoveTarget(cell, recent)
         shared = SharedDocuments(cell)
-        census = Census(cell, lambda: len(moves.running))
-        recovery = Recovery(cell, homes, moves.resume)
+        census = Census(cell, lambda: len(moves.running) + bool(recovery.unclaimed_partitions()))
         router = self._router = Router(cell, homes, census, recovery)
         LateWrites(cell, router)
         gathering = Gathering(cell, homes, router, recent)
@@ -72,7 +73,7 @@ class CellOwner:
         cell.service.change_listeners.insert(0, self._on_changes)
         work = [cell.spreading.run(), moves.resume_all(), recovery.run(), LogScrubber(cell).run(), self._keep_report()]
         work += [MetCells(cell).run(), adopt_all(cell, ownership), revocations.run()]
-        work += [forgetting.follow_changes(), forgetting.sweep()]
+        work += [forgetting.follow_changes(), forgetting.sweep(), remove_abandoned_copies(cell)]
         work.append(shared.run() if cell.is_directory else mark_as_cell(cell))
         self._tasks = list(map(asyncio.create_task, work))
 

@@ -54,6 +54,7 @@ class Stage(IntEnum):
 
 
 OUTGOING: Final = frozenset({Stage.COPYING, Stage.FROZEN, Stage.CANCELLING, Stage.LEFT})
+INCOMING: Final = frozenset({Stage.ARRIVING, Stage.ARRIVED})
 
 
 class Record(Struct, frozen=True, array_like=True, order=True):
@@ -166,7 +167,7 @@ def store(replica: Replica, cell: str, name: str, record: Record) -> Record:
     key = key_of(name)
     former = read(replica, key)
     record = replace(record, step=former.step + 1 if former else 0)
-    subject = SubjectPrefix.MOVING if record.stage in OUTGOING else ""
+    subject = "" if record.stage == Stage.SETTLED else SubjectPrefix.MOVING
     replica.write(key, Write(partial(_replace, _FIELD, record), subject))
     was_here = former is not None and former.home.cell == cell
     arrivals = int(record.home.cell == cell) - int(was_here)

@@ -65,7 +65,7 @@ async def send_role(cell: Cell, name: str, record: Record) -> None:
     """Tell a name's home what this cell knows it to be, such as a placed user."""
     role = (await records.load_tenancy(cell.service, name)).role
     was_late = partial(records.has_stored_tenancy, record.late_writer, name)
-    is_late = record.late_writer and await cell.service.on_replica(partition_of(name), was_late)
+    is_late = bool(record.late_writer) and await cell.service.on_replica(partition_of(name), was_late)
     request = name, role, cell.name if record.is_duplicate or is_late else ""
     with unless_too_old():
         await cell.call(record.target, partition_of(name), MERGE_ROLE, request, cell.now() + CALL_S)

@@ -79,7 +79,6 @@ class _Contents(NamedTuple):
     role: Role
     authors: set[str]
     """Empty unless the name can be private."""
-    has_only_chats: bool = False
 
 
 def _with_contents(tenancy: Tenancy, contents: _Contents) -> Tenancy:
@@ -153,12 +152,13 @@ class Ownership:
     async def _contents(self, name: str) -> _Contents:
         keys = await self._cell.documents_of(name)
         if not keys:
-            return _Contents(Role.UNKNOWN, set(), has_only_chats=True)
-        if not all(map(names.is_whole_name, keys)):
-            return _Contents(Role.ITEM if all(map(_is_part_of_item, keys)) else Role.PREFIX, set())
-        (authors,) = await self._cell.scanner.run([partition_of(name)], partial(_users_in, keys), slow=True)
+            return _Contents(Role.UNKNOWN, set())
+        if not all(map(_is_part_of_item, keys)):
+            return _Contents(Role.PREFIX, set())
+        scan = partial(_users_in, list(filter(names.is_whole_name, keys)))
+        (authors,) = await self._cell.scanner.run([partition_of(name)], scan, slow=True)
         role = role_of_write(name, authors, is_whole_name=True)
-        return _Contents(role, authors, all(key.collection == PERSONAS for key in keys))
+        return _Contents(role, authors)
 
     async def _describe_candidates(
         self, name: str, tenancy: Tenancy, authors: set[str], timeout_s: float
@@ -202,7 +202,7 @@ class Ownership:
 
     async def _describe_here(self, name: str, peer: str) -> Author:
         is_placed = (await records.load_tenancy(self._cell.service, name)).is_placed
-        has_data = not is_placed and bool(await self._cell.documents_of(name))
+        has_data = not is_placed and (await self._contents(name)).role == Role.PREFIX
         return Author(name, self._cell.name, is_placed, has_data)
 
     async def _place_here(self, name: str, peer: str) -> bool:
@@ -263,7 +263,7 @@ class Ownership:
         tenancy = tenancy.with_authors(name, authors, candidates)
         owner = tenancy.owner_among(name, authors)
         # Only a chat follows its owner. A document may be another's, such as a profile.
-        writers = write.authors if contents.has_only_chats else set()
+        writers = write.authors if write.is_chat else set()
         target = next((one.cell for one in candidates if one.name == owner and one.is_placed), self._cell.name)
         must_follow = owner in writers and target != self._cell.name
         if failures and not tenancy.is_shared:

@@ -9,14 +9,15 @@ it is erased, or an operator accepts the loss.
 
 import asyncio
 import time
-from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import Final
 
+from msgspec.structs import replace
+
 from agent.cells.cell import Cell
 from agent.cells.directory import records
-from agent.cells.directory.census import RecordPage, pages_in
+from agent.cells.directory.census import RecordPage, homes_in, pages_in
 from agent.cells.directory.homes import Homes
 from agent.cells.directory.records import Home, Record, Stage
 from agent.cells.directory.second_homes import SecondHomes
@@ -61,19 +62,19 @@ async def settle_if_erased(cell: Cell, name: str) -> bool:
 
 
 class Recovery:
-    """`resume_move` continues the move that a name's record describes. Call the methods at the name's owner."""
+    """Call the methods at the name's owner."""
 
-    def __init__(self, cell: Cell, homes: Homes, resume_move: Callable[[str], object]) -> None:
+    def __init__(self, cell: Cell, homes: Homes) -> None:
         self._cell = cell
         self._service = cell.service
         self._homes = homes
-        self._resume_move = resume_move
         self._erasures = MissedErasures(cell)
         self._second_homes = SecondHomes(cell, homes)
         self._unread: dict[tuple[str, int], set[str]] = {}
         """By store and partition, the cells whose records have yet to be compared."""
         self._unfinished: set[tuple[str, int]] = set()
         """The stores and partitions whose summaries have yet to say that they are compared."""
+        self._claimed: set[int] = set()
         cell.forwarder.handle(RECORD, self._record_here)
 
     async def check(self, name: str, timeout_s: float) -> None:
@@ -100,6 +101,11 @@ class Recovery:
             return
         others = cell.others
         found = await asyncio.gather(*(self._record_in(other, name, timeout_s) for other in others))
+        newest = max((record.home for record in found if isinstance(record, Record)), default=home)
+        if newest.epoch > home.epoch and newest.cell != cell.name:  # the backup also lacks the name's departure
+            await self._correct(name, newest)
+            await self._homes.learn(name, newest)
+            return
         moved_at = time.time()
         for other, record in zip(others, found, strict=True):
             if isinstance(record, ApiError):
@@ -133,6 +139,25 @@ class Recovery:
             for partition in owned:
                 with suppress(ApiError, NotOwnerError):
                     await self._finish(partition, connected)
+            with suppress(ApiError, NotOwnerError):
+                await self._claim_unwritten()
+
+    def unclaimed_partitions(self) -> set[int]:
+        """Return the partitions in which this cell is closed, but may be the home of names that it has no record of."""
+        cell = self._cell
+        if cell.is_directory or not cell.is_home_region or cell.config.members[cell.name].capacity:
+            self._claimed.clear()
+            return set()
+        return set(self._service.state.owned) - self._claimed
+
+    async def _claim_unwritten(self) -> None:
+        """Learn the names whose first write never arrived. Otherwise no move would take them out before the cell is removed."""
+        cell = self._cell
+        for partition in sorted(self.unclaimed_partitions()):
+            async for name, home in homes_in(cell, cell.config.directory, partition):
+                if home.is_same(Home(0, cell.name)):
+                    await self._homes.accept(name, home, cell.now() + LOOKUP_S, may_place=False)
+            self._claimed.add(partition)
 
     async def _unread_cells(self, partition: int) -> set[str]:
         cell = self._cell
@@ -202,17 +227,20 @@ class Recovery:
         record = await records.load(self._service, name)
         if record is not None and record.home.epoch >= home.epoch:
             return
+        is_leaving = record is not None and record.stage == Stage.LEFT
         if home.epoch and home.cell == cell.name:
             await self.reclaim(name, home, LOOKUP_S)
         elif home.epoch and record is not None and record.lost_at:
             await self._homes.learn(name, home)  # an empty copy must not pass for the data
-        elif home.epoch and await self._was_here(name, record):
+        elif home.epoch and (is_leaving or await self._has_copy(name, record)):
             left = records.departed(home, self._service.state.id, record.copy_epoch if record else 0)
+            if record is not None and record.late_writer:
+                left = replace(left, late_writer=record.late_writer, is_duplicate=record.is_duplicate)
             is_member = home.cell in cell.config.members  # otherwise the name has moved on, and its present cell reports that
             if is_member and await cell.commit(partition_of(name), partial(self._store_if_newer, name, left)):
                 self._service.log.warning("cell_departure_repeated", user=name, cell=home.cell)
-                self._resume_move(name)
-        elif cell.is_directory:
+                self._homes.resume_move(name)
+        elif cell.is_directory or record is not None:  # outdated records could lead in a circle
             await self._homes.learn(name, home)
 
     async def _has_copy(self, name: str, record: Record | None) -> bool:
@@ -220,7 +248,8 @@ class Recovery:
         if record is not None and record.lost_at:
             return False
         has_arrived = record is not None and record.stage == Stage.ARRIVED
-        return has_arrived or await self._was_here(name, record)
+        is_handed_over_again = record is not None and record.late_writer == self._service.state.id
+        return has_arrived or is_handed_over_again or await self._was_here(name, record)
 
     async def _was_here(self, name: str, record: Record | None) -> bool:
         if record is not None:

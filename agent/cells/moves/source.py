@@ -26,7 +26,7 @@ from agent.cells.moves.copy import Copy, Progress
 from agent.cells.moves.deliveries import wait_for_deletions
 from agent.cells.moves.late_writes import send_late_writes, send_role
 from agent.cells.moves.recent import RecentMoves
-from agent.cells.moves.recovery import RECORD, data_lost, settle_if_erased
+from agent.cells.moves.recovery import RECORD, Recovery, data_lost, settle_if_erased
 from agent.cells.moves.removal import remove_documents
 from agent.cells.moves.target import SYNC_S, Attempt
 from agent.cells.responses import UserMove
@@ -61,17 +61,27 @@ MOVE: Final = Operation("cells.move", MoveQuery, UserMove)
 """Starts a move if the name is at home here, or cancels one if `to` is this cell. It reports this cell's part, and can be repeated."""
 
 
-def _check_unchanged(name: str, record: Record, replica: Replica) -> None:
+def check_unchanged(name: str, record: Record, replica: Replica) -> None:
     if records.read(replica, records.key_of(name)) != record:
         raise EditError("conflict", "another command has changed the move")
 
 
+async def change_record(cell: Cell, name: str, record: Record, changed: Record) -> Record:
+    def store(replica: Replica) -> Record:
+        check_unchanged(name, record, replica)
+        return records.store(replica, cell.name, name, changed)
+
+    return await cell.commit(partition_of(name), store)
+
+
 class MoveSource:
-    def __init__(self, cell: Cell, homes: Homes, recent: RecentMoves) -> None:
+    def __init__(self, cell: Cell, homes: Homes, recent: RecentMoves, recovery: Recovery) -> None:
         self.running: dict[str, tuple[asyncio.Task[None], Progress]] = {}
         self._cell = cell
         self._service = cell.service
         self._homes = homes
+        self._recovery = recovery
+        self._change = partial(change_record, cell)
         self._departures = recent.departures
         self._copies = asyncio.Semaphore(COPIES_MAX)
         self._searched: set[int] = set()
@@ -154,6 +164,7 @@ class MoveSource:
         try:
             while self._cell.is_home_region:
                 try:
+                    await self._recovery.check(name, SYNC_S)  # a backup may hold a move that has long ended
                     record = await records.load(self._service, name)
                     if record is None or record.stage not in OUTGOING:
                         return
@@ -182,13 +193,6 @@ class MoveSource:
         else:
             async with self._copies:
                 await self._copy(name, record, progress)
-
-    async def _change(self, name: str, record: Record, changed: Record) -> Record:
-        def store(replica: Replica) -> Record:
-            _check_unchanged(name, record, replica)
-            return records.store(replica, self._cell.name, name, changed)
-
-        return await self._cell.commit(partition_of(name), store)
 
     async def _new_attempt(self, name: str, record: Record, progress: Progress) -> tuple[Record, Copy]:
         record = await self._change(name, record, record)
@@ -256,7 +260,8 @@ class MoveSource:
             await copy.seal()
             return
         at_target = await self._record_at_target(name, record)
-        if record.late_writer and await self._follow_later_move(name, record, at_target):
+        was_restored = record.late_writer or at_target.home.cell == self._cell.name
+        if was_restored and await self._follow_later_move(name, record, at_target):
             return
         progress.problem = ""
         await self._homes.announce(name, record.home)
@@ -266,7 +271,7 @@ class MoveSource:
             await send_late_writes(self._cell, name, replace(record, is_duplicate=merges_all))
             await send_role(self._cell, name, record)
         keys = await self._cell.documents_of(name)
-        await remove_documents(self._cell, keys, partial(_check_unchanged, name, record))
+        await remove_documents(self._cell, keys, partial(check_unchanged, name, record))
         if is_newer:
             await copy.tell(target.MERGED)
         await self._cell.commit(partition_of(name), partial(scrub_log, subject=name))  # for the memories that were forgotten earlier

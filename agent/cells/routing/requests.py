@@ -178,7 +178,7 @@ class RequestRouter:
         name = names.name_in(identifier)
         request = Routed(name, _use_of(endpoint, call), call.plan.timeout_s, _KIND, payload, wait_time(call))
         request = replace(request, near=names.name_in(near), further_authors=tuple(map(names.name_in, further)))
-        return await self._run(replace(request, is_whole_name=name == identifier))
+        return await self._run(replace(request, is_whole_name=name == identifier, is_chat=endpoint.path.startswith("personas/")))
 
     async def _run(self, request: Routed) -> Reply:
         answer = await self._router.run(request)

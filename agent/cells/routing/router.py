@@ -66,6 +66,7 @@ class Routed(Struct, frozen=True, array_like=True):
     """The ID has nothing after the name, so it may be the random ID of `near`'s private data."""
     further_authors: tuple[str, ...] = ()
     """Those of an import, besides `near`."""
+    is_chat: bool = False
 
     @property
     def authors(self) -> set[str]:
@@ -164,6 +165,8 @@ class Router:
         is_lost = home.cell != self._cell.name and not self._cell.is_connected(home.cell)
         if is_lost and (newer := await self._homes.search(request.name, beyond=home)):
             return Answer(newer, is_redirect=True)
+        if is_lost and await self._is_forgotten(request, home):
+            return Answer(None, is_redirect=True)
         if not request.kind:
             return Answer(home)
         if home.cell != self._cell.name:
@@ -186,6 +189,15 @@ class Router:
             await self.admit_writer(request)
         return await self._read(request, home, changed)
 
+    async def _is_forgotten(self, request: Routed, home: Home) -> bool:
+        """Drop a first home in a removed cell, unless the directory still has it."""
+        if home.epoch or home.cell in self._cell.config.members:
+            return False
+        if home.is_same(await self._homes.find(request.name, self._cell.now() + request.timeout_s)):
+            return False
+        await self._homes.unlearn(request.name, home)
+        return True
+
     async def _learn_home(self, request: Routed, reported: Home | None) -> Home | None:
         deadline = self._cell.now() + request.timeout_s
         if home := reported or await self._first_home(request):
@@ -203,11 +215,11 @@ class Router:
         if not cell.others:
             return Home(0, cell.name)
         # The directory may be down, or a restore may have lost its latest records.
-        if home := await self._homes.search(request.name):
+        if (home := await self._homes.search(request.name)) and (home.epoch or home.cell in cell.config.members):
             return home
         wanted = request.cell
         if request.near not in ("", request.name):
-            neighbour = await self.run(Routed(request.near, Use.WATCH, request.timeout_s))
+            neighbour = await self.run(Routed(request.near, Use.WATCH, request.timeout_s, CONFIRM, needs_data=False))
             assert neighbour.home is not None
             wanted = neighbour.home.cell
         return await self._homes.claim(request.name, wanted or await self._census.choose(), deadline)

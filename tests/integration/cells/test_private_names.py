@@ -79,7 +79,7 @@ def test_closed_cell_is_safe_to_remove_only_after_its_placed_user_was_named(tmp_
         assert "2 remain in us" in share.stdout
         assert "safe to remove" not in cells.command("status").stdout
         assert cells.command("move", "ann", "--to", "eu").returncode == 0
-        assert "safe to remove" in cells.command("status").stdout
+        wait_until(lambda: "safe to remove" in cells.command("status").stdout, "the status", interval_s=0.5)
 
 
 @pytest.mark.slow

@@ -104,3 +104,19 @@ def test_restore_brings_a_forgotten_name_back_for_all_cells(world, ap, us, is_re
     world.tick(recovery, 4)
     for agent in world.agents.values():
         assert len(agent.request("GET", "documents/notes", prefix="job/")["documents"]) == 1 + is_reused
+
+
+def test_closed_cell_counts_a_name_whose_first_write_never_arrived(world, ap, eu, us):
+    eu.call("cells.claim", ("ann", Home(0, "us")))
+    us.reload(us=0)
+    assert [cell["moving"] for cell in eu.request("GET", "cells")["cells"]] == [0, 0, 1]
+    world.tick(recovery, 2)
+    assert [cell["moving"] for cell in eu.request("GET", "cells")["cells"]] == [0, 0, 0]
+    assert counts(eu)["us"] == (1, 1)
+
+
+def test_outdated_record_of_a_removed_cell_does_not_block_the_name(world, ap):
+    ap.set_record("77c1", Record(Home(0, "us")))
+    ap.reload(["ap", "eu"])
+    ap.put("77c1", "again")
+    assert world.holders("again") == {"ap"}

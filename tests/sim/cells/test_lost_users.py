@@ -7,7 +7,8 @@ import pytest
 
 from agent.cells.directory import records
 from agent.cells.directory.records import Home, Record
-from agent.cells.moves import recovery
+from agent.cells.moves import abandoned, recovery
+from agent.cells.moves import source as move_source
 from agent.core.replication.partitions import partition_of
 
 
@@ -165,3 +166,81 @@ def test_placement_survives_a_restore_from_before_it(world, ap, home):
     ap.say("f3a9", "Welcome", "mira")
     ap.say("f3a9", "secret")
     assert world.holders("secret") == {home}
+
+
+@pytest.mark.parametrize("step", ["seal", "activate"])
+def test_backup_from_the_middle_of_a_move_leaves_no_copy(world, eu, us, step):
+    eu.say("ann/1", "her story")
+    with us.pausing(f"cells.move.{step}"):
+        eu.move("ann", "us", "0.2s")
+        world.tick(abandoned)
+        assert us.holds("her story")
+        backup = us.backup()
+    world.sleep(0.5)
+    us.move("ann", "ap")
+    restored = world.start("us", backup, is_restored=True)
+    world.tick(recovery, 2)
+    world.tick(abandoned)
+    assert (restored.texts("ann/1"), world.holders("her story")) == (["her story"], {"ap"})
+
+
+def test_two_restored_cells_do_not_send_a_request_to_each_other(world, ap, eu, us):
+    ap.say("ann/1", "her story")
+    backups = {}
+    for source, target in (("ap", "us"), ("us", "ap")):
+        world[source].move("ann", target)
+        backups[source] = world[source].backup()
+    ap.move("ann", "eu")
+    for name, backup in backups.items():
+        world.start(name, backup, is_restored=True)
+    world.tick(recovery, 2)
+    assert world["ap"].texts("ann/1") == world["us"].texts("ann/1") == ["her story"]
+
+
+def backup_while_leaving(world, source, target):
+    with world[target].pausing("cells.move.activate"):
+        world[source].move("ann", target, "0.2s")
+        backup = world[source].backup()
+    world.sleep(0.5)
+    return backup
+
+
+def test_restored_hand_over_keeps_the_last_copy_of_a_user_who_had_returned(world, eu, us):
+    eu.say("ann/1", "her story")
+    backup = backup_while_leaving(world, "eu", "us")
+    us.move("ann", "eu")
+    world.start("eu", backup, is_restored=True)
+    world.tick(move_source, 2)
+    assert world.holders("her story") == {"eu"}
+
+
+def test_restored_hand_overs_make_no_second_home(world, ap):
+    ap.say("ann/1", "her story")
+    backups = {"ap": backup_while_leaving(world, "ap", "eu"), "eu": backup_while_leaving(world, "eu", "ap")}
+    ap.move("ann", "us")
+    for name, backup in backups.items():
+        world.start(name, backup, is_restored=True)
+    world.tick(recovery, 2)
+    world.tick(move_source, 2)
+    assert {agent.home_of("ann") for agent in world.agents.values()} == world.holders("her story") == {"us"}
+
+
+def test_restored_cell_redirects_for_a_user_who_came_and_went(world, ap, eu, us):
+    backup = us.backup()
+    ap.say("ann/1", "her story")
+    ap.move("ann", "us")
+    us.move("ann", "eu")
+    world.start("us", backup, is_restored=True)
+    world.tick(recovery, 2)
+    assert ap.texts("ann/1") == ["her story"]
+
+
+def test_unfinished_copy_returns_what_its_restored_source_lacks(world, eu, us):
+    eu.say("ann/1", "said before")
+    backup = eu.backup()
+    eu.say("ann/1", "said after")
+    with us.failing("cells.move.seal"):
+        eu.move("ann", "us", "0.15s")
+        restored = world.start("eu", backup, is_restored=True)
+    world.tick(abandoned)
+    assert (restored.texts("ann/1"), world.holders("said")) == (["said before", "said after"], {"eu"})

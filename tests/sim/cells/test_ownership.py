@@ -168,3 +168,19 @@ def test_follower_does_not_own_a_name_that_turns_out_to_be_a_user(eu):
     eu.put("bob", subject="ann")
     eu.say("bob/1", "hello", "bob")
     assert (counts(eu)["eu"], private_names(eu, "ann")) == ((2, 2), [])
+
+
+@pytest.mark.parametrize("document", ["f3a9", "system"], ids=["like the chat", "like its opener"])
+def test_chat_follows_her_although_a_document_is_named(world, us, document):
+    place(us, "ann", "eu")
+    us.put(document)
+    us.say("f3a9", "Welcome", "system")
+    us.say("f3a9", "secret")
+    assert world.holders("secret") == {"eu"}
+
+
+def test_placed_followers_write_does_not_move_a_profile(world, us):
+    place(us, "ann", "eu")
+    us.put("bob")
+    us.put("bob", "followed", subject="ann")
+    assert world.holders("followed") == {"us"}

@@ -70,7 +70,7 @@ def test_a_restored_directory_compares_all_records_once(world, ap, eu, us, monke
     assert restored.record(hearsay) is None
     world.sent.clear()
     world.tick(recovery, 2)
-    world.run(recovery.Recovery(restored.cell, Homes(restored.cell), None).check(newcomer, 5.0))
+    world.run(recovery.Recovery(restored.cell, Homes(restored.cell)).check(newcomer, 5.0))
     assert world.sent == []
 
 
@@ -79,7 +79,9 @@ def test_a_restored_cell_corrects_only_its_outdated_records(world, ap, cell):
     restored = world.start(cell, world[cell].backup(), is_restored=True)
     other = "us" if cell == "eu" else "eu"
     resumed = []
-    recovering = recovery.Recovery(restored.cell, Homes(restored.cell), resumed.append)
+    homes = Homes(restored.cell)
+    homes.resume_move = resumed.append
+    recovering = recovery.Recovery(restored.cell, homes)
     for name, stored, reported, is_corrected in [
         ("left", Home(0, cell), Home(1, "ap"), True),
         ("left too", Home(0, cell), Home(2, other), True),
@@ -87,8 +89,8 @@ def test_a_restored_cell_corrects_only_its_outdated_records(world, ap, cell):
         ("arrived", Home(1, cell), Home(1, cell), False),
         ("lost", Home(0, "ap"), Home(1, cell), True),
         ("moved on", Home(0, cell), Home(1, "removed"), False),
-        ("stranger", Home(0, "ap"), Home(1, other), cell == "eu"),
-        ("other stranger", Home(0, other), Home(1, "ap"), cell == "eu"),
+        ("stranger", Home(0, "ap"), Home(1, other), True),
+        ("other stranger", Home(0, other), Home(1, "ap"), True),
         ("unknown", None, Home(1, "ap"), cell == "eu"),
         ("new", None, Home(0, cell), cell == "eu"),
     ]:
@@ -106,12 +108,15 @@ def test_a_restored_cell_corrects_only_its_outdated_records(world, ap, cell):
 def test_a_lost_arrival_is_served_only_if_no_cell_can_still_have_its_data(world, ap, eu, us):
     def reclaims(name, epoch=1):
         eu.log.clear()
-        world.run(recovery.Recovery(eu.cell, Homes(eu.cell), None).reclaim(name, Home(epoch, "eu"), 5.0))
+        world.run(recovery.Recovery(eu.cell, Homes(eu.cell)).reclaim(name, Home(epoch, "eu"), 5.0))
         return eu.log == ["cell_arrival_lost"]
 
-    for record in (Record(Home(1, "eu"), stage=Stage.LEFT), Record(Home(0, "us")), Record(Home(2, "ap"))):
+    for record in (Record(Home(1, "eu"), stage=Stage.LEFT), Record(Home(0, "us"))):
         us.set_record("ann", record)
         assert not reclaims("ann")
+    us.set_record("bob", Record(Home(2, "ap")))
+    assert not reclaims("bob")
+    assert eu.record("bob").home == Home(2, "ap")
     us.set_record("ann", Record(Home(1, "eu")))
     ap.set_record("ann", Record(Home(0, "us"), stage=Stage.ARRIVING))
     with us.failing("cells.record"):

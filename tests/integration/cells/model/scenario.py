@@ -110,6 +110,7 @@ class CellScenario(Scenario):
         closed = self.other_than("eu")
         target = self.other_than(closed)
         deployment.close_cell(closed)
+        self.settle()
         for user in [user for user, cell in self.placed.items() if cell == closed]:
             self.move_to(name, user, target)
         with ThreadPoolExecutor() as pool:
