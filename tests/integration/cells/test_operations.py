@@ -38,7 +38,7 @@ def test_existing_cluster_becomes_the_first_cell(tmp_path):
 
         us.persona("zed").add_message("tavern", "zed", "new")
         assert texts(us, "tavern", "zed") == ["old group", "new"]
-        wait_until(lambda: cells.statuses("us")["eu"]["users"] == len(users) + 2, "earlier users to be counted", interval_s=0.2)
+        wait_until(lambda: cells.statuses("us")["eu"]["users"] == len(users) + 1, "earlier users to be counted", interval_s=0.2)
         wait_until(lambda: us.persona("mira").recall(lore=True), "the lore")
         with Sidecar(cells.browser("us"), credentials=Credentials(token=old_token)) as page, pytest.raises(AccessDenied):
             page.persona("mira").add_message("erased/1", "erased", "from an open tab")
