@@ -11,6 +11,12 @@ KUBECTL = "kubectl --namespace pilotfish"
 IN_DATABASE = "kubectl --namespace meshed exec -i db -c app --"
 IN_GAME = "kubectl --namespace games exec -i game -c app -- python -"
 URL = "postgresql://app:secret@db.meshed.svc/app"
+VALUES = {
+    "access": {"audit": {"requests": "all"}},
+    "backup": {"erasuresSchedule": "0 0 29 2 *"},
+    "platform": {"persistence": {"audit": False}},  # as in 0.6, the StatefulSet starts without claims
+}
+JOURNAL = f"{KUBECTL} exec pilotfish-data-0 -- pilotfish audit user ann /var/lib/pilotfish/audit"
 
 
 def in_game(expression):
@@ -31,13 +37,13 @@ def _region():
     build("full", "stores")
     with new_cluster("backups", FULL, *STORES):
         region.start_stores()
-        region.install({"access": {"audit": {"requests": "all"}}, "backup": {"erasuresSchedule": "0 0 29 2 *"}})
+        region.install(VALUES)
         region.create_tables()
         region.create_injected_namespace("meshed")  # only now can the injector give the database a sidecar
         apply("meshed", pod("db", region.postgres_container()), service("db", 5432, 5432))
         eventually(f"{IN_DATABASE} pg_isready --host 127.0.0.1")
         create_secret("meshed-documents", "pilotfish", url=URL)
-        region.upgrade({"platform": {"postgresSecret": "meshed-documents"}})
+        region.upgrade({"platform": {"postgresSecret": "meshed-documents", "persistence": {"audit": True}}})
         region.create_injected_namespace("games")
         run("kubectl --namespace games create serviceaccount game")
         apply("games", pod("game", IDLE, serviceAccountName="game"))
@@ -47,6 +53,17 @@ def _region():
 
 def test_the_database_refuses_a_pod_without_a_certificate():
     assert attempt(f"kubectl --namespace stores exec db -- psql {URL} --command 'SELECT 1'").returncode != 0
+
+
+def test_an_upgrade_keeps_the_statefulset_and_a_recreated_one_gets_claims():
+    warning = "platform.persistence.audit has no effect yet"
+    assert warning in run("helm --namespace pilotfish get notes pilotfish")
+    run(f"{KUBECTL} delete statefulset pilotfish-data --cascade=orphan")
+    assert warning not in run("helm --namespace pilotfish upgrade pilotfish charts/pilotfish --reuse-values")
+    run(f"{KUBECTL} delete pod pilotfish-data-0")
+    eventually(f"{KUBECTL} get pvc data-pilotfish-data-0", "Bound")
+    await_rollouts("pilotfish")
+    eventually(IN_GAME, stdin=printing(history_of("nobody")))
 
 
 def test_an_erasure_and_the_audit_outlast_a_restore():
@@ -71,5 +88,4 @@ def test_an_erasure_and_the_audit_outlast_a_restore():
 
     eventually(IN_GAME, "Hello", stdin=printing(history_of("bob")))
     assert in_game(history_of("ann")) == "[]"
-    audit = run(f"{KUBECTL} exec pilotfish-data-0 -- pilotfish audit user ann /var/lib/pilotfish/audit")
-    assert "DELETE /v1/subjects/" in audit
+    assert "DELETE /v1/subjects/" in run(JOURNAL)

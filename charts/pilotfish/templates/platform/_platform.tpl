@@ -92,3 +92,13 @@ tiers:
 cluster: { peers: { bind: {{ include "pilotfish.bind" (list . "peer-cache") | quote }} } }
 {{- end }}
 {{- end }}
+
+{{- /* Non-empty if the data pods have claims. Kubernetes cannot change a StatefulSet's, so with PostgreSQL a running one decides. */}}
+{{- define "pilotfish.dataHasClaims" -}}
+{{- $p := .Values.platform }}
+{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace (print (include "pilotfish.name" .) "-data") }}
+{{- if not $p.postgresSecret }}true
+{{- else if $running }}{{ if $running.spec.volumeClaimTemplates }}true{{ end }}
+{{- else if and (.Values.access).audit ($p.persistence).audit }}true
+{{- end }}
+{{- end }}

@@ -4,11 +4,7 @@
 {{- $name := printf "%s-data" (include "pilotfish.name" .) }}
 {{- $account := include "pilotfish.accountName" (list . "data") }}
 {{- $pod := include "pilotfish.podValues" (list . "data" .Values $p) | fromJson }}
-{{- $hasClaim := or (not $p.postgresSecret) (and (.Values.access).audit ($p.persistence).audit) }}
-{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
-{{- if and $running (ne (empty $hasClaim) (empty $running.spec.volumeClaimTemplates)) }}
-{{- fail (printf "these values add or remove the data pods' volumes, which Kubernetes cannot do in place: first run `kubectl -n %s delete statefulset %s --cascade=orphan`, which leaves the pods running" .Release.Namespace $name) }}
-{{- end }}
+{{- $hasClaim := include "pilotfish.dataHasClaims" . }}
 {{ include "pilotfish.serviceAccount" (list . $account $p.serviceAccount) }}
 ---
 apiVersion: apps/v1
