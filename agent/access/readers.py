@@ -16,6 +16,8 @@ USERS_MAX: Final = 100
 RESPONSE_BYTES_MAX: Final = 1024 * 1024
 _RESOURCES: Final = ("documents", "personas", "conversations", "users", "subjects", "scenes", "room", "queries")
 _READING_POSTS: Final = ("/recall", "/context", "/pop", "/continue")
+_BEGIN_TURN: Final = "POST /v1/personas/{name}/turns"
+"""It writes a message, and responds with earlier ones."""
 _OTHER_READS: Final = frozenset(
     {"GET /backup", "changes.follow", "reply.follow", "scene.load", "scene.events", "yjs.poll", "yjs.load_version"}
 )
@@ -30,6 +32,8 @@ class _Item(Struct):
     id: str = ""
     message: "_Item | None" = None
     last_message: "_Item | None" = None
+    context: "_Item | None" = None
+    passages: "list[_Item]" = []
     messages: "list[_Item]" = []
     memories: "list[_Item]" = []
     matches: "list[_Item]" = []
@@ -43,7 +47,7 @@ class _Item(Struct):
         if self.collection:
             yield owner_of_document(f"{self.collection}/{self.id}")
         lists = self.messages + self.memories + self.matches + self.conversations + self.documents + self.events
-        for item in filter(None, (self.message, self.last_message, *lists)):
+        for item in filter(None, (self.message, self.last_message, self.context, *self.passages, *lists)):
             yield from item.users()
 
 
@@ -54,7 +58,7 @@ def returns_data(action: str) -> bool:
     """Whether a route, or an operation between agents, can respond with users' stored data."""
     method, _, path = action.partition(" /v1/")
     is_read = method == "GET" or path.endswith(_READING_POSTS) or path.startswith("queries")
-    return action in _OTHER_READS or (is_read and path.startswith(_RESOURCES))
+    return action in _OTHER_READS or action == _BEGIN_TURN or (is_read and path.startswith(_RESOURCES))
 
 
 def users_in(response: bytes) -> list[str]:
@@ -88,21 +92,28 @@ def _has_succeeded(record: Record) -> bool:
 
 
 class Ownership:
-    """What the recorded writes tell about who has data in which chat or document."""
+    """What the recorded writes and responses tell about who has data in which chat or document."""
 
     def __init__(self, records: Iterable[Record]) -> None:
         self._users: set[str] = set()
         self._writers: dict[str, set[str]] = defaultdict(set)
+        self._returned: dict[str, set[str]] = defaultdict(set)
         for record in filter(_has_succeeded, records):
             users = set(filter(None, map(record["target"].get, USER_FIELDS))) - {record["target"].get("name")}
             self._users |= users
-            if users and not returns_data(record["action"]) and (document := _document_of(record)):
+            document = _document_of(record)
+            is_write = record["action"] == _BEGIN_TURN or not returns_data(record["action"])
+            if document and users and is_write:
                 self._writers[document] |= users
+            if document and "users" in record:
+                self._returned[document].update(record["users"])
 
     def may_have_read(self, record: Record, user: str) -> bool:
         """Whether a read that does not name the user could have returned their data."""
         if not returns_data(record["action"]) or not _has_succeeded(record):
             return False
+        if "users" not in record and user in self._returned.get(_document_of(record), ()):
+            return True  # the user's writes may be older than the journal
         writers = self._writers.get(_document_of(record), set())
         is_about_another = len(writers) == 1 or "user" in record["target"] or record.get("owner") in self._users
         return user in writers or not is_about_another

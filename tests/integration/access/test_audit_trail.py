@@ -191,6 +191,29 @@ def test_one_command_lists_who_read_or_acted_as_a_user(tmp_path, capsys):
     ]
 
 
+def test_a_context_and_a_turn_name_the_authors_that_they_quote(tmp_path, capsys):
+    with audited_agent(tmp_path / "data", directory=str(tmp_path / "audit"), requests="all") as agent, sdk(agent, "game") as sidecar:
+        sidecar.persona("mira").add_message("bob/inn", "ada", "my secret diagnosis is asthma")
+        query = {"user": "bob", "query": "diagnosis", "bytes": 2000}
+        turn = {"user": "bob", "messages": [{"role": "user", "content": "What was the diagnosis?"}], "bytes": 2000}
+        for route, body in (("context", query), ("turns", turn)):
+            assert "asthma" in str(send(agent, "game", f"POST /v1/personas/mira/{route}", body))
+    assert main(["audit", "user", "ada", str(tmp_path / "audit")]) == 0
+    actions = [json.loads(line)["action"] for line in capsys.readouterr().out.splitlines()]
+    assert [action.rpartition("/")[2] for action in actions] == ["messages", "context", "turns"]
+
+
+def test_a_watch_may_have_read_a_user_whose_writes_precede_the_journal():
+    def record(route, **named):
+        return {"decision": "allowed", "status": None, "action": route, "target": {"name": "mira", "conversation": "hall", **named}}
+
+    write = record("POST /v1/personas/{name}/messages", author="bob")
+    read = record("GET /v1/personas/{name}/messages") | {"users": ["ada", "bob"]}
+    watch = record("GET /v1/personas/{name}/changes")
+    ownership = readers.Ownership([write, read, watch])
+    assert ownership.may_have_read(watch, "ada") and not ownership.may_have_read(watch, "eve")
+
+
 def test_readers_are_found_by_the_data_that_they_got(tmp_path, capsys):
     with audited_agent(tmp_path / "data", directory=str(tmp_path / "audit"), requests="all") as agent, sdk(agent, "game") as sidecar:
         persona = sidecar.persona("mira")
