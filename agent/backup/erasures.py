@@ -50,6 +50,8 @@ class Installation:
     revocations: dict[str, float] = field(default_factory=dict)
     backups: set[str] = field(default_factory=set)
     """The names of its files in the list's directory."""
+    replayed: set[str] = field(default_factory=set)
+    """The subjects that a restore has erased in the store. Those lines may have been another installation's."""
 
     def add(self, line: Line) -> None:
         self.replicas.update(line.replicas)
@@ -107,7 +109,7 @@ def extend_list(directory: Path, found: Installation) -> dict[str, Installation]
         own.merge(found)
         own.backups = {file for file in own.backups if (directory / file).exists()}
         if name != UNNAMED and UNNAMED in listed:
-            _claim(listed[UNNAMED], own)
+            _claim(listed[UNNAMED], found)
         lines = (line for name, installation in listed.items() for line in installation.lines(name))
         atomic_file.write(path, Encoder().encode_lines(lines))
     return listed
@@ -116,5 +118,6 @@ def extend_list(directory: Path, found: Installation) -> dict[str, Installation]
 def _claim(unnamed: Installation, own: Installation) -> None:
     """Drop the unnamed lines that turn out to be this installation's, so that they apply to no other."""
     for erased, time in list(unnamed.erasures.items()):
-        if time <= own.erasures.get(erased, 0.0) < time + SAME_ERASURE_S:
+        is_same = time <= own.erasures.get(erased, 0.0) < time + SAME_ERASURE_S
+        if is_same and erased.subject not in own.replayed:
             del unnamed.erasures[erased]

@@ -16,8 +16,9 @@ _FORMER_SCRATCH: Final = (
 )
 
 
-def dated_name() -> str:
-    return f"pilotfish-{datetime.now(UTC):%Y%m%dT%H%M%S.%f}Z{GOOD}"
+def dated_name(time: float) -> str:
+    """Name a backup after a Unix time. The names sort like the times."""
+    return f"pilotfish-{datetime.fromtimestamp(time, UTC):%Y%m%dT%H%M%S.%f}Z{GOOD}"
 
 
 def dated_files(directory: Path) -> list[Path]:

@@ -22,7 +22,7 @@ from agent.core.stored_names import FlagPrefix
 from agent.documents.config import DocumentsConfig
 from agent.documents.damage import DAMAGE
 from agent.documents.erasure import archive, intents
-from agent.documents.erasure.records import Extent, request_in
+from agent.documents.erasure.records import Extent, is_replay, request_in
 from agent.documents.keys import DocumentKey
 from agent.documents.partitions.partition import decode_position
 from agent.documents.replica import ERASURES, decode_change, decode_entry, decode_version
@@ -46,6 +46,8 @@ class Inventory:
     """By collection, including deleted ones."""
     damaged: list[str]
     is_catching_up: bool
+    created: float
+    """When the store began, as a Unix time. A restore keeps it."""
 
 
 def _extents_in(data: bytes) -> list[Extent]:
@@ -93,6 +95,8 @@ class StoreReader:
         for subject, data in self._entries(ERASURES, 0):
             for extent in self._decoded(_extents_in, ERASURES, subject, data) or ():
                 found.add(Line(subject, extent.time, extent.user_only))
+                if is_replay(decode_entry(data)):
+                    found.replayed.add(subject)
         for flag, value in self._flags.items():
             intent = intents.from_flag(flag, value) if flag.startswith(FlagPrefix.ERASURE) else None
             if intent is not None and intent.due_at <= time.time():
@@ -127,7 +131,7 @@ class StoreReader:
             self._decoded(archive.check, ERASURES, subject, data)
         counts = query(f"SELECT collection, count(*) FROM {prefix}documents GROUP BY collection")
         documents = Counter({name: count for name, count in counts if not name.startswith("_")})
-        return Inventory(self.installation(), documents, sorted(self.damaged), self.is_catching_up)
+        return Inventory(self.installation(), documents, sorted(self.damaged), self.is_catching_up, self.created)
 
     def _check_rows(self, table: str, columns: str, decode: Callable[[bytes], object]) -> None:
         select = f"SELECT rowid, collection, {columns} FROM {table} WHERE rowid > ? ORDER BY rowid LIMIT ?"

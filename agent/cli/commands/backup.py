@@ -136,7 +136,7 @@ def _save(args: argparse.Namespace) -> int:
         print("pilotfish backup save: --documents excludes --coordinator", file=sys.stderr)
         return 2
     if path.is_dir():
-        path /= rotation.dated_name()
+        path /= rotation.dated_name(time.time())
     elif not path.parent.is_dir() or (path.exists() and not path.is_file()):
         raise BackupError(f"{path}: expected a regular file in an existing directory")
     recipients = encryption.parse_recipients(args.recipient)
@@ -221,6 +221,16 @@ def _flaws(inventory: "Inventory | None") -> list[str]:
     return flaws
 
 
+def check_store(file: Path) -> None:
+    """Raise OSError unless a plain copy of a document store is a good backup."""
+    try:
+        flaws = _flaws(_inventory_of(file))
+    except BackupError as error:
+        flaws = [str(error)]
+    if flaws:
+        raise OSError(f"{file} was written, but is not a good backup: {'; '.join(flaws)}")
+
+
 def _update_directory(args: argparse.Namespace, saved: Path, inventory: "Inventory | None") -> None:
     """Extend the list of erasures, and delete the older backups of the same installation."""
     directory = saved.parent
@@ -233,8 +243,12 @@ def _update_directory(args: argparse.Namespace, saved: Path, inventory: "Invento
         for installation in listed.values():
             if not installation.is_same_as(found):
                 protected |= dated & installation.backups
-            elif not inventory.documents:  # nor does an empty store displace files of unknown origin
-                protected |= dated - installation.backups
+            else:  # version 0.6 did not list its files. One that is older than the store may be a lost store's.
+                first = rotation.dated_name(inventory.created)
+                protected |= {name for name in dated - installation.backups if name < first or not inventory.documents}
+    elif args.keep and (directory / erasures.FILE_NAME).exists():  # a file without documents displaces none with them
+        for installation in erasures.read_list(directory / erasures.FILE_NAME).values():
+            protected |= dated & installation.backups
     if args.keep:
         rotation.rotate(saved, args.keep, protected)
         if protected:
@@ -272,6 +286,7 @@ def _save_erasures(args: argparse.Namespace) -> int:
         with Admin(args.admin).download("/backup/erasures") as response:
             body = json.load(response)  # version 0.6 sends only the erasures
         found = erasures.Installation(set(body.get("replicas", ())), revocations=body.get("revocations", {}))
+        found.replayed.update(body.get("replayed", ()))
         for line in body["erasures"]:
             found.add(erasures.Line(**line))
         damaged, is_catching_up = body.get("damaged", []), body.get("joining", False)

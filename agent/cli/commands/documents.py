@@ -105,7 +105,10 @@ def run(args: argparse.Namespace) -> int:
 def _copy_store(args: argparse.Namespace) -> int:
     with scratch.unwinding_on_signals():
         if args.command == "backup":
+            from agent.cli.commands.backup import check_store
+
             sqlite.backup(Path(args.directory), Path(args.file))
+            check_store(Path(args.file))
         else:
             sqlite.restore(Path(args.file), Path(args.directory))
     return 0

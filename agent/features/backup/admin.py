@@ -67,6 +67,7 @@ class BackupApi(AdminApi):
                     "erasures": [line for line in found.lines() if line.time],
                     "revocations": found.revocations,
                     "replicas": sorted(found.replicas),
+                    "replayed": sorted(found.replayed),
                     "damaged": sorted(reader.damaged),
                     "joining": reader.is_catching_up,
                 }

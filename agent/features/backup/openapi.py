@@ -26,6 +26,8 @@ class ErasureList(TypedDict):
     """By user, the Unix time up to which API keys are revoked."""
     replicas: list[str]
     """The IDs by which a restore recognizes this installation."""
+    replayed: list[str]
+    """The subjects that a restore has erased here."""
     damaged: list[str]
     """The records that could not be read."""
     joining: bool

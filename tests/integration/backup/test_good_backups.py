@@ -1,17 +1,21 @@
 """Only a good backup displaces another, and no command leaves a copy behind."""
 
 import base64
+import json
 import shutil
 import sqlite3
 import textwrap
+import time
 from contextlib import closing
 
 import pyrage
 import pytest
 
 from agent.runtime import scratch
+from tests.compat.builds import group_configs
 from tests.harness.access import sdk, send
 from tests.harness.agent import AgentProcess
+from tests.harness.command import pilotfish
 from tests.harness.wait import BOUND_S, wait_until
 from tests.integration.backup.test_privacy import PRIVATE, agent_on, backup, restore, said, say
 
@@ -57,7 +61,46 @@ def test_a_replica_that_is_catching_up_is_refused(data, good):
     assert backup("verify", *data.parent.glob("*.suspect")) == 1
 
 
-def test_a_new_store_rotates_only_its_own_backups(data, good):
+@pytest.mark.parametrize("flaw", [DAMAGE, "INSERT INTO flags VALUES ('joining', '')"])
+def test_a_plain_copy_of_a_flawed_store_fails(data, flaw):
+    assert pilotfish("documents", "backup", str(data), str(data.parent / "before")).returncode == 0
+    change(data, flaw)
+    done = pilotfish("documents", "backup", str(data), str(data.parent / "after"))
+    assert done.returncode == 1 and "not a good backup" in done.stderr
+
+
+def test_a_store_rotates_its_unlisted_backups(data, good):
+    (data.parent / "erasures.jsonl").unlink()
+    assert save(data) == 0
+    assert not good.exists()
+
+
+def test_a_backup_without_documents_displaces_none_with_them(good, tmp_path):
+    (config,) = group_configs(tmp_path, 1)
+    with AgentProcess(config) as agent:
+        for _ in range(2):
+            wait_until(lambda: backup("save", tmp_path, "--admin", agent.addresses["admin"], "--keep=1") == 0, "a backup")
+    assert good.exists() and len(list(tmp_path.glob("*.backup"))) == 2
+
+
+def test_a_restored_store_leaves_an_unnamed_erasure_to_the_others(data, good, tmp_path):
+    other = tmp_path / "other"
+    with agent_on(other) as agent, sdk(agent) as sidecar:
+        say(sidecar, "bob")
+        assert backup("save", tmp_path / "other.file", "--documents", other) == 0
+    (tmp_path / "erasures.jsonl").write_text(json.dumps({"subject": "ann", "time": time.time()}) + "\n")  # as 0.6 wrote it
+    assert restore(tmp_path / "other.file", other, "--force") == 0
+    with agent_on(other) as agent, sdk(agent) as sidecar:
+        assert said(sidecar, "bob") == [PRIVATE]
+        assert backup("erasures", tmp_path, "--admin", agent.addresses["admin"]) == 0
+    assert restore(good, data, "--force") == 0
+    assert PRIVATE.encode() not in (data / "documents.sqlite").read_bytes()
+
+
+@pytest.mark.parametrize("is_listed", [True, False])
+def test_a_new_store_rotates_only_its_own_backups(data, good, is_listed):
+    if not is_listed:
+        (data.parent / "erasures.jsonl").unlink()
     shutil.rmtree(data)
     with agent_on(data) as agent, sdk(agent) as sidecar:
         assert save(data) == 0
