@@ -13,6 +13,7 @@ from agent.chat.personas.model import COLLECTION
 from agent.core.clocks.session_token import decode_token, encode_token
 from agent.core.clocks.vector import descends, merge
 from agent.core.crdt.entries import Entry
+from agent.core.replication import folding
 from agent.documents.interface.changes import Notice, Topic
 from agent.documents.interface.routes import Watcher, path_name
 from agent.documents.interface.service import Edit
@@ -45,7 +46,7 @@ def _delta_of(notices: list[Notice], after: dict[str, int]) -> tuple[Delta, dict
             for entry in edit.added:
                 messages[entry.key] = entry
                 deleted.discard(entry.key)
-    seen = merge(after, version, *[notice.unchanged_at for notice in notices])
+    seen = folding.advance(after, version, *[notice.unchanged_at for notice in notices])
     rendered = [conversation.render([entry]) for entry in sorted(messages.values(), key=Entry.order)]
     return Delta(seen, reset=False, messages=tuple(rendered), deleted=tuple(sorted(deleted))), version
 

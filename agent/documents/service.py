@@ -413,12 +413,17 @@ class DocumentService:
         """The other replicas."""
         return self.state.replicas or []
 
+    @property
+    def living_ids(self) -> set[str]:
+        """The current IDs of this replica and the others."""
+        return {self.state.id, *(other.progress.replica for other in self.replicas)}
+
     def known_replica_ids(self) -> set[str]:
         """Of this replica, of the others, and of all whose writes it holds."""
         state = self.state
         clocks = [clock for by_collection in state.received for clock in by_collection.values()]
         writers = {origin[:REPLICA_ID_LENGTH] for clock in clocks for origin in clock.seen}
-        return {state.id, *state.replaced, *writers, *(other.progress.replica for other in self.replicas)}
+        return {*self.living_ids, *state.replaced, *writers}
 
     @property
     def regions(self) -> set[str]:

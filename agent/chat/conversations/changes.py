@@ -21,6 +21,7 @@ from agent.core.clocks.vector import descends, merge
 from agent.core.crdt.document import Document
 from agent.core.crdt.entries import Entry, Kind
 from agent.core.crdt.partial import Selection
+from agent.core.replication import folding
 from agent.documents.interface.jobs import Need, Replica
 from agent.documents.interface.routes import ReadResult
 from agent.documents.interface.scans import Reader, Scanner, changes_between
@@ -116,11 +117,15 @@ class ConversationChanges:
         service = self._service
         loop = asyncio.get_running_loop()
         end = loop.time() + wait_s
+        if after is not None:
+            after = folding.unfold(after, service.state.clock(key.partition, key.collection), service.living_ids)
         while True:
             with service.watching(key) as changed:
                 served = await at_level(partial(self._since, key, after, limit))
                 if not served.value.is_empty or loop.time() >= end:
-                    return served
+                    clock = service.state.clock(key.partition, key.collection)
+                    cursor = folding.fold(served.value.seen, clock, service.living_ids)
+                    return served._replace(value=served.value._replace(seen=cursor))
                 with suppress(TimeoutError):
                     await asyncio.wait_for(changed.wait(), end - loop.time())
                 # Skipping the other documents' changes keeps the next read of the log short.
