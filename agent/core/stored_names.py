@@ -81,6 +81,7 @@ class FlagPrefix:
     """Of a flag, which one replica keeps for itself."""
 
     ARCHIVES_ERASURES: Final = "archives erasures"
+    COPYING_ARCHIVE: Final = "copying archive"
     """Its value is empty in a store that version 0.6 or later has created."""
     COMPARED: Final = "compared "
     DIFFERENCE: Final = "difference "

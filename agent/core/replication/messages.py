@@ -11,7 +11,8 @@ SPREADS_PERSONAS: Final = 1
 READS_OLDEST_RELEASE: Final = 2
 READS_ARCHIVE: Final = 3
 RESPECTS_USER_ONLY: Final = READS_ARCHIVE
-PROTOCOL: Final = READS_ARCHIVE
+COPIES_ARCHIVE: Final = 4
+PROTOCOL: Final = COPIES_ARCHIVE
 """What this version understands. Versions before 0.4 report nothing, which reads as 0."""
 Beat = tuple[int, float]
 """A replica's term, which rises whenever its replicator starts, and its own clock."""
@@ -167,12 +168,37 @@ class Differing(Struct, frozen=True, array_like=True, tag=11):
 ComparisonMessage = ChecksumRequest | Checksums | Differing
 
 
+class ArchiveRequest(Struct, frozen=True, array_like=True, tag=12):
+    """Requests a page of all erasure records, for a new replica. Page 0 starts a stream."""
+
+    stream: int
+    number: int
+
+
+class ArchiveCut(Struct, frozen=True, array_like=True):
+    """A partition's state when its erasure records were read."""
+
+    clock: CausalClock
+    revision: int
+
+
+class ArchivePage(Struct, frozen=True, array_like=True, tag=13):
+    stream: int
+    number: int
+    rows: list[tuple[bytes, str, bytes]]
+    """As the archive stores them: a time, a subject and the data."""
+    end: dict[int, ArchiveCut] | None = None
+    """On the last page, by partition. Empty if the stream has failed."""
+
+
 class PartitionMessages(Struct, frozen=True, array_like=True, tag=6):
     """Everything that two owners exchange at one time."""
 
     messages: list[tuple[int, Message]]
     comparison: ComparisonMessage | None = None
     """Travels without `messages`. Versions before 0.6 ignore it."""
+    archive: ArchiveRequest | ArchivePage | None = None
+    """Travels alone too, between replicas with `COPIES_ARCHIVE`."""
 
 
 class Report(Struct, frozen=True, array_like=True, tag=7):

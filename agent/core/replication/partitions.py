@@ -29,6 +29,8 @@ def partition_of_origin(origin: str) -> int | None:
 
 def qualify(version: Vector, partition: int) -> dict[str, int]:
     """Rename a partition's version so that it can share one vector with those of the other partitions."""
+    if not version or min(map(len, version)) > REPLICA_ID_LENGTH:
+        return dict(version)
     return {origin if len(origin) > REPLICA_ID_LENGTH else f"{origin}.{partition}": sequence for origin, sequence in version.items()}
 
 

@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from agent.core.clocks.vector import descends
+from agent.core.replication.clock import CausalClock
 from agent.core.replication.partitions import PARTITIONS, qualify
 from agent.core.replication.positions import Clocks, Position
 
@@ -78,6 +79,10 @@ class RegionView:
                 return
             for partition, index in blocked:
                 ready[partition] = min(ready[partition], index)
+
+    def combined(self) -> Clocks:
+        """Return `available` as the whole replica's clocks, without copying the vectors. The next update changes them."""
+        return {collection: CausalClock(seen, self.heads(collection)) for collection, seen in self.seen.items()}
 
     def has_received(self, collection: str, version: Mapping[str, int]) -> bool:
         return descends(self.seen.get(collection, _NOTHING), version)

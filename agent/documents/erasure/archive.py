@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import groupby
 from typing import Final
 
-from msgspec import Raw, Struct
+from msgspec import DecodeError, Raw, Struct
 from msgspec.msgpack import Decoder, encode
 from msgspec.structs import replace
 
@@ -18,7 +18,7 @@ from agent.core.clocks.vector import Vector, descends
 from agent.core.stored_names import IndexName
 from agent.documents.damage import DAMAGE
 from agent.documents.keys import DocumentKey
-from agent.documents.replica import ERASURES, decode_version
+from agent.documents.replica import ERASURES, decode_entry, decode_version
 from agent.documents.storage.batches import name_hash
 from agent.documents.storage.database import Row
 
@@ -26,6 +26,7 @@ Query = Callable[..., list[Row]]
 OnDamage = Callable[[DocumentKey, Exception], None]
 NAME: Final = name_hash(IndexName.ARCHIVED_ERASURES)
 PAGE_ROWS: Final = 128
+DELETE_ROWS: Final = 2000
 _TIME_BYTES: Final = 8
 _OF_SUBJECT: Final = "FROM @partition_terms WHERE document = ? AND name + 0 = ?"
 _PAGE: Final = "SELECT key, document, data FROM @partition_terms WHERE name = ? AND (key, document) > (?, ?) ORDER BY key, document LIMIT ?"
@@ -74,8 +75,51 @@ def add(query: Query, execute: Callable[..., None], subject: str, copies: list[C
     for (data,) in query(f"SELECT data {_OF_SUBJECT}", subject, NAME):
         if all(copy.partition in partitions for copy in unpack(data)):
             execute(f"DELETE {_OF_SUBJECT} AND data = ?", subject, NAME, data)
-    time = round(changed_at * 1000).to_bytes(_TIME_BYTES)
-    execute("INSERT INTO @partition_terms VALUES (-1, '', ?, ?, ?, ?)", subject, NAME, time, _pack(copies))
+    insert(execute, [row_of(subject, copies, changed_at)])
+
+
+def row_of(subject: str, copies: list[Copy], changed_at: float) -> Row:
+    return round(changed_at * 1000).to_bytes(_TIME_BYTES), subject, _pack(copies)
+
+
+def insert(execute: Callable[..., None], rows: Iterable[Row]) -> None:
+    for time, subject, data in rows:
+        execute("INSERT INTO @partition_terms VALUES (-1, '', ?, ?, ?, ?)", subject, NAME, time, data)
+
+
+def delete_some(query: Query, execute: Callable[..., None]) -> bool:
+    """Delete the oldest rows. Returns whether there were any."""
+    times = query("SELECT key FROM @partition_terms WHERE name = ? ORDER BY key LIMIT ?", NAME, DELETE_ROWS)
+    if times:
+        execute("DELETE FROM @partition_terms WHERE name = ? AND key <= ?", NAME, *times[-1])
+    return bool(times)
+
+
+def may_concern(row: Row, lineage: str, since: float) -> bool:
+    """Whether a row names a store, or has changed since a time. Raises one of `DAMAGE`."""
+    time, _, data = row
+    packed = _decode_packed(data)
+    zlib.decompress(packed.versions)
+    return lineage.encode() in zlib.decompress(packed.copies) or int.from_bytes(time) / 1000 >= since
+
+
+def copies_of_documents(query: Query, partitions: Iterable[int], subject: str) -> tuple[list[Copy], float]:
+    """Read the partitions' records that are still documents, and the time of their last change. Raises one of `DAMAGE`."""
+    records = records_of(partitions)
+    select = f"SELECT part, revision, version, stored FROM @partition_documents WHERE {records} AND id = ? ORDER BY part"
+    rows = query(select, subject)
+    copies = {part: Copy(part, revision, decode_version(version), []) for part, revision, version, _ in rows}
+    for part, data in query(f"SELECT part, data FROM @partition_entries WHERE {records} AND document = ?", subject):
+        decode_entry(data)
+        if part not in copies:
+            raise DecodeError("an entry has no document")
+        copies[part].entries.append(Raw(data))
+    return list(copies.values()), max((stored for *_, stored in rows), default=0.0)
+
+
+def records_of(partitions: Iterable[int]) -> str:
+    """Return the SQL condition for these partitions' records."""
+    return f"part IN ({', '.join(map(str, partitions))}) AND collection = '{ERASURES}'"
 
 
 def drop_damaged(query: Query, execute: Callable[..., None], subject: str) -> None:
@@ -139,10 +183,11 @@ def pages(
                 on_damage(DocumentKey(ERASURES, subject), error)
         subjects = sorted(unseen - listed)
         listed.update(subjects)
-        yield _current_copies(query, partition, subjects, on_damage) if subjects else {}
+        yield current_copies(query, partition, subjects, on_damage) if subjects else {}
 
 
-def _current_copies(query: Query, partition: int, subjects: list[str], on_damage: OnDamage) -> dict[str, Copy]:
+def current_copies(query: Query, partition: int, subjects: list[str], on_damage: OnDamage) -> dict[str, Copy]:
+    """Return those of the subjects' records that the partition has only in the archive."""
     among = ", ".join("?" * len(subjects))
     documents = query(
         f"SELECT id FROM @partition_documents WHERE part = ? AND collection = ? AND id IN ({among})", partition, ERASURES, *subjects

@@ -2,8 +2,6 @@
 
 from typing import Final
 
-from msgspec import Raw
-
 from agent.core.replication.partitions import place
 from agent.core.stored_names import FlagPrefix
 from agent.documents import damage
@@ -12,7 +10,7 @@ from agent.documents.keys import DocumentKey
 from agent.documents.partitions.partition import Partition
 from agent.documents.partitions.server import Server
 from agent.documents.partitions.store import PartitionedStore
-from agent.documents.replica import ERASURES, decode_entry, decode_version
+from agent.documents.replica import ERASURES
 from agent.documents.storage.formats import ARCHIVE_RELEASE
 
 STEP_SUBJECTS: Final = 8
@@ -30,8 +28,8 @@ def step(store: PartitionedStore) -> bool:
     cutoff = store.database.now() - store.config.history * AGE_SHARE
     has_archived = False
     for server in store.servers:
-        if here := [partition for partition in partitions if partition.server is server]:
-            select = f"SELECT id FROM @partition_documents WHERE {_records_of(here)} AND stored < ? LIMIT ?"
+        if here := [partition.number for partition in partitions if partition.server is server]:
+            select = f"SELECT id FROM @partition_documents WHERE {archive.records_of(here)} AND stored < ? LIMIT ?"
             for (subject,) in dict.fromkeys(server.query(select, cutoff, STEP_SUBJECTS)):
                 has_archived |= _archive(store, server, here, subject)
     return has_archived
@@ -44,35 +42,26 @@ def _may_archive(store: PartitionedStore, partition: Partition) -> bool:
 
 
 def _is_enabled(store: PartitionedStore) -> bool:
+    if FlagPrefix.COPYING_ARCHIVE in store.flags:  # an abandoned copy is deleted whole
+        return False
     flag = FlagPrefix.ARCHIVES_ERASURES
     return flag in store.flags or bool(store.query("SELECT 1 FROM @flags WHERE name = ?", flag))
 
 
-def _records_of(partitions: list[Partition]) -> str:
-    numbers = ", ".join(str(partition.number) for partition in partitions)
-    return f"part IN ({numbers}) AND collection = '{ERASURES}'"
-
-
-def _archive(store: PartitionedStore, server: Server, partitions: list[Partition], subject: str) -> bool:
+def _archive(store: PartitionedStore, server: Server, partitions: list[int], subject: str) -> bool:
     """Returns False for a damaged record, which stays as it is."""
-    documents = f"FROM @partition_documents WHERE {_records_of(partitions)} AND id = ?"
-    entries = f"FROM @partition_entries WHERE {_records_of(partitions)} AND document = ?"
-    rows = server.query(f"SELECT part, revision, version, stored {documents} ORDER BY part", subject)
     try:
-        copies = {part: archive.Copy(part, revision, decode_version(version), []) for part, revision, version, _ in rows}
-        for part, data in server.query(f"SELECT part, data {entries}", subject):
-            decode_entry(data)
-            copies[part].entries.append(Raw(data))
-    except (*damage.DAMAGE, KeyError):
+        copies, changed_at = archive.copies_of_documents(server.query, partitions, subject)
+    except damage.DAMAGE:
         return False
     if store.oldest_release < ARCHIVE_RELEASE:
         store.refuse_older_releases(ARCHIVE_RELEASE)
     store.mutations += 1
-    for number in copies:
-        store.owned[number].begin()  # the commit then proves ownership
-        store.owned[number].substitute(DocumentKey(ERASURES, subject), None)
-    server.execute(f"DELETE {entries}", subject)
-    server.execute(f"DELETE {documents}", subject)
-    changed_at = max(stored for *_, stored in rows)
-    archive.add(server.query, server.execute, subject, list(copies.values()), changed_at)
+    for copy in copies:
+        store.owned[copy.partition].begin()  # the commit then proves ownership
+        store.owned[copy.partition].substitute(DocumentKey(ERASURES, subject), None)
+    records = archive.records_of(partitions)
+    server.execute(f"DELETE FROM @partition_entries WHERE {records} AND document = ?", subject)
+    server.execute(f"DELETE FROM @partition_documents WHERE {records} AND id = ?", subject)
+    archive.add(server.query, server.execute, subject, copies, changed_at)
     return True

@@ -73,7 +73,8 @@ class Mover:
             while _delete_some(partition, target):
                 self._fence(partition, target)
                 yield
-            for page in archive.pages(partition.query, partition.number):
+            has_erasures = ERASURES in partition.clocks  # otherwise, the rows are those of an unfinished copy
+            for page in archive.pages(partition.query, partition.number) if has_erasures else ():
                 _copy_archived(partition, target, page)
                 self._fence(partition, target)
                 yield

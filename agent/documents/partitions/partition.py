@@ -13,7 +13,7 @@ from agent.core.crdt.entries import Change, Entry, EntryId
 from agent.core.crdt.partial import DUPLICATES_MAX, PartialDocument, Selection, duplicates_of, events_of_rows, surplus
 from agent.core.replication.clock import EMPTY, CausalClock
 from agent.core.replication.inbox import Inbox, Waiting
-from agent.core.replication.messages import SnapshotEnd
+from agent.core.replication.messages import ArchiveCut, SnapshotEnd
 from agent.core.replication.partitions import origin_of, qualify
 from agent.core.replication.positions import Clocks, Cut, IndexState, Position, StagedSnapshot
 from agent.core.stored_names import RequestPrefix
@@ -545,6 +545,15 @@ class Partition(Replica):
             self._staged_keys.clear()
 
     # -- erasure
+
+    def adopt_archive(self, cut: ArchiveCut) -> None:
+        """Count the erasure records that were copied from another replica's archive as applied."""
+        self.begin()
+        self._store.mutations += 1
+        self.revision = max(self.revision, cut.revision)  # a later copy of a record must have a higher one
+        self.clocks[ERASURES] = self.clock(ERASURES).join(cut.clock)
+        self._received[ERASURES] = self._received.get(ERASURES, EMPTY).join(cut.clock)
+        self.installs += 1
 
     def due_for_erasure(self, key: DocumentKey, document: Document) -> list[Entry]:
         return removal.due_for_erasure(self, key, document)

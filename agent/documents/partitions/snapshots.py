@@ -12,9 +12,11 @@ from msgspec import Struct
 from msgspec.msgpack import Decoder, encode
 
 from agent.core.clocks.hybrid import make
-from agent.core.clocks.vector import descends
+from agent.core.clocks.vector import Vector, descends
 from agent.core.crdt.document import Document
+from agent.core.crdt.entries import is_covered
 from agent.core.replication.messages import DocumentState, SnapshotEnd
+from agent.core.stored_names import DocumentPrefix
 from agent.documents import damage
 from agent.documents.erasure.recent import SKEW_S
 from agent.documents.erasure.records import request_in
@@ -115,7 +117,8 @@ def install(
             continue
         revision = replica.revision if began_at is None else began_at
         load = _as_new if is_blank and collection == ERASURES else _prefetched
-        replica.join(collection, end.clocks[collection], end.stamp, load(replica, states))
+        changed = (state for state in states if not _is_known_erasure(state, before.seen))
+        replica.join(collection, end.clocks[collection], end.stamp, load(replica, changed))
         if collection == staged.next_collection:
             replica.clocks[collection] = before
         elif collection == ERASURES:
@@ -131,6 +134,16 @@ def install(
             erased = _erased_after(replica, began_at)
         _finish(replica, end, erased)
     return remaining
+
+
+def _is_known_erasure(state: DocumentState, seen: Vector) -> bool:
+    """Whether this is an erasure record without changes beyond `seen`. Each of its changes adds an entry.
+
+    A new replica gets all records from each of its peers, and would merge them again in one transaction.
+    """
+    is_record = state.collection == ERASURES and not state.document.startswith(DocumentPrefix.INTERNAL)
+    has_entries = bool(state.entries or state.unchanged)
+    return is_record and has_entries and all(is_covered(entry, seen) for entry in state.entries)
 
 
 def _erased_after(replica: Replica, revision: int) -> list[str]:

@@ -11,13 +11,24 @@ from typing import Final
 from msgspec import Raw
 from msgspec.msgpack import encode
 
-from agent.core.replication.messages import READS_OLDEST_RELEASE, Changes, Owners, PartitionMessages, Progress, Report
+from agent.core.replication.messages import (
+    COPIES_ARCHIVE,
+    READS_OLDEST_RELEASE,
+    ArchiveRequest,
+    Changes,
+    Owners,
+    PartitionMessages,
+    Progress,
+    Report,
+)
 from agent.core.replication.partitions import PARTITIONS
 from agent.core.replication.positions import Clocks, combine
 from agent.core.replication.roster import RegionState, Roster
 from agent.documents.partitions.leases import Leases, balance, owners
 from agent.documents.partitions.move import Mover
 from agent.documents.partitions.store import PartitionedStore
+from agent.documents.replication.archive_copy import ArchiveCopy, is_source
+from agent.documents.replication.archive_source import ArchiveSource
 from agent.documents.replication.comparison.comparer import Comparer
 from agent.documents.replication.replicator import Replicator
 from agent.documents.replication.streams import Streams, peer_name
@@ -38,7 +49,7 @@ NO_OWNERS: Final = Owners([""] * PARTITIONS, {})
 
 def split_by_size(envelope: PartitionMessages, size_max: int) -> list[tuple[PartitionMessages, int]]:
     """Its messages in order, in pieces that end once they have this many bytes of changes. Each piece has a size of at least 1."""
-    if envelope.comparison is not None:
+    if envelope.comparison is not None or envelope.archive is not None:
         return [(envelope, 1)]
     pieces = []
     start = 0
@@ -66,6 +77,8 @@ class PartitionedReplicator(Replicator):
         self._streams: dict[int, Streams] = {}
         self._trimmers: dict[int, LogTrimmer] = {}
         self._comparer = Comparer(store)
+        self._archive_copy = ArchiveCopy(store)
+        self._archive_source = ArchiveSource(store.environment)
         self._mover = Mover(store)
         self.is_moving = False
         self._heard_at: dict[str, float] = {}
@@ -86,7 +99,7 @@ class PartitionedReplicator(Replicator):
 
     @property
     def has_work(self) -> bool:
-        return self.is_moving or any(streams.has_work for streams in self._streams.values())
+        return self.is_moving or self._archive_source.has_work or any(streams.has_work for streams in self._streams.values())
 
     @property
     def needs_heartbeats(self) -> bool:
@@ -101,6 +114,8 @@ class PartitionedReplicator(Replicator):
             streams.close()
         self._streams.clear()
         self._comparer.reset()
+        self._archive_copy.reset()
+        self._archive_source.reset()
         self._store.stats.write_times.clear()
         self._mover = Mover(self._store)
         self.is_moving = False
@@ -136,6 +151,8 @@ class PartitionedReplicator(Replicator):
         for number in lost:
             self._streams.pop(number).close()
         self.active &= 0 in store.owned
+        if not self.active:
+            self._archive_copy.reset()
         if self.leases is None:
             return
         inputs = store.view, store.view.reassignments, store.down, self.leases.own, self.leases.candidates
@@ -154,12 +171,18 @@ class PartitionedReplicator(Replicator):
         store = self._store
         now = self._store.database.now()
         self._follow_ownership()
-        if JOINING in store.flags:
-            store.load_flags()  # any agent of this database may clear it
+        if JOINING in store.flags or self._archive_copy.is_running:
+            store.load_flags()  # any agent of this database may clear them
         if 0 in store.owned:
             # A new leader inherits the links. Gossip may not show it their leaders, for example while a gateway is down.
             self._lead({*leaders, *self.counterparts(0).intersection(connected)}, now)
         self._note_clocks()
+        self._archive_source.tick()
+        self._archive_copy.adopt()
+        if self.active and (JOINING in store.flags or self._archive_copy.is_running):
+            self._archive_copy.lead(self._archive_sources())
+        if self._archive_copy.is_running:
+            connected = ()
         for number, partition in store.owned.items():
             partition.forget_recent()
             peers = self.counterparts(number).intersection(connected)
@@ -169,6 +192,13 @@ class PartitionedReplicator(Replicator):
                 self._streams[number].tick(peers)
         self._trim_logs(now)
         self._comparer.tick(self.roster, self.links, connected)
+
+    def _archive_sources(self) -> list[str]:
+        """Return the linked leaders from which this replica could copy the archive of erasures."""
+        if min(self.protocols().values(), default=0) < COPIES_ARCHIVE:
+            return []
+        sources = (known.progress.replica for known in self.roster.active() if is_source(known.progress))
+        return [self.links[replica].names[0] for replica in sources if replica in self.links]
 
     def _trim_logs(self, now: float) -> None:
         """The partitions take turns. A busy one is always due, so a fixed order would never reach the last ones."""
@@ -203,6 +233,9 @@ class PartitionedReplicator(Replicator):
         self._reports_due = sorted(leaders)
         self._state_due = True
 
+    def _received_clocks(self) -> Clocks:
+        return self._store.view.combined()
+
     def _readable_clocks(self) -> Clocks:
         """What counts towards being in sync with the other replicas."""
         if self._store.has_snapshots_to_install:
@@ -214,6 +247,10 @@ class PartitionedReplicator(Replicator):
         if isinstance(message, PartitionMessages):
             if message.comparison is not None:
                 self._comparer.receive(name, message.comparison)
+            if isinstance(message.archive, ArchiveRequest):
+                self._archive_source.receive(name, message.archive)
+            elif message.archive is not None and 0 in store.owned:
+                self._archive_copy.receive(name, message.archive)
             for number, item in message.messages:
                 streams = self._streams.get(number)
                 if streams is not None and name in streams.peers and store.owned.get(number) is streams.replica:
@@ -273,4 +310,6 @@ class PartitionedReplicator(Replicator):
                 sizes[name] += len(data)
         tag = PartitionMessages.__struct_config__.tag
         changes = [(name, encode((tag, items))) for name, parts in envelopes.items() for items in parts]
+        for name, message in (*self._archive_copy.flush(), *self._archive_source.flush()):
+            changes.append((name, encode(PartitionMessages([], archive=message))))
         return changes + self._comparer.flush() + self.announce()

@@ -36,8 +36,6 @@ class Replicator(ABC):
         self._term = 0
         self._announced: Progress | None = None
         self._saved_members: set[str] = set()
-        self._combined_from: list[Clocks] = []
-        self._combined: Clocks = {}
         self._snapshotting: set[Sender] = set()
         self._restored_erasures: dict[str, int] | None = None
         self._confirmed_at: dict[str, float] = {}
@@ -75,11 +73,7 @@ class Replicator(ABC):
 
     def _received_clocks(self) -> Clocks:
         """Of the whole replica."""
-        received = self._store.received()
-        if received != self._combined_from:
-            self._combined_from = received
-            self._combined = combine(received)
-        return self._combined
+        return combine(self._store.received())
 
     def _load_roster(self, saved: bytes) -> dict[str, KnownReplica]:
         return _decode_roster(saved) if saved else {}

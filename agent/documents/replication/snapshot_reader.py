@@ -26,6 +26,7 @@ ENTRY_ID_BYTES: Final = 24
 _INLINE_BYTES_MAX: Final = 16_384
 """Larger entries are read one at a time, which bounds the memory for a page."""
 _ENTRIES: Final = "FROM $entries WHERE {scope} AND collection = ?"
+_CHANGES: Final = "FROM $changes WHERE {scope} AND collection = ?"
 
 
 class RawDocumentState(Struct, array_like=True):
@@ -66,14 +67,33 @@ class SnapshotReader:
                 for names in self._changed_documents(reader, collection):
                     yield from map(encode, self._chunks(reader, collection, names))
                 if collection == ERASURES:
-                    yield from map(encode, self._archived_erasures(reader))
+                    yield from map(encode, self._archived_erasures(reader, clocks[ERASURES].seen))
         trim_heap()  # the chunks and the connection's cache leave holes, which no request would reuse on this thread
 
-    def _archived_erasures(self, reader: Database) -> Iterator[list[RawDocumentState]]:
+    def _archived_erasures(self, reader: Database, ours: Vector) -> Iterator[list[RawDocumentState]]:
         """Records are small, so they travel whole. The peer ignores the entries that it has seen."""
         seen = self._seen.get(ERASURES, {})
-        for page in archive.pages(reader.query, self._replica.partition or 0, seen, partial(damage.report, self._replica)):
+        partition = self._replica.partition or 0
+        on_damage = partial(damage.report, self._replica)
+        pages = archive.pages(reader.query, partition, seen, on_damage)
+        if partition and (subjects := self._logged_erasures(reader, seen, ours)):
+            pages = iter([archive.current_copies(reader.query, partition, subjects, on_damage)])
+        for page in pages:
             yield [RawDocumentState(ERASURES, subject, copy.entries) for subject, copy in page.items()]
+
+    def _logged_erasures(self, reader: Database, theirs: Vector, ours: Vector) -> list[str] | None:
+        """Find in the log whose records the peer lacks, which saves a pass over the archive. None if it cannot tell."""
+        missing = {origin: last - theirs.get(origin, 0) for origin, last in ours.items() if last > theirs.get(origin, 0)}
+        if sum(missing.values()) > PAGE_ENTRIES:
+            return None
+        select = self._replica.sql(f"SELECT document {_CHANGES} AND origin = ? AND sequence > ? AND sequence <= ?")
+        subjects: set[str] = set()
+        for origin, count in missing.items():
+            rows = reader.query(select, ERASURES, origin, ours[origin] - count, ours[origin])
+            if len(rows) != count:
+                return None
+            subjects.update(subject for (subject,) in rows)
+        return sorted(subjects)
 
     def _changed_documents(self, reader: Database, collection: str) -> Iterator[list[str]]:
         """For each range of the collection, the documents that have changed beyond the peer's vector."""

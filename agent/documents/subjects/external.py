@@ -8,7 +8,7 @@ import asyncio
 import time
 from collections.abc import Awaitable, Collection
 from functools import partial
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from msgspec import Raw, Struct
 from msgspec.json import decode, encode
@@ -31,6 +31,15 @@ REGISTER: Final = DocumentKey(ERASURES, f"{DocumentPrefix.INTERNAL}external")
 EARLIER_S: Final = 300.0
 """A store also owes the erasures that were requested this long before it was registered."""
 RECORDS_MAX: Final = 200
+_RECORDS: Final = "FROM $documents WHERE {scope} AND collection = ? AND revision > 0"
+
+
+class _Cursor(NamedTuple):
+    """Names one pass over a replica's records, for one external store."""
+
+    replica: str
+    store: str
+    skips_old: bool
 
 
 class ExternalStore(Struct, frozen=True, array_like=True):
@@ -105,8 +114,8 @@ class ExternalStores:
 
     def __init__(self, forwarder: Forwarder, service: DocumentService | None) -> None:
         self._forwarder = forwarder
-        self._examined: dict[tuple[str, str], int] = {}
-        """By replica ID and store, the revision up to which it owes nothing."""
+        self._examined: dict[_Cursor, int] = {}
+        """The revision up to which each pass has found nothing owed."""
         if service is not None:
             forwarder.handle(_REPORT, partial(self._serve_report, service))
             forwarder.handle(_STORES, partial(self._serve_stores, service))
@@ -171,9 +180,19 @@ class ExternalStores:
         return await service.on_replica(0, partial(self._due, report.store)) if report.holds_data else []
 
     def _due(self, store: ExternalStore, replica: Replica) -> list[Due]:
+        """Find erasures that the store owes. A new owner examines all records again, and new ones must not wait for that."""
+        newest = _Cursor(replica.store.id, store.name, skips_old=True)
+        if newest not in self._examined:
+            rows = replica.query(f"SELECT revision {_RECORDS} ORDER BY revision DESC LIMIT 1 OFFSET ?", ERASURES, RECORDS_MAX)
+            self._examined[newest] = rows[0][0] if rows else 0
+        oldest = newest._replace(skips_old=False)
+        if self._examined.get(oldest, 0) >= self._examined[newest]:
+            return self._due_after(oldest, store, replica)
+        return self._due_after(newest, store, replica) or self._due_after(oldest, store, replica)
+
+    def _due_after(self, cursor: _Cursor, store: ExternalStore, replica: Replica) -> list[Due]:
         since = _registered(replica).get(store, 0.0)
-        cursor = (replica.store.id, store.name)
-        select = "SELECT id, revision FROM $documents WHERE {scope} AND collection = ? AND revision > 0 AND revision > ?"
+        select = f"SELECT id, revision {_RECORDS} AND revision > ?"
         due: list[Due] = []
         for subject, revision in replica.query(select + " ORDER BY revision LIMIT ?", ERASURES, self._examined.get(cursor, 0), RECORDS_MAX):
             key = DocumentKey(ERASURES, subject)

@@ -10,9 +10,10 @@ from agent.core.replication.messages import PROTOCOL, READS_ARCHIVE
 from agent.core.stored_names import FlagPrefix
 from agent.documents.erasure import archive, recent
 from agent.documents.keys import DocumentKey
-from agent.documents.replica import ERASURES
+from agent.documents.replica import ERASURES, Write
 from agent.documents.storage.database import PARTITIONED
 from agent.documents.storage.sqlite import FILE_NAME
+from agent.documents.subjects import external
 from pilotfish import Update
 from tests.sim.documents.test_collection import run
 from tests.sim.documents.test_replication import erase, pending
@@ -136,3 +137,19 @@ def test_restoring_a_backup_does_not_repeat_an_archived_erasure(world):
     with store_reader.of_file(eu.database.folder / FILE_NAME) as reader:
         assert reader.installation().erasures == listed != {}
         assert (reader.lacking(listed), reader.lacking(later)) == ({}, later)
+
+
+def test_external_store_gets_the_newest_erasure_first_and_then_the_old_ones(world, monkeypatch):
+    monkeypatch.setattr(external, "RECORDS_MAX", 1)
+    eu = world.nodes["eu/1"]
+    for subject in ("ann", "bob", "cy", "zoe"):
+        erase(eu, subject)
+    scenes = external.ExternalStore("scenes", "")
+    stores = external.ExternalStores(Mock(), None)
+    found = []
+    for _ in range(12):
+        for due in eu.transact(lambda: stores._due(scenes, eu.store.replica(0))):
+            found.append(due.subject)
+            done = Write(lambda editor, due=due: editor.set(("external", "scenes"), due.requests))
+            eu.transact(lambda due=due, done=done: eu.store.replica(0).write(DocumentKey(ERASURES, due.subject), done))
+    assert found == ["zoe", "ann", "bob", "cy"]
