@@ -310,6 +310,6 @@ class PartitionedReplicator(Replicator):
                 sizes[name] += len(data)
         tag = PartitionMessages.__struct_config__.tag
         changes = [(name, encode((tag, items))) for name, parts in envelopes.items() for items in parts]
-        for name, message in (*self._archive_copy.flush(), *self._archive_source.flush()):
-            changes.append((name, encode(PartitionMessages([], archive=message))))
+        changes += [(name, encode(PartitionMessages([], archive=request))) for name, request in self._archive_copy.flush()]
+        changes += [(name, encode(PartitionMessages([], archive=page))) for name, page in self._archive_source.flush()]
         return changes + self._comparer.flush() + self.announce()

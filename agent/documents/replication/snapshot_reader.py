@@ -144,10 +144,10 @@ class SnapshotReader:
 
 def stored_entries(replica: Replica, reader: Database, collection: str, names: list[str]) -> Iterator[tuple[str, EntryId, bytes | None]]:
     """The documents' entries in the order of `names`, without the data of large ones."""
-    after: tuple[str, str, int, int] = "", "", 0, 0
+    after: tuple[str, str, int, int] = min(names, default=""), "", 0, 0
     while names:
         select = replica.sql(_select_page(len(names)))
-        rows = reader.query(select, collection, *names, *after, PAGE_ENTRIES)
+        rows = reader.query(select, collection, *names, *after, max(names), PAGE_ENTRIES)
         for name, origin, sequence, item, data in rows:
             yield name, (origin, sequence, item), data
         if len(rows) < PAGE_ENTRIES:
@@ -166,4 +166,5 @@ def _select_page(documents: int) -> str:
     key = "document, origin, sequence, item"
     data = f"CASE WHEN length(data) < {_INLINE_BYTES_MAX} THEN data END"
     names = ", ".join("?" * documents)
-    return f"SELECT {key}, {data} {_ENTRIES} AND document IN ({names}) AND ({key}) > (?, ?, ?, ?) ORDER BY {key} LIMIT ?"
+    span = f"({key}) > (?, ?, ?, ?) AND document <= ?"  # SQLite scans this range, whatever the names
+    return f"SELECT {key}, {data} {_ENTRIES} AND document IN ({names}) AND {span} ORDER BY {key} LIMIT ?"

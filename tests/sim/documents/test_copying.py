@@ -7,6 +7,7 @@ from agent.documents.erasure.records import request_erasure
 from agent.documents.keys import DocumentKey
 from agent.documents.partitions import store
 from agent.documents.replication import snapshot_reader
+from agent.documents.replication.snapshot_reader import RANGE_DOCUMENTS, stored_entries
 from agent.documents.storage.database import PARTITIONED
 from agent.documents.store import JOINING
 from pilotfish import Update
@@ -82,3 +83,22 @@ def test_half_installed_replica_sends_no_snapshot(world):
     world.cut.add(frozenset(("eu/1", "us/1")))
     world.run(30)
     assert world.nodes["us/1"].rows() == eu.rows()
+
+
+def test_a_range_of_documents_is_read_without_scanning_the_others(tmp_path):
+    with World(tmp_path, format=PARTITIONED) as world:
+        node = world.start("eu/1")
+        names = [f"ann/m{number:03}" for number in range(RANGE_DOCUMENTS)]
+        replica = node.replica(DocumentKey("notes", "ann"))
+
+        def steps_after_adding(documents):
+            insert = "INSERT INTO partition_entries VALUES (?, 'notes', ?, 'a', 1, 0, 0, NULL, 0, NULL, x'00')"
+            for name in documents:
+                node.database.execute(insert, replica.number, name)
+            steps = []
+            node.database._connection.set_progress_handler(lambda: steps.append(1), 100)
+            assert len(list(stored_entries(replica, node.database, "notes", names))) == len(names)
+            return len(steps)
+
+        alone = steps_after_adding(names)
+        assert steps_after_adding(f"ann/{letter}{number}" for letter in "az" for number in range(1000)) <= alone + 2

@@ -1,0 +1,47 @@
+"""New replicas copy the archive of erasures between SQLite and a region with several owners and database servers."""
+
+import sqlite3
+from contextlib import closing
+
+import pytest
+
+from agent.core.replication.partitions import PARTITIONS
+from agent.documents.erasure import archive
+from agent.documents.replication.archive_copy import CHANGES_MIN
+from agent.documents.storage.sqlite import FILE_NAME
+from tests.harness.documents.regions import DocumentRegions
+from tests.harness.postgres.server import PostgresServer
+from tests.harness.wait import BOUND_S, wait_until
+
+pytestmark = pytest.mark.slow
+
+ERASURES = CHANGES_MIN // (2 * PARTITIONS)  # a request and an acknowledgement in each partition
+ARCHIVED = f"SELECT count(DISTINCT document) FROM {{}}partition_terms WHERE name = {archive.NAME}"
+
+
+@pytest.mark.timeout(600)
+def test_erasures_pass_through_postgres_to_a_third_replica(tmp_path):
+    with PostgresServer() as server:
+        urls = {"us": [server.url(), server.create_database("second")]}
+        with closing(DocumentRegions(tmp_path, "eu", "us", "us-2", "ap", postgres=urls, relayed=False)) as regions:
+
+            def join(*names):
+                for name in names:
+                    regions.start(name)
+                wait_until(lambda: not regions.status(names[0])["joining"], f"{names[0]} to catch up", 3 * BOUND_S, interval_s=0.5)
+                return regions.client(names[0], BOUND_S)
+
+            eu = join("eu")
+            for number in range(ERASURES):
+                eu.documents.erase(f"user{number}", wait_s=0)
+            eu.persona("mira").add_message("user0/inn", "user0", "I am back")
+            regions.sections["documents"] = {"bootstrap": False}
+            join("us", "us-2")
+            assert server.query(ARCHIVED.format("pilotfish_documents."), database="second") == [(ERASURES,)]
+
+            regions.agents["eu"].kill()
+            ap = join("ap")
+            with closing(sqlite3.connect(tmp_path / "ap" / FILE_NAME)) as database:
+                assert database.execute(ARCHIVED.format("")).fetchall() == [(ERASURES,)]
+            assert [message.content for message in ap.persona("mira").history("user0/inn")] == ["I am back"]
+            assert "ap/ap" in ap.documents.erasure("user1").confirmed
