@@ -602,6 +602,10 @@ class Turn:
         return self.asynchronous.dropped
 
     @property
+    def shed(self) -> str:
+        return self.asynchronous.shed
+
+    @property
     def reply(self) -> ReplyWriter:
         """The persona's live reply."""
         return ReplyWriter(self._portal, self.asynchronous.reply)

@@ -23,6 +23,8 @@ class Turn:
         """What the prompt should quote."""
         self.dropped: list[str] = []
         """The IDs of the old messages that retention dropped for this turn."""
+        self.shed: str = ""
+        """`recall` if an overload or a failure has left `context` empty. Else `background` or empty."""
         self._begin = begin
         self._new_writer = new_writer
         self._reply: ReplyWriter | None = None
@@ -39,6 +41,7 @@ class Turn:
         self.conversation = start["conversation"]
         self.context = Context.of(start["context"])
         self.dropped = start["dropped"]
+        self.shed = start.get("shed", "")  # version 0.6 does not send it
         self._reply = self._new_writer(self.conversation, partial(_already_started, start["reply"]))
         await self._reply.__aenter__()
         return self

@@ -63,6 +63,8 @@ export interface Turn {
   context: Schemas["Context"];
   /** The IDs of the old messages that retention dropped for this turn. */
   dropped: string[];
+  /** `recall` if an overload or a failure has left `context` empty. Else `background`, or absent. */
+  shed?: string;
   reply: ReplyWriter;
 }
 
@@ -128,8 +130,9 @@ export class Persona {
   ): Promise<Turn> {
     const [call, { idle_timeout_s, size = 8000, ...fields }] = splitOptions(options);
     const json = { ...fields, user, question, bytes: size };
-    const { conversation, context, dropped, reply } = await this.#send<StartedTurn>("POST", "turns", { ...call, json });
-    return { conversation, context, dropped, reply: this.#writer(conversation, reply, call, { idle_timeout_s }) };
+    const { conversation, context, dropped, shed, reply } = await this.#send<StartedTurn>("POST", "turns", { ...call, json });
+    const writer = this.#writer(conversation, reply, call, { idle_timeout_s });
+    return { conversation, context, dropped, reply: writer, ...(shed ? { shed } : {}) };
   }
 
   /** Write more into a message's selected version. Throws NotFound, or Conflict while it has another writer. */

@@ -33,6 +33,7 @@ def test_a_turn_stores_both_messages_and_returns_the_context(mira):
     assert (reply.content, reply.status, reply.reply_to, reply.metadata) == ("I see.", "complete", question.id, {"model": "small"})
     with mira.turn("ann", "Who is my sister?") as turn:
         assert turn.context.passages[0].content == "My sister is called Liv."
+        assert turn.shed == ""
     assert turn.conversation.startswith("ann/") and turn.conversation != "ann/inn"
 
 

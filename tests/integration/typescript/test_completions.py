@@ -21,6 +21,7 @@ SCRIPT = """
     const { passages } = await sidecar.persona("mira").context("zoë 1", "Who is my sister?");
     assert.equal(passages[0].content, "My sister is called Liv.");
     const turn = await sidecar.persona("mira").turn("zoë 1", "Who is my sister?");
+    assert.equal(turn.shed, undefined);
     turn.reply.write(turn.context.passages[0].content);
     await turn.reply.finish();
     const history = await sidecar.persona("mira").history(turn.conversation);
