@@ -6,7 +6,9 @@ import time
 import traceback
 from collections.abc import Coroutine
 from typing import Any, Final
+from weakref import WeakValueDictionary
 
+from agent.chat.admission import Shed
 from agent.chat.characters.catalog import Catalog
 from agent.chat.completions import prompt
 from agent.chat.completions.caller import Verifier, identify, may_chat, named_user, token_of
@@ -32,6 +34,9 @@ from agent.runtime.log import Logger
 INLINE_BYTES_MAX: Final = 256 * 1024
 """A larger request is read on a thread."""
 WARNING_INTERVAL_S: Final = 60.0
+SHED_INTERVAL_S: Final = 0.1
+PACED_TURNS_MAX: Final = 512
+"""This bounds their wait, and the connections that they hold. Further ones go to the model at once."""
 _RETRY_FIELDS: Final = b"Retry-After: 2\r\nAccess-Control-Expose-Headers: Retry-After, Pilotfish-Shed\r\n"
 
 
@@ -85,6 +90,8 @@ class CompletionsApi:
         self._log = log
         self._started_at = int(time.time())
         self._warn_at = 0.0
+        self._shed_users: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._paced_turns = 0
         server.mount_through(API, self._start)
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
@@ -168,11 +175,23 @@ class CompletionsApi:
             await turn.wait_begun()
             if self._requires_storage:
                 turn.refuse_if_unstored()
+            if turn.shed == Shed.STORAGE and self._paced_turns < PACED_TURNS_MAX:
+                await self._pace(turn.caller.user)
             await self._model.call(call, turn, request_id)
         finally:
             turn.recorder.end()
             self._proxy.annotate(request_id, turn)
             self._warn_if_unstored(turn)
+
+    async def _pace(self, user: str) -> None:
+        """Space out a user's shed turns, whose replies would take the CPU time of the other users."""
+        lock = self._shed_users.setdefault(user, asyncio.Lock())
+        self._paced_turns += 1
+        try:
+            await lock.acquire()
+        finally:
+            self._paced_turns -= 1
+        asyncio.get_running_loop().call_later(SHED_INTERVAL_S, lock.release)
 
     async def _read_turn(self, call: Call) -> Turn:
         token = token_of(call, self._verify)
