@@ -6,7 +6,7 @@ It then postpones background work. Turns that still wait long skip recall, and l
 """
 
 import asyncio
-from collections import deque
+from collections import Counter, deque
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from enum import StrEnum
@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 from agent.runtime.cpu_demand import cpu_demand_s
 
 RUNNING_MAX: Final = 4
+"""This many users can always have a turn running, however many places one of them has taken."""
 IDLE_RUNNING_MAX: Final = 64
 """The limit while CPU time is to spare, because the turns wait for storage, a model or a region."""
 BUSY_SHARE: Final = 0.8
@@ -32,6 +33,8 @@ STORAGE_WAIT_S: Final = 1.0
 STEP_S: Final = 0.5
 """For this long, the cheaper steps may end an overload before storage is shed."""
 RECOVERY_S: Final = 2.0
+OVERTIME_SHARE: Final = 0.4
+"""Of a turn's longest wait: how much longer the rest of a burst may take."""
 
 
 class Shed(StrEnum):
@@ -63,7 +66,8 @@ class Admission:
         self.shed_turns = {shed.value: 0 for shed in Shed if shed}
         self._cpu_s = cpu_s
         self._loop = asyncio.get_running_loop()
-        self._running = 0
+        self._running: Counter[str] = Counter()
+        """By user."""
         self._queues: dict[str, deque[_Waiter]] = {}
         """By user, the next to be served first."""
         self._samples: deque[_Sample] = deque()
@@ -87,7 +91,7 @@ class Admission:
             if not waiter.decision.done():
                 self._remove(user, waiter)
             elif waiter.decision.result() is not Shed.STORAGE:
-                self._running -= 1
+                self._running -= Counter([user])
                 self._admit_up_to(RUNNING_MAX)
 
     def _enqueue(self, user: str, waiter: _Waiter) -> None:
@@ -115,14 +119,20 @@ class Admission:
         if shed:
             self.shed_turns[shed] += 1
         if shed is not Shed.STORAGE:
-            self._running += 1
+            self._running[user] += 1
         waiter.decision.set_result(shed)
 
     def _admit_up_to(self, running_max: int) -> None:
-        while self._queues and self._running < running_max:
-            user = next(iter(self._queues))
+        while (user := self._next_user(running_max)) is not None:
             queue = self._queues[user] = self._queues.pop(user)
             self._decide(user, queue[0], self._shed_for(user, queue[0], self._loop.time()))
+
+    def _next_user(self, running_max: int) -> str | None:
+        if self._running.total() < running_max:
+            return next(iter(self._queues), None)
+        if len(self._running) < RUNNING_MAX:
+            return next((user for user in self._queues if user not in self._running), None)
+        return None
 
     def _shed_for(self, user: str, waiter: _Waiter, now: float) -> Shed:
         """Return what a turn sheds if it begins now. A few users' floods cost only those users."""
@@ -149,7 +159,7 @@ class Admission:
             self._samples.popleft()
         elapsed_s = now - previous.time
         if elapsed_s < TICK_S + LATE_S and sample.cpu_s - previous.cpu_s < BUSY_SHARE * elapsed_s:
-            self._admit_up_to(min(self._running + RUNNING_MAX, IDLE_RUNNING_MAX))
+            self._admit_up_to(min(self._running.total() + RUNNING_MAX, IDLE_RUNNING_MAX))
         if self._shows_overload(now):
             self._note_overload(now)
         self._end_long_waits(now)
@@ -166,13 +176,19 @@ class Admission:
             self._overloaded_since = now
         self._overloaded_until = now + RECOVERY_S
 
+    def _drains_in_time(self, waiter: _Waiter) -> bool:
+        """Tell whether the queue shrinks so fast that all of it can end before this turn times out."""
+        first, last = self._samples[0], self._samples[-1]
+        overtime_s = (waiter.deadline - waiter.since) * OVERTIME_SHARE
+        drained_per_s = (first.waiting - last.waiting) / max(last.time - first.time, TICK_S)
+        return last.waiting < max(drained_per_s * overtime_s, FEW_TURNS)
+
     def _end_long_waits(self, now: float) -> None:
         """Turn away what has waited too long. The rest of a burst begins at its deadline, beyond the limit."""
-        is_draining = self.waiting < max(self._samples[0].waiting, FEW_TURNS)
         for user, queue in list(self._queues.items()):
             while queue:
                 is_due = now >= queue[0].deadline
-                if is_due and not is_draining:
+                if is_due and not self._drains_in_time(queue[0]):
                     self._note_overload(now)
                 shed = self._shed_for(user, queue[0], now)
                 if not is_due and shed is not Shed.STORAGE:

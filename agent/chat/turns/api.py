@@ -36,6 +36,9 @@ from agent.runtime.api.user_request import TOKEN_PARAMETER
 T = TypeVar("T")
 QUEUE_SHARE: Final = 0.6
 """Of the request's timeout: how long a turn may wait to begin."""
+PROMPT_RECALL_SHARE: Final = 0.75
+QUESTION_RECALL_SHARE: Final = 0.9
+"""Of the same: when a stored turn goes without recall. The completions endpoint gives up at 0.8."""
 _REQUEST: Final = Decoder(TurnRequest)
 _CONSISTENCY_NAMES: Final = frozenset(parameter.name for parameter in CONSISTENCY)
 
@@ -150,11 +153,15 @@ class TurnApi:
     async def begin(self, call: Call) -> Response:
         calls = _OwnerCalls(self._routes, self._requests, self._conversations, self._replies, self._context, call)
         request = call.read_body(_REQUEST)
+        recall_share = PROMPT_RECALL_SHARE if request.question is None else QUESTION_RECALL_SHARE
+        recall_until = asyncio.get_running_loop().time() + call.plan.timeout_s * recall_share
         if request.remember is None and request.bytes:
             request = replace(request, remember=await self._reach_of(calls.persona, request.user))
         async with self._admission.turn(request.user, call.plan.timeout_s * QUEUE_SHARE) as shed:
             if shed is Shed.STORAGE:
                 return asdict(await turn_away(calls, request))
-            start = await begin(calls, replace(request, bytes=0) if shed is Shed.RECALL else request)
+            if shed is Shed.RECALL:
+                request = replace(request, bytes=0)
+            start = await begin(calls, request, recall_until)
         start = replace(start, shed=start.shed or shed)
         return asdict(start) if start.reply is None else asdict(start) | calls.written

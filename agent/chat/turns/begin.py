@@ -43,10 +43,13 @@ class _StorageError(Exception):
         self.reason = reason
 
 
-async def begin(calls: PersonaCalls, request: TurnRequest) -> TurnStart:
-    """Raises ApiError for a bad request, a revoked token, or a `question` that could not be stored."""
+async def begin(calls: PersonaCalls, request: TurnRequest, recall_until: float | None = None) -> TurnStart:
+    """Begin a turn. Once it is stored, it waits for its context until the loop's time `recall_until`.
+
+    Raises ApiError for a bad request, a revoked token, or a `question` that could not be stored.
+    """
     check_messages(request.messages)
-    turn = _Beginning(calls, request)
+    turn = _Beginning(calls, request, recall_until)
     try:
         await (turn.from_prompt() if request.question is None else turn.from_question(request.question))
     except _StorageError as error:
@@ -76,11 +79,12 @@ def _without_shown_lines(passage: Passage, shown: set[str]) -> Passage:
 
 
 class _Beginning:
-    def __init__(self, calls: PersonaCalls, request: TurnRequest) -> None:
+    def __init__(self, calls: PersonaCalls, request: TurnRequest, recall_until: float | None = None) -> None:
         self.start = TurnStart(unstored_reason=BACKGROUND)
         """What has been achieved so far."""
         self._calls = calls
         self._request = request
+        self._recall_until = recall_until
 
     async def _patiently(self, work: Awaitable[T]) -> T:
         try:
@@ -111,10 +115,18 @@ class _Beginning:
             await recalling  # the model still gets the context
             raise
         else:
-            await recalling
+            await self._finish_recall(recalling)
         finally:
             if not recalling.cancel() and not recalling.cancelled():
                 recalling.exception()  # the write's failure is the one to report
+
+    async def _finish_recall(self, recalling: asyncio.Task[None]) -> None:
+        """Give up a late recall, or the caller would time out and leave the stored reply empty."""
+        if self.start.reply is not None and self._recall_until is not None and not recalling.done():
+            await asyncio.wait([recalling], timeout=self._recall_until - asyncio.get_running_loop().time())
+            if not recalling.done():
+                raise _StorageError("timeout")
+        await recalling
 
     def _on_stored(self, conversation: str, reply: OpenReply) -> None:
         self.start = replace(self.start, conversation=conversation, reply=reply, unstored_reason="")

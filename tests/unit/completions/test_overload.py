@@ -2,9 +2,10 @@
 
 import asyncio
 from collections import Counter
-from contextlib import nullcontext
+from contextlib import asynccontextmanager, nullcontext
 from random import Random
 from typing import NamedTuple
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from msgspec.structs import replace
@@ -15,6 +16,7 @@ from agent.chat.turns.begin import turn_away
 from agent.chat.turns.calls import PersonaCalls
 from agent.chat.turns.model import TurnRequest, TurnStart
 from agent.runtime.api.errors import ApiError
+from pilotfish.turns import Turn
 from tests.harness.chat_clients.notation import payloads
 from tests.harness.chat_clients.simulated_owner import simulated_owner
 from tests.harness.chat_clients.virtual_time import in_virtual_time, now
@@ -105,6 +107,57 @@ async def test_a_flood_costs_only_its_user(monkeypatch, waiting_max):
     assert max(turn.elapsed_s for turn in others) < 1
 
 
+@pytest.mark.parametrize("user", ["", "flood"])
+@in_virtual_time
+async def test_a_burst_that_cannot_end_in_time_is_shed_instead_of_timing_out(user):
+    core = Core()
+    burst, others = await asyncio.gather(core.play(3000, 0.1, user), core.play(2, 10))
+    assert sheds(burst)[Shed.NOTHING] > 60
+    assert max(turn.elapsed_s for turn in burst + others) < 4
+
+
+@in_virtual_time
+async def test_one_users_slow_turns_leave_places_for_the_others():
+    async def hang():
+        async with core.admission.turn("flood", 3.0):
+            await asyncio.sleep(2)
+
+    core = Core()
+    others, *_ = await asyncio.gather(core.play(5, 3), *(hang() for _ in range(200)))
+    assert max(turn.elapsed_s for turn in others) < 0.2
+
+
+@pytest.mark.parametrize(("paced_max", "longest_s"), [(512, 2), (5, 0.5)])
+@in_virtual_time
+async def test_a_floods_unstored_turns_reach_the_model_slowly(monkeypatch, paced_max, longest_s):
+    async def answered_after_s(user):
+        began = now()
+        assert (await endpoint.send(user=user)).status == 200
+        return now() - began
+
+    monkeypatch.setattr("agent.chat.completions.api.PACED_TURNS_MAX", paced_max)
+    endpoint = Endpoint()
+    endpoint.results["turns.begin"] = TURNED_AWAY
+    *flood, other = await asyncio.gather(*map(answered_after_s, ["flood"] * 21 + ["bo"]))
+    assert (min(flood), max(flood), other) == pytest.approx((0, longest_s, 0), abs=0.09)
+
+
+@pytest.mark.parametrize("said", [{"question": "Which wolf?"}, {"messages": payloads("u(Which wolf?)")}])
+@in_virtual_time
+async def test_a_stored_turn_does_not_time_out_while_its_recall_hangs(tmp_path, said):
+    @asynccontextmanager
+    async def admit_late(user, wait_s):
+        await asyncio.sleep(wait_s)
+        yield Shed.NOTHING
+
+    caller_waits_s = 600 if "question" in said else 480
+    async with simulated_owner(tmp_path, Mock(meaning_of=lambda _: asyncio.Event().wait())) as owner:
+        owner.admission.turn = admit_late
+        async with asyncio.timeout(caller_waits_s):
+            start = await owner.call("turns.begin", {"user": "ann", "bytes": 999, **said})
+        assert start["reply"] and (start["shed"], start["unstored_reason"]) == ("recall", "")
+
+
 @in_virtual_time
 async def test_the_queue_is_bounded_and_cancelled_turns_free_their_places():
     core = Core()
@@ -177,3 +230,12 @@ async def test_the_model_answers_unless_storage_is_required(require_storage, res
     expected = (429, "2", 0) if require_storage and is_lost else (200, None, 1)
     assert (response.status, response.headers.get("retry-after"), len(endpoint.model.bodies)) == expected
     assert response.headers.get("pilotfish-shed") == shed
+
+
+@pytest.mark.parametrize(("fields", "shed"), [({"shed": "recall"}, "recall"), ({}, "")])
+@in_virtual_time
+async def test_the_sdk_reports_what_was_shed(fields, shed):
+    context = {"lore": [], "memories": [], "passages": []}
+    start = {"conversation": "ann/inn", "context": context, "dropped": [], "reply": {}, **fields}
+    async with Turn(AsyncMock(return_value=start), lambda *_: AsyncMock()) as turn:
+        assert turn.shed == shed
