@@ -20,7 +20,7 @@ these two indexes selects it.
 """
 _PROBE_S: Final = 0.2
 
-Accepted = Callable[[socket.socket], None]
+Accepted = Callable[[socket.socket], object]
 
 
 def accept_all(listener: socket.socket, accepted: Accepted) -> None:

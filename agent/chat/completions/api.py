@@ -92,6 +92,7 @@ class CompletionsApi:
         self._warn_at = 0.0
         self._shed_users: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._paced_turns = 0
+        server.accepts_in_batches = config.require_storage
         server.mount_through(API, self._start)
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:

@@ -5,6 +5,7 @@ import contextlib
 import re
 import socket
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 from agent.core.host_port import host_and_port
@@ -20,6 +21,8 @@ from agent.runtime.api.guard import Guard
 from agent.runtime.api.plan import CallPlan, Route, Sender, foreign, split_target
 from agent.runtime.api.router import Router
 from agent.runtime.api.stats import ServerStats
+from agent.runtime.reuseport import accept_all
+from agent.runtime.task_set import TaskSet
 from agent.runtime.timer_wheel import TimerWheel
 from agent.runtime.unix_socket import UnixSocket
 
@@ -62,6 +65,9 @@ class ApiServer:
         self.address = ""
         empty_sender = Sender(RequestHead(1, [], 0, b"GET", b"/"))
         self.no_plan = CallPlan(empty_sender, "GET", Route("", None), b"", {}, 0.0)
+        self.accepts_in_batches = False
+        """Set this only if excess requests are refused. Otherwise slow accepting protects the others."""
+        self._accepting = TaskSet()
         self._server: Any = None
         self._unix: UnixSocket | None = None
         self._plans: dict[bytes, CallPlan] = {}
@@ -161,10 +167,11 @@ class ApiServer:
     async def start(self) -> None:
         """Listen. Raises ListenError."""
         listen = self.config.listen
-        factory: Any = self._connection
+        factory: Any
         try:
             if listen.startswith("unix:"):
                 self._unix = UnixSocket(listen[5:], BACKLOG)
+                factory = partial(self._accept_batch, self._unix.socket)
                 self._server = await self.loop.create_unix_server(factory, sock=self._unix.socket, backlog=BACKLOG)
                 self.address = listen
                 return
@@ -173,11 +180,27 @@ class ApiServer:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             sock.bind((host, port))
             sock.setblocking(False)  # noqa: FBT003
+            factory = partial(self._accept_batch, sock)
             self._server = await self.loop.create_server(factory, sock=sock, backlog=BACKLOG)
             bound = sock.getsockname()[1]
             self.address = f"[{host}]:{bound}" if ":" in host else f"{host}:{bound}"
         except OSError as error:
             raise ListenError(f"api.listen: cannot listen on {listen}: {error.strerror or error}") from error
+
+    def _accept_batch(self, listener: socket.socket) -> ApiConnection:
+        """Serve a new connection, and with `accepts_in_batches` all that wait behind it.
+
+        uvloop accepts one for each iteration. A busy agent's clients would wait in the kernel,
+        where no deadline, fairness or shedding applies.
+        """
+        if self.accepts_in_batches:
+            accept_all(listener, lambda sock: self._accepting.start(self._serve_accepted(sock)))
+        return self._connection()
+
+    async def _serve_accepted(self, sock: socket.socket) -> None:
+        factory: Any = self._connection
+        with contextlib.suppress(OSError):  # already reset
+            await self.loop.connect_accepted_socket(factory, sock)
 
     def _connection(self) -> ApiConnection:
         return ApiConnection(self)
@@ -190,6 +213,7 @@ class ApiServer:
         if self._server is not None:
             self._server.close()
             self._server = None
+        self._accepting.cancel()
         for connection in list(self.connections):
             connection.end()
         if self.connections:

@@ -1,13 +1,15 @@
 """What an owner sheds under which load, and how the endpoint reports it."""
 
 import asyncio
+import socket
 from collections import Counter
-from contextlib import asynccontextmanager, nullcontext
+from contextlib import ExitStack, asynccontextmanager, nullcontext
 from random import Random
 from typing import NamedTuple
 from unittest.mock import AsyncMock, Mock
 
 import pytest
+import uvloop
 from msgspec.structs import replace
 
 from agent.chat import admission
@@ -239,3 +241,24 @@ async def test_the_sdk_reports_what_was_shed(fields, shed):
     start = {"conversation": "ann/inn", "context": context, "dropped": [], "reply": {}, **fields}
     async with Turn(AsyncMock(return_value=start), lambda *_: AsyncMock()) as turn:
         assert turn.shed == shed
+
+
+@pytest.mark.parametrize("family", [socket.AF_INET, socket.AF_UNIX])
+def test_clients_that_may_be_refused_do_not_wait_in_the_kernel(tmp_path, monkeypatch, family):
+    async def accepted_in_ten_iterations():
+        is_unix = family == socket.AF_UNIX
+        server = Endpoint(require_storage=True).server
+        server.config = replace(server.config, listen="unix:api" if is_unix else "127.0.0.1:0")
+        await server.start()
+        address = "api" if is_unix else ("127.0.0.1", int(server.address.rpartition(":")[2]))
+        with ExitStack() as clients:
+            for _ in range(50):
+                clients.enter_context(socket.socket(family)).connect(address)
+            for _ in range(10):
+                await asyncio.sleep(0)
+            accepted = len(server.connections)
+        await server.stop()
+        return accepted
+
+    monkeypatch.chdir(tmp_path)
+    assert uvloop.run(accepted_in_ten_iterations()) > 10
