@@ -161,7 +161,9 @@ class Forgetting:
         """Return whether a user has been erased, and has begun no private chat since."""
         cell = self._cell
         erasure = await self._service.on_replica(partition_of(user), partial(erasure_state, subject=user))
-        return erasure.requested_at > 0 and not await self._ownership.stored_in(cell.name, user, cell.now() + CALL_S)
+        if not erasure.requested_at:
+            return False
+        return not await self._ownership.stored_in(cell.name, user, cell.now() + CALL_S, includes_emptied=False)
 
     async def _has_data(self, name: str) -> bool:
         for keys in in_steps(await self._cell.documents_of(name)):

@@ -228,7 +228,8 @@ def store_tenancy(replica: Replica, cell: str, name: str, tenancy: Tenancy) -> N
     former = read_tenancy(replica, name)
     if tenancy == former:
         return
-    replica.write(key, Write(partial(_replace, _TENANCY, tenancy)))
+    subject = SubjectPrefix.NAME_OWNER + tenancy.owner if tenancy.owner else ""
+    replica.write(key, Write(partial(_replace, _TENANCY, tenancy), subject))
     record = read(replica, key)
     if record is not None and record.home.cell == cell:
         _count(replica, key, "uncounted", former.is_counted - tenancy.is_counted)

@@ -45,7 +45,7 @@ class Author(Struct, frozen=True, array_like=True):
 
 
 def digest(name: str, author: str) -> str:
-    """Stand in for an author's ID, since a tenancy outlives that author's erasure."""
+    """Stand in for an author's ID, since a group chat's tenancy outlives that author's erasure."""
     return blake2b(f"{name}/{author}".encode(), digest_size=8).hexdigest()
 
 
@@ -60,8 +60,9 @@ class Tenancy(Struct, frozen=True, array_like=True):
     is_empty: bool = False
     """All its data has expired, or has been deleted or erased."""
     owner: str = ""
+    """It stays when her words are deleted, since she may write there again."""
     authors: frozenset[str] = frozenset()
-    """The `digest` of the owner, and of each author who has been considered."""
+    """The `digest` of each author who has been considered."""
     is_shared: bool = False
     """No further author can become its owner."""
     is_inferred: bool = False
@@ -87,12 +88,9 @@ class Tenancy(Struct, frozen=True, array_like=True):
     def raised_to(self, role: Role) -> "Tenancy":
         return Tenancy(role) if role > self.role else replace(self, is_empty=False)
 
-    def owner_among(self, name: str, authors: Collection[str]) -> str:
-        return next((author for author in authors if digest(name, author) == self.owner), "")
-
     def candidates(self, name: str, authors: Collection[str]) -> list[str]:
         """Return the owner and the new authors. The others have been found not to be users."""
-        rejected = self.authors - {self.owner}
+        rejected = self.authors - {digest(name, self.owner)}
         return sorted(author for author in authors if digest(name, author) not in rejected)
 
     def with_authors(self, name: str, authors: Collection[str], candidates: list[Author]) -> "Tenancy":
@@ -101,5 +99,5 @@ class Tenancy(Struct, frozen=True, array_like=True):
         has_unplaced_user = len(authors) > 1 and not all(one.is_placed for one in owners)
         if len(owners) > 1 or has_unplaced_user or len(authors) > AUTHORS_MAX:
             return replace(self, owner="", authors=frozenset(), is_shared=True)
-        owner = digest(name, owners[0].name) if owners else ""
+        owner = owners[0].name if owners else ""
         return replace(self, owner=owner, authors=frozenset(digest(name, one) for one in authors))

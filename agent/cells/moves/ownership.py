@@ -23,11 +23,12 @@ from agent.cells.routing.router import CONFIRM, Routed, Router, Use
 from agent.chat.personas import ids
 from agent.chat.personas.model import COLLECTION as PERSONAS
 from agent.core.replication.partitions import partition_of
+from agent.core.stored_names import SubjectPrefix
 from agent.core.yjs.versions import SUFFIX as VERSIONS_SUFFIX
 from agent.documents.interface.jobs import Need, Replica
 from agent.documents.interface.owners import Operation
-from agent.documents.interface.scans import Reader, documents_of_subject
-from agent.documents.keys import FIRST_PUBLIC, DocumentKey
+from agent.documents.interface.scans import Reader, documents_of_subject, id_scans
+from agent.documents.keys import FIRST_PUBLIC, DocumentKey, public
 from agent.runtime.api.errors import NO, ApiError
 from agent.scenes.records import COLLECTION as SCENES
 
@@ -38,11 +39,13 @@ _SUBJECTS: Final = "SELECT DISTINCT subject || '' FROM $entries WHERE {scope} AN
 class _CellSearch(Struct, frozen=True, array_like=True):
     user: str
     timeout_s: float
+    includes_emptied: bool = True
 
 
 class _OwnerSearch(Struct, frozen=True, array_like=True):
     user: str
     partitions: list[int]
+    includes_emptied: bool = True
 
 
 _PLACE: Final = Operation("cells.place_user", str, bool)
@@ -107,20 +110,25 @@ class Ownership:
         """Empty unless the name is private."""
         return await self._cell.call(home, partition_of(name), _USER_OF, name, deadline)
 
-    async def stored_in(self, cell: str, user: str, deadline: float) -> list[str]:
-        search = _CellSearch(user, deadline - self._cell.now())
+    async def stored_in(self, cell: str, user: str, deadline: float, *, includes_emptied: bool = True) -> list[str]:
+        search = _CellSearch(user, deadline - self._cell.now(), includes_emptied)
         return await self._cell.call(cell, None, _SEARCH_CELL, search, deadline)
 
     async def _search_cell(self, search: _CellSearch, peer: str) -> list[str]:
         cell = self._cell
         deadline = cell.now() + search.timeout_s
-        parts = await cell.forwarder.scatter(cell.service.partitions, _SEARCH_OWNER, partial(_OwnerSearch, search.user), deadline)
+        share = partial(_OwnerSearch, search.user, includes_emptied=search.includes_emptied)
+        parts = await cell.forwarder.scatter(cell.service.partitions, _SEARCH_OWNER, share, deadline)
         return sorted(name for part in parts for name in part)
 
     async def _search_owner(self, search: _OwnerSearch, peer: str) -> list[str]:
         collections = {collection for partition in search.partitions for collection in self._cell.collections(partition)}
         scan = partial(_names_written_by, search.user, collections)
         found = {name for part in await self._cell.scanner.run(search.partitions, scan, slow=True) for name in part}
+        if search.includes_emptied:
+            recorded = partial(id_scans.with_marker, subject=SubjectPrefix.NAME_OWNER + search.user)
+            for part in await self._cell.scanner.run(search.partitions, recorded):
+                found.update([name for name in map(public, part) if await self._is_resident(name)])
         owned = [name for name in found if partition_of(name) in search.partitions]  # the others are left from the first layout
         return [name for name in owned if await self._user_here(name, peer) == search.user]
 
@@ -131,7 +139,7 @@ class Ownership:
             return ""
         contents = await self._contents(name)
         if contents.role == Role.UNKNOWN:
-            return ""
+            return stored.owner
         is_open = stored.is_inferred and not stored.owner  # `place_user` may have been repeated since
         tenancy = _with_contents(Tenancy() if is_open else stored, contents)
         if not tenancy.covers(name, Role.ITEM, contents.authors):
@@ -139,15 +147,18 @@ class Ownership:
             tenancy = tenancy.with_authors(name, contents.authors, candidates)
             if failures and not tenancy.is_shared:
                 raise next(iter(failures.values()))
-            await self._register(tenancy.owner_among(name, contents.authors), LOOKUP_S)
+            await self._register(tenancy.owner, LOOKUP_S)
         await self.store(name, stored, tenancy)
-        return tenancy.owner_among(name, contents.authors)
+        return tenancy.owner
 
     async def adopt(self, name: str) -> None:
         """Record the tenancy of a resident that was written without one. Call it at the name's owner."""
-        record = await records.load(self._cell.service, name)
-        if record is not None and record.home.cell == self._cell.name:
+        if await self._is_resident(name):
             await self._user_here(name, "")
+
+    async def _is_resident(self, name: str) -> bool:
+        record = await records.load(self._cell.service, name)
+        return record is not None and record.home.cell == self._cell.name
 
     async def _contents(self, name: str) -> _Contents:
         keys = await self._cell.documents_of(name)
@@ -261,7 +272,7 @@ class Ownership:
         timeout_s = min(write.timeout_s / 2, LOOKUP_S)
         candidates, failures = await self._describe_candidates(name, tenancy, authors, timeout_s)
         tenancy = tenancy.with_authors(name, authors, candidates)
-        owner = tenancy.owner_among(name, authors)
+        owner = tenancy.owner
         # Only a chat follows its owner. A document may be another's, such as a profile.
         writers = write.authors if write.is_chat else set()
         target = next((one.cell for one in candidates if one.name == owner and one.is_placed), self._cell.name)

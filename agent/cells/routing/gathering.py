@@ -14,7 +14,7 @@ from msgspec import Raw, Struct
 from msgspec.msgpack import encode
 from msgspec.structs import replace
 
-from agent.cells.cell import Cell
+from agent.cells.cell import Cell, unless_too_old
 from agent.cells.directory.homes import Homes
 from agent.cells.directory.records import Home
 from agent.cells.directory.started import started_cells
@@ -26,9 +26,13 @@ from agent.chat.memories.writes import FIND as FIND_MEMORY
 from agent.chat.memories.writes import Search
 from agent.chat.personas.model import COLLECTION as PERSONAS
 from agent.chat.personas.routing import user_in
+from agent.core.replication.partitions import partition_of
 from agent.documents.api.subjects import ErasurePart
+from agent.documents.erasure.records import is_replay, requests_of
+from agent.documents.interface.jobs import Replica
 from agent.documents.interface.owners import Operation
 from agent.documents.keys import DocumentKey
+from agent.documents.replica import ERASURES
 from agent.documents.residency import CELL_UNAVAILABLE
 from agent.runtime.api.errors import ApiError
 
@@ -54,6 +58,7 @@ class _Gathered(Struct, frozen=True, array_like=True):
 
 
 _GATHER: Final = Operation("cells.gather", _Gather, _Gathered)
+_JOINED_LATER: Final = Operation("cells.joined_after_erasure", str, bool)
 _ByCell = dict[str, _Gathered | ApiError]
 
 
@@ -70,6 +75,12 @@ def _departures(by_cell: _ByCell) -> set[tuple[str, Home]]:
     return {one for gathered in by_cell.values() if isinstance(gathered, _Gathered) for one in gathered.departures}
 
 
+def _has_joined_after_erasure(subject: str, replica: Replica) -> bool:
+    """Return whether the store knows of a subject's erasures only because the subject has arrived since."""
+    requests = requests_of(replica.document(DocumentKey(ERASURES, subject)))
+    return bool(requests) and all(is_replay(entry) and one.time < replica.store.created for entry, one in requests)
+
+
 class Gathering:
     def __init__(self, cell: Cell, homes: Homes, router: Router, recent: RecentMoves) -> None:
         self._recent = recent
@@ -77,6 +88,7 @@ class Gathering:
         self._homes = homes
         self._router = router
         cell.forwarder.handle(_GATHER, self._gather_here)
+        cell.forwarder.handle(_JOINED_LATER, self._joined_later_here)
 
     async def gather(self, operation: Operation[Any, Any], query: Any, deadline: float) -> list[Any]:
         """One result from each owner. A user token names its group chats, so its requests involve only their cells and the user's."""
@@ -236,6 +248,11 @@ class Gathering:
         operation, _ = cell.forwarder.handler_of(request.operation)
         share_of = partial(_for_partitions, operation.decode_query(request.query))
         parts = await cell.forwarder.scatter(cell.service.partitions, operation, share_of, deadline)
+        if request.operation == CHECK_ERASURE and not any(part.is_removing for part in parts):
+            subject = operation.decode_query(request.query).subject
+            with unless_too_old():
+                if await cell.call_here(partition_of(subject), _JOINED_LATER, subject, deadline):
+                    parts = [ErasurePart(is_known=True, is_done=True, pending=[])]  # its other partitions never get it
         named = set(request.names)
 
         def note(name: str) -> bool:
@@ -254,6 +271,9 @@ class Gathering:
             departures = {name: home for name, home in departed.items() if home.cell != cell.name}
         encoded = [Raw(encode(part)) for part in parts]
         return _Gathered(encoded, homes | departures, is_behind, set(departures.items()))
+
+    async def _joined_later_here(self, subject: str, peer: str) -> bool:
+        return await self._cell.service.on_replica(partition_of(subject), partial(_has_joined_after_erasure, subject))
 
     async def _catch_up(self, timeout_s: float) -> bool:
         """Whether this replica has what the cell's others have written so far."""

@@ -72,3 +72,12 @@ def test_restored_cell_learns_revoked_keys(world, home, has_compared):
         world.tick(recovery, 4)
         world.cut_off.add(home)
     assert restored.request("GET", path)["value"] == {"revoked_at": 2.5}
+
+
+def test_erasure_stays_complete_when_its_user_moves_to_a_later_cell(world, eu):
+    eu.say("ann/1", "secret")
+    erase(eu, "ann")
+    world.sleep(1)
+    added = world.start("us", b"")
+    assert eu.move("ann", "us")["complete"]
+    assert [agent.request("GET", "subjects/ann/erasure")["pending"] for agent in (eu, added)] == [[], []]

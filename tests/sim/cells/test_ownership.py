@@ -102,8 +102,9 @@ def test_placement_never_promises_the_region_that_she_is_leaving(world, eu, us, 
     assert not eu.request("GET", "users/ann/names")["placed"]
 
 
-def test_chats_record_does_not_name_its_authors(world, eu):
+def test_group_chats_record_does_not_name_its_authors(world, eu):
     eu.say("f3a9", "hello", "ann@example.com")
+    eu.say("f3a9", "hello", "bob")
     rendered, _, _ = world.run(eu.service.read(records.key_of("f3a9")))
     assert b"tenancy" in rendered.value and b"ann@" not in rendered.value
 
@@ -184,3 +185,12 @@ def test_placed_followers_write_does_not_move_a_profile(world, us):
     us.put("bob")
     us.put("bob", "followed", subject="ann")
     assert world.holders("followed") == {"us"}
+
+
+def test_emptied_chat_still_moves_with_its_owner(eu):
+    eu.say("f3a9", "hello")
+    eu.request("DELETE", "subjects/ann")
+    assert private_names(eu, "ann") == ["f3a9"]
+    assert eu.move("f3a9", "us")["complete"]
+    assert private_names(eu, "ann") == []
+    assert eu.request("GET", "users/f3a9/names")["belongs_to"] == "ann"
