@@ -87,6 +87,13 @@ class OneServer(System):
         self._process = self._start()
         await self.wait_ready()
 
+    async def call(self, route: str, body: object = None, **query: object) -> Any:
+        try:
+            return await super().call(route, body, **query)
+        except (OSError, EOFError) as error:
+            error.add_note(f"The log of {self.name} ends with: {self._process.tail()}")
+            raise
+
     async def wait_ready(self) -> None:
         try:
             await super().wait_ready()
