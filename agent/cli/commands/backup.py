@@ -11,7 +11,7 @@ from contextlib import AbstractContextManager, ExitStack, nullcontext
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from agent.backup import encryption, erasures, rotation
 from agent.backup.archive import BackupError, Encoder, Kind, read_frames
@@ -135,18 +135,19 @@ def _save(args: argparse.Namespace) -> int:
     if args.documents and args.coordinator:
         print("pilotfish backup save: --documents excludes --coordinator", file=sys.stderr)
         return 2
+    started = time.time()
     if path.is_dir():
-        path /= rotation.dated_name(time.time())
+        path /= rotation.dated_name(started)
     elif not path.parent.is_dir() or (path.exists() and not path.is_file()):
         raise BackupError(f"{path}: expected a regular file in an existing directory")
     recipients = encryption.parse_recipients(args.recipient)
     progress = Progress("saving")
-    omitted: list[str] = []
+    manifest: dict[str, Any] = {}
     with scratch.directory(path.parent) as folder, ExitStack() as cleanup:
         # With encryption, no plaintext touches the backups' volume.
         store = (cleanup.enter_context(scratch.directory()) if recipients else folder) / "documents"
         with atomic_file.replacing(folder / "backup") as file:
-            chunks = _encoded(_frames(args, store), progress, omitted)
+            chunks = _encoded(_frames(args, store), progress, manifest)
             if recipients:
                 encryption.encrypt(chunks, file, recipients)
             else:
@@ -154,15 +155,19 @@ def _save(args: argparse.Namespace) -> int:
         inventory = _inventory_of(store) if store.exists() else None
         if inventory is not None and inventory.is_catching_up and not args.stale:
             raise BackupError(f"{CATCHING_UP}: back up another one, or add --stale to save it anyway")
+        group_created = manifest.get("group_created", 0.0)
+        if path != args.file and started < group_created:  # the download has waited for a new group
+            path = path.with_name(rotation.dated_name(time.time()))
         if _flaws(inventory) and (path != args.file or path.exists()):
             path = path.with_suffix(rotation.SUSPECT)
         (folder / "backup").replace(path)
     atomic_file.sync_directory(path.parent)
+    omitted = manifest.get("omitted", [])
     sizes = ", ".join(f"{name} {size:,} bytes" for name, size in progress.sizes.items())
     print(json.dumps({"file": str(path), "bytes": progress.sizes, "omitted": omitted}) if args.json else f"saved {path}: {sizes}")
     for text in omitted:
         print(f"left out: {text}", file=sys.stderr)
-    _update_directory(args, path, inventory)
+    _update_directory(args, path, inventory, group_created)
     if inventory is not None and inventory.damaged:
         raise BackupError(f"{_name_damaged(inventory.damaged)}; the rest can be restored, and earlier backups were kept")
     return 0
@@ -188,14 +193,14 @@ def _frames(args: argparse.Namespace, store: Path) -> Iterator[tuple[Kind, bytes
             yield kind, payload
 
 
-def _encoded(frames: Iterator[tuple[Kind, bytes]], progress: Progress, omitted: list[str]) -> Iterator[bytes]:
-    """Yield a backup's bytes, and add what it leaves out to `omitted`."""
+def _encoded(frames: Iterator[tuple[Kind, bytes]], progress: Progress, manifest: dict[str, Any]) -> Iterator[bytes]:
+    """Yield a backup's bytes, and fill in its `manifest`."""
     encoder = Encoder()
     yield encoder.start()
     for kind, payload in frames:
         progress(kind, len(payload))
         if kind == Kind.MANIFEST:
-            omitted += json.loads(payload).get("omitted", [])
+            manifest.update(json.loads(payload))
         yield encoder.frame(kind, payload)
     yield encoder.finish()
 
@@ -231,11 +236,11 @@ def check_store(file: Path) -> None:
         raise OSError(f"{file} was written, but is not a good backup: {'; '.join(flaws)}")
 
 
-def _update_directory(args: argparse.Namespace, saved: Path, inventory: "Inventory | None") -> None:
+def _update_directory(args: argparse.Namespace, saved: Path, inventory: "Inventory | None", group_created: float) -> None:
     """Extend the list of erasures, and delete the older backups of the same installation."""
     directory = saved.parent
     dated = {path.name for path in rotation.dated_files(directory)}
-    protected: set[str] = set()
+    protected = {name for name in dated if name < rotation.dated_name(group_created)}
     if inventory is not None:
         found = inventory.installation
         found.backups = dated & {saved.name}

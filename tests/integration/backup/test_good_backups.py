@@ -83,6 +83,19 @@ def test_a_backup_without_documents_displaces_none_with_them(good, tmp_path):
     assert good.exists() and len(list(tmp_path.glob("*.backup"))) == 2
 
 
+def test_a_new_consensus_group_rotates_only_its_own_backups(tmp_path):
+    def run_group(name):
+        (config,) = group_configs(tmp_path / name, 1)
+        with AgentProcess(config) as agent:
+            arguments = "save", tmp_path, "--admin", agent.addresses["admin"], "--keep=1"
+            for _ in range(2):
+                wait_until(lambda: backup(*arguments) == 0, "a backup")
+        return sorted(tmp_path.glob("*.backup"))
+
+    (good,) = run_group("lost")
+    assert run_group("new")[:-1] == [good]
+
+
 def test_a_restored_store_leaves_an_unnamed_erasure_to_the_others(data, good, tmp_path):
     other = tmp_path / "other"
     with agent_on(other) as agent, sdk(agent) as sidecar:
