@@ -141,7 +141,7 @@ class Scenario:
         history = await page.history(chat.name, 1000)
         assert list(map(view_of, history)) == chat.view()
         if self.is_upgraded:
-            self.check_page(list(map(view_of, await page.history(chat.name, 100))), chat.view()[-100:])
+            assert list(map(view_of, await page.history(chat.name, 100))) == chat.view()[-100:]
             await self.backend(chat).context(chat.user, TOPIC)
         stored = await page.history(chat.name, 1000, all_branches=True)
         assert sorted(map(view_of, stored)) == sorted(message.view() for message in chat.stored())
