@@ -56,7 +56,7 @@ class Trial:
         await self._search(user)
 
     async def _begin_visit(self, user: User) -> None:
-        """Put the user 1 to 16 turns into a visit, so that a short run has its share of the work that recurs every so many."""
+        """Add 1 to 16 turns, so that a short run includes its share of periodic index writes."""
         await self._search(user)
         start = len(user.chat)
         user.chat += user.exchanges(1 + user.random.randrange(16))

@@ -203,7 +203,11 @@ def was_dropped(replica: Replica, key: DocumentKey) -> bool:
 
 def _highest(tenancies: Iterable[Tenancy]) -> Tenancy:
     """Choose among those that two regions have stored concurrently."""
-    return max(tenancies, key=lambda one: (one.role, one.is_empty, one.is_shared, len(one.authors), one.owner), default=Tenancy())
+
+    def rank(one: Tenancy) -> tuple[int, bool, bool, int, str]:
+        return one.role, one.is_empty, one.is_shared, len(one.authors), one.owner
+
+    return max(tenancies, key=rank, default=Tenancy())
 
 
 def read_tenancy(replica: Replica, name: str) -> Tenancy:

@@ -254,7 +254,9 @@ class Ownership:
     async def _admit(self, write: Routed) -> bool:
         """Record what a request shows about its name. Returns False if it must be routed again."""
         name = write.name
-        role = role_of_write(name, write.authors, is_whole_name=write.is_whole_name) if write.use == Use.WRITE else Role.USER
+        role = Role.USER
+        if write.use == Use.WRITE:
+            role = role_of_write(name, write.authors, is_whole_name=write.is_whole_name)
         stored = await records.load_tenancy(self._cell.service, name)
         if stored.covers(name, role, write.authors):
             return True

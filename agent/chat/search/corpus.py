@@ -116,8 +116,14 @@ class Corpus:
         starts = dict(zip(self._parts, self._starts, strict=True))
         width = postings.MESSAGE.itemsize
         own = memoryview(self._directory)
-        wanted = chain.from_iterable(parts.values())
-        return b"".join([new[part] if part in new else own[width * starts[part] :][: width * part.size] for part in wanted])
+        pieces: list[bytes | memoryview] = []
+        for part in chain.from_iterable(parts.values()):
+            if part in new:
+                pieces.append(new[part])
+            else:
+                start = width * starts[part]
+                pieces.append(own[start : start + width * part.size])
+        return b"".join(pieces)
 
     async def compute(self, work: Callable[P, T], *arguments: P.args, **options: P.kwargs) -> T:
         """Run work whose cost grows with this corpus, on a thread if the corpus is large."""

@@ -77,7 +77,9 @@ class _OwnerCalls(PersonaCalls):
         self._recalling: asyncio.Task[None] | None = None
 
     async def search(self, query: ContextQuery) -> Search:
-        opened = await _unless_interrupted(self._context.open(self._call, query)) if query.bytes or query.fingerprints else None
+        opened = None
+        if query.bytes or query.fingerprints:
+            opened = await _unless_interrupted(self._context.open(self._call, query))
         if opened is None:
             return await super().search(query)
         self._has_snapshot = True
