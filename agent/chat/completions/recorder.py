@@ -8,8 +8,8 @@ from msgspec import MsgspecError
 from msgspec.json import decode
 
 from agent.chat.completions.model_output import ModelOutput
+from agent.chat.conversations.payloads import storable_payload
 from agent.chat.transcripts.messages import ASSISTANT
-from agent.chat.transcripts.prompts import storable_payload
 from agent.chat.turns.calls import PersonaCalls
 from agent.chat.turns.model import OpenReply
 from agent.runtime.api.errors import ApiError

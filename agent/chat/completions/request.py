@@ -6,8 +6,8 @@ from typing import Annotated, Any, NamedTuple
 from msgspec import Meta, MsgspecError, Raw, Struct
 from msgspec.json import decode
 
+from agent.chat.conversations.payloads import check_messages
 from agent.chat.personas.context_model import TRANSCRIPT_MESSAGES_MAX
-from agent.chat.transcripts.prompts import check_messages
 from agent.chat.transcripts.roles import INSTRUCTION_ROLES
 from agent.runtime.api.errors import NO, ApiError
 from agent.runtime.api.typed import well_formed

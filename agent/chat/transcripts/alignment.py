@@ -9,7 +9,7 @@
 
 from functools import partial
 from itertools import takewhile
-from typing import Final, NamedTuple
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -20,31 +20,15 @@ from agent.chat.transcripts.closings import Purpose
 from agent.chat.transcripts.continuation import Continuation
 from agent.chat.transcripts.differences import Differences, Rewrite
 from agent.chat.transcripts.messages import ASSISTANT, ClientNotes, KeptMessage, SentMessage, latest_notes, newest_start
+from agent.chat.transcripts.prompts import Prompt
 from agent.chat.transcripts.wording import LABEL, key_of, line_key, without_label
 
 SCAFFOLDING_LINES_MAX: Final = 200
 
 
-class Transcript(NamedTuple):
-    messages: list[SentMessage]
-    prefill: str = ""
-    """The start of the reply, which the model continues."""
-    compared: int = ALIGNED_MESSAGES
-    """How many of the latest messages are compared with the stored chat."""
-    speaker: str = ""
-    """The persona's label, if the messages were unfolded from one."""
-    instructions: str = ""
-    """The text of its system messages."""
-    keeps_history: bool = False
-    closing: tuple[str, ...] = ()
-    """The lines of the instructions after the last reply."""
-    opening: tuple[SentMessage, ...] = ()
-    """What looks like examples and placeholders before `messages`."""
-
-
-def _with_opening(transcript: Transcript, history: list[KeptMessage]) -> list[SentMessage]:
+def _with_opening(transcript: Prompt, history: list[KeptMessage]) -> list[SentMessage]:
     """Return the chat's messages. A stored reply is no example, and examples precede a greeting."""
-    opening = list(transcript.opening)
+    opening = transcript.opening
     messages = transcript.messages
     if not history:
         roles = {sent.role for sent in messages[: newest_start(messages)]}
@@ -57,7 +41,7 @@ class Alignment:
     """The arguments are those of `Continuation`. `inherited` is the scaffolding that other chats or branches have revealed."""
 
     def __init__(
-        self, transcript: Transcript, history: list[KeptMessage], *, is_whole: bool, is_named: bool = False, inherited: tuple[int, ...] = ()
+        self, transcript: Prompt, history: list[KeptMessage], *, is_whole: bool, is_named: bool = False, inherited: tuple[int, ...] = ()
     ) -> None:
         self.prefill = "" if LABEL.fullmatch(f"{transcript.prefill.strip()} ") else transcript.prefill
         """Empty if it is scaffolding."""
@@ -72,7 +56,7 @@ class Alignment:
         self.place = self._place_in(history)
         """Where the transcript, without its scaffolding, continues the chat."""
         self._learn_scaffolding()
-        self._differences = Differences(self.place, transcript.instructions, self.scaffolding)
+        self._differences = Differences(self.place, "\n".join(transcript.instructions), self.scaffolding)
         self.switches = self._differences.switches
         self.erased = self._differences.erased
         rewrites = {one.kept.message.id: one for one in self._guesses + self._differences.rewrites}
@@ -103,7 +87,7 @@ class Alignment:
         place = self.place
         if place.messages[-1].role != ASSISTANT:
             return Purpose.TASK if self._follows_closing() else Purpose.REPLY
-        closing = list(self._transcript.closing)
+        closing = self._transcript.closing
         if not closing and self._transcript.prefill:
             return Purpose.REPLY
         if not place.anchors:

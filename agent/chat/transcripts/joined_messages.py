@@ -39,7 +39,7 @@ def separate(transcript: list[SentMessage], start: int, history: list[KeptMessag
         return transcript
     starts: dict[tuple[str, str], KeptMessage] = {}
     for kept in history:
-        for wording in (kept.wording, *kept.version_wordings.values()):
+        for wording in kept.wordings.values():
             starts[kept.role, _start_of(wording.text)] = kept
     shown = [kept for kept in history if not kept.is_set_aside]
     next_replies = {first: second for first, second in pairwise(shown) if first.role == ASSISTANT and second.is_generated}
@@ -74,5 +74,4 @@ def _begins_like(paragraph: str, kept: KeptMessage) -> bool:
 
 def _is_whole(paragraphs: list[str], kept: KeptMessage) -> bool:
     sent = Wording("\n\n".join(paragraphs))
-    versions = (kept.wording, *kept.version_wordings.values())
-    return any(stored.letters_in(sent) >= WHOLE_SHARE * len(stored.letters) for stored in versions)
+    return any(stored.letters_in(sent) >= WHOLE_SHARE * len(stored.letters) for stored in kept.wordings.values())

@@ -5,7 +5,6 @@ Equal texts are found by their hash, and altered ones by the sentences that they
 
 from bisect import bisect_left
 from collections import Counter, defaultdict
-from collections.abc import Iterator
 from typing import Final
 
 from msgspec import Struct
@@ -57,7 +56,7 @@ def closest_version(sent: SentMessage, kept: KeptMessage) -> str | None:
         return kept.versions[sent.identity]
     best = overlap(sent.wording, kept.wording)
     closest = None
-    for version, wording in kept.version_wordings.items():
+    for version, wording in kept.wordings.items():
         fit = overlap(sent.wording, wording)
         if fit > best and fit[0] >= SHARE_MIN and fit[1] > best[1]:
             best, closest = fit, version
@@ -69,15 +68,19 @@ def match(transcript: list[SentMessage], start: int, end: int, history: list[Kep
     offset = len(history) - end
     if offset + start >= 0 and all(history[offset + index].shows(transcript[index]) for index in range(start, end)):
         return [exact(transcript, index, offset + index) for index in range(start, end)]
-    candidates = _equal(transcript, range(start, end), history)
-    equalled = {one.sent for one in candidates if one.is_distinctive}
+    return heaviest_chain(candidates(transcript, start, end, history), history)
+
+
+def candidates(transcript: list[SentMessage], start: int, end: int, history: list[KeptMessage]) -> list[Match]:
+    """Return the equal and similar pairs, in any order."""
+    pairs = _equal(transcript, range(start, end), history)
+    equalled = {one.sent for one in pairs if one.is_distinctive}
     others = [index for index in range(start, end) if index not in equalled]
-    known = {(one.sent, one.kept) for one in candidates}
-    taken = {one.kept for one in candidates}
-    for index, place in _similar_places(transcript, others, end, history, taken) - known:
+    taken = {one.kept for one in pairs}
+    for index, place in _similar_places(transcript, others, end, history, taken):
         if found := _compare(index, transcript[index], place, history[place]):
-            candidates.append(found)
-    return _heaviest_chain(candidates, history)
+            pairs.append(found)
+    return pairs
 
 
 def _equal(transcript: list[SentMessage], indexes: range, history: list[KeptMessage]) -> list[Match]:
@@ -96,11 +99,6 @@ def exact(transcript: list[SentMessage], index: int, place: int) -> Match:
     return Match(index, place, 1.0, letters + sum(map(len, tool_calls)))
 
 
-def _sentences_of(kept: KeptMessage) -> Iterator[str]:
-    for wording in (kept.wording, *kept.version_wordings.values()):
-        yield from wording.sentences
-
-
 def _similar_places(
     transcript: list[SentMessage], indexes: list[int], end: int, history: list[KeptMessage], taken: set[int]
 ) -> set[tuple[int, int]]:
@@ -110,8 +108,9 @@ def _similar_places(
         return set()
     places: dict[tuple[str, str], set[int]] = defaultdict(set)
     for place in free:
-        for sentence in _sentences_of(history[place]):
-            places[history[place].role, sentence].add(place)
+        for wording in history[place].wordings.values():
+            for sentence in wording.sentences:
+                places[history[place].role, sentence].add(place)
     latest = [place for place in free if place >= len(history) - 2 * END_MESSAGES]
     pairs: set[tuple[int, int]] = set()
     for index in indexes:
@@ -130,8 +129,8 @@ def _similar_places(
 def _compare(index: int, sent: SentMessage, place: int, kept: KeptMessage) -> Match | None:
     if kept.shows(sent):
         return Match(index, place, 1.0, len(sent.identity.text))
-    version = closest_version(sent, kept)
-    share, letters = overlap(sent.wording, kept.wording if version is None else kept.version_wordings[version])
+    version = closest_version(sent, kept) or kept.message.selected_id
+    share, letters = overlap(sent.wording, kept.wordings[version])
     return Match(index, place, share, letters) if share >= SHARE_MIN else None
 
 
@@ -146,11 +145,11 @@ class _Chain(Struct, frozen=True):
     before: "_Chain | None" = None
 
 
-def _heaviest_chain(candidates: list[Match], history: list[KeptMessage]) -> list[Match]:
+def heaviest_chain(pairs: list[Match], history: list[KeptMessage]) -> list[Match]:
     """Find the best ordered pairing. A chain extends its neighbour, or else pays for a gap."""
     ending_at: dict[tuple[int, int], _Chain] = {}
     best: list[_Chain] = []  # each ends later in the history than the one before, and is no lighter
-    for one in sorted(candidates, key=lambda one: (one.sent, -one.kept)):
+    for one in sorted(pairs, key=lambda one: (one.sent, -one.kept)):
         own = weight(one, history)
         chain = _Chain(own, one)
         start = bisect_left(best, one.kept, key=lambda chain: chain.last.kept)

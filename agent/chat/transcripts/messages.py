@@ -165,10 +165,11 @@ class KeptMessage:
         return lines_of(self.text)
 
     @cached_property
-    def version_wordings(self) -> dict[str, Wording]:
-        """Of the versions that are not selected, by ID."""
-        others = [one for one in self.message.versions() if one.id != self.message.selected_id]
-        return {one.id: Wording(_spoken(self.role, one.content)) for one in others if isinstance(one.content, str)}
+    def wordings(self) -> dict[str, Wording]:
+        """The wording of each version, by its ID."""
+        texts = {one.id: one.content for one in self.message.versions() if isinstance(one.content, str)}
+        wordings = {version: Wording(_spoken(self.role, text)) for version, text in texts.items()}
+        return wordings | {self.message.selected_id: self.wording}
 
     @cached_property
     def notes(self) -> ClientNotes:

@@ -2,15 +2,13 @@
 
 from typing import Any, Final, NamedTuple
 
-from msgspec.json import encode
-
 from agent.chat.conversations import quoting
-from agent.chat.conversations.payloads import PAYLOAD_BYTES_MAX
+from agent.chat.conversations.payloads import storable_payload
+from agent.chat.personas.context_model import ALIGNED_MESSAGES
 from agent.chat.transcripts import closings, joined_messages, roles, scaffolding
 from agent.chat.transcripts.messages import ASSISTANT, USER, SentMessage, newest_start
 from agent.chat.transcripts.single_prompt import SinglePrompt
 from agent.chat.transcripts.wording import key_of
-from agent.runtime.api.errors import bad
 
 QUERY_LENGTH_MAX: Final = 16_000
 SHORT_QUESTION_BYTES: Final = 16
@@ -21,7 +19,7 @@ class Prompt(NamedTuple):
     """Without system messages, examples, attached documents and the prefill."""
     instructions: list[str]
     """The texts of its system messages."""
-    prefill: str | None
+    prefill: str
     """A last message of the assistant, which the model continues."""
     single: SinglePrompt | None
     """Set if its only message may hold a whole chat."""
@@ -29,6 +27,11 @@ class Prompt(NamedTuple):
     """What looks like examples and placeholders before `messages`."""
     closing: list[str]
     """The lines of the instructions after the last reply."""
+    compared: int = ALIGNED_MESSAGES
+    """How many of the latest messages are compared with the stored chat."""
+    speaker: str = ""
+    """The persona's label, if the messages were unfolded from one."""
+    keeps_history: bool = False
 
     @property
     def instruction(self) -> str:
@@ -58,30 +61,11 @@ class Prompt(NamedTuple):
         return text if len(text) <= QUERY_LENGTH_MAX else f"{text[:half]}\n{text[-half:]}"
 
 
-def check_messages(payloads: list[dict[str, Any]]) -> None:
-    """Raises ApiError (400)."""
-    for place, payload in enumerate(payloads):
-        if not isinstance(payload.get("role"), str):
-            raise bad(f"messages[{place}].role", payload.get("role"), "a role such as user or assistant")
-        if not isinstance(payload.get("content"), str | list | None):
-            raise bad(f"messages[{place}].content", payload["content"], "text or a list of parts")
-
-
-def storable_payload(payload: dict[str, Any], text: str) -> dict[str, Any] | None:
-    """None if the text says it all. Of a payload that is too large, such as with a photo, only the role and IDs stay."""
-    if payload["role"] in (USER, ASSISTANT) and payload == {"role": payload["role"], "content": text}:
-        return None
-    if len(encode(payload)) <= PAYLOAD_BYTES_MAX:
-        return payload
-    kept = {name: value for name, value in payload.items() if name in ("role", "name", "tool_call_id", "tool_calls")}
-    return {**kept, "truncated": True}
-
-
 def read_prompt(payloads: list[dict[str, Any]]) -> Prompt:
     """The payloads have passed `check_messages`."""
     parts = roles.parts_of(payloads)
     has_prefill = bool(parts) and parts[-1].role == ASSISTANT and not parts[-1].speaker
-    prefill = parts.pop().text if has_prefill else None
+    prefill = parts.pop().text if has_prefill else ""
     parts, closing = closings.split(parts)
     messages: list[SentMessage] = []
     instructions = []

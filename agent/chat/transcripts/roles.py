@@ -11,6 +11,7 @@ from typing import Any, Final, NamedTuple
 from msgspec.structs import replace
 
 from agent.chat.conversations.payloads import text_of
+from agent.chat.transcripts import matching
 from agent.chat.transcripts.messages import ASSISTANT, USER, KeptMessage, SentMessage
 from agent.chat.transcripts.wording import DISTINCTIVE_LETTERS
 
@@ -107,14 +108,17 @@ def with_stored_roles(messages: list[SentMessage], start: int, history: list[Kep
     if not doubtful:
         return messages
     corrected = list(messages)
-    stored = _StoredTexts(history)
+    places = _stored_places(messages, start, history)
     following = ASSISTANT
+    place = 0
     for index in reversed(doubtful):
         sent = messages[index]
-        likely = _OTHER[following] if sent.is_role_guessed else sent.role
-        may_be_echo = index == doubtful[-1] and len(sent.wording.letters) < DISTINCTIVE_LETTERS // 2
-        is_quote = index > 0 and sent.wording.letters in messages[index - 1].wording.letters
-        role = likely if may_be_echo else stored.role_of(sent, likely, may_be_cut=not is_quote)
+        role = _OTHER[following] if sent.is_role_guessed else sent.role
+        preceding = next((one for one in reversed(range(place)) if not history[one].is_deleted), -1)
+        place = places.get(index, preceding)
+        is_corrected = place >= 0 and sent.is_role_guessed and sent.wording.resembles(history[place].wording)
+        if (index in places or is_corrected) and history[place].role in _OTHER:
+            role = history[place].role
         if role != sent.role:
             corrected[index] = replace(sent, role=role, payload=None)
         if sent.is_role_guessed:
@@ -126,38 +130,18 @@ def _is_doubtful(sent: SentMessage) -> bool:
     return sent.is_role_guessed or (sent.role == USER and sent.text.startswith("<") and "</" in sent.text)
 
 
-class _StoredTexts:
-    """Follows a transcript backwards through the stored chat, whatever its roles."""
+def _stored_places(messages: list[SentMessage], start: int, history: list[KeptMessage]) -> dict[int, int]:
+    """Return the place of each message's stored copy in either role. The newest may be an echo."""
+    newest = messages[-1].wording.letters
+    is_echo = len(newest) < DISTINCTIVE_LETTERS // 2 or any(newest in sent.letters for sent in messages[-2:-1])
+    end = len(messages) - is_echo
+    swapped = [replace(sent, role=_OTHER.get(sent.role, sent.role)) for sent in messages]
+    pairs = matching.candidates(messages, start, end, history) + matching.candidates(swapped, start, end, history)
+    excerpts = [one for one in pairs if _is_excerpt(one, messages[one.sent], history[one.kept])]
+    return {one.sent: one.kept for one in matching.heaviest_chain(excerpts, history)}
 
-    def __init__(self, history: list[KeptMessage]) -> None:
-        self._history = history
-        self._place = 0
-        """Of the stored copy of the message that was looked up last."""
-        self._texts: dict[tuple[str, str], tuple[int, str]] = {}
-        """The place and letters of a message, by its role and by all its letters or one sentence."""
-        for place, kept in enumerate(history):
-            for wording in (*kept.version_wordings.values(), kept.wording):
-                for text in (wording.letters, *wording.sentences):
-                    self._texts[kept.role, text] = place, wording.letters
 
-    def role_of(self, sent: SentMessage, likely: str, *, may_be_cut: bool) -> str:
-        """That of its stored copy, or of the message in its place if the user has corrected that."""
-        for role in (likely, _OTHER[likely]):
-            if (place := self._find(sent, role, may_be_cut=may_be_cut)) is not None:
-                self._place = place
-                return role
-        expected = next((place for place in reversed(range(self._place)) if not self._history[place].is_deleted), None)
-        if expected is None or not sent.is_role_guessed:
-            return likely
-        self._place = expected
-        kept = self._history[expected]
-        return kept.role if kept.role in _OTHER and sent.wording.resembles(kept.wording) else likely
-
-    def _find(self, sent: SentMessage, role: str, *, may_be_cut: bool) -> int | None:
-        """The client may have trimmed the message to half, and the user may have cut it down to its start."""
-        letters = sent.wording.letters
-        longest_sentence = max(sent.wording.sentences, key=len, default="")
-        place, stored = self._texts.get((role, letters)) or self._texts.get((role, longest_sentence), (0, ""))
-        is_trimmed = letters in stored and 2 * len(letters) >= len(stored)
-        is_cut = may_be_cut and len(letters) >= DISTINCTIVE_LETTERS and stored.startswith(letters)
-        return place if stored and (is_trimmed or is_cut) else None
+def _is_excerpt(pair: matching.Match, sent: SentMessage, kept: KeptMessage) -> bool:
+    """Tell whether the client has trimmed the message to half, or the user has cut its end."""
+    is_cut = pair.is_distinctive and any(one.letters.startswith(sent.wording.letters) for one in kept.wordings.values())
+    return is_cut or kept.has(sent) or pair.letters >= max(len(sent.wording.letters), len(kept.wording.letters) / 2)

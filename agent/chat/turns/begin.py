@@ -15,13 +15,14 @@ from weakref import WeakValueDictionary
 from msgspec.structs import replace
 
 from agent.chat.admission import Shed
+from agent.chat.conversations.payloads import check_messages
 from agent.chat.personas.context_model import TRANSCRIPT_MESSAGES_MAX, Context, ContextQuery, Passage, Search
 from agent.chat.personas.model import CONTENT_LENGTH_MAX, ImportedMessage, MessageImport
 from agent.chat.scoring.fingerprints import fingerprint
 from agent.chat.transcripts import side_calls
 from agent.chat.transcripts.closings import Purpose
 from agent.chat.transcripts.messages import ASSISTANT
-from agent.chat.transcripts.prompts import Prompt, check_messages, read_prompt
+from agent.chat.transcripts.prompts import Prompt, read_prompt
 from agent.chat.transcripts.wording import lines_of
 from agent.chat.turns import api_keys, writer
 from agent.chat.turns.calls import PersonaCalls

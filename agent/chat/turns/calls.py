@@ -9,11 +9,11 @@ from typing import Any, TypeVar
 from msgspec import MsgspecError, Raw, Struct
 from msgspec.json import Decoder, decode, encode
 
+from agent.chat.conversations.hidden_branches import Placed
 from agent.chat.conversations.stored_message import StoredMessage
 from agent.chat.personas import stories
 from agent.chat.personas.context_model import Context, ContextQuery, Search
 from agent.chat.personas.model import MessageImport, NewMessage
-from agent.chat.transcripts.hidden_branches import Placed
 from agent.runtime.api.user_request import TOKEN_PARAMETER
 
 T = TypeVar("T")

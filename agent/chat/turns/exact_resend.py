@@ -7,14 +7,14 @@ from typing import Final
 
 from agent.chat.conversations import forgetting, quoting
 from agent.chat.conversations.stored_message import StoredMessage
-from agent.chat.transcripts.alignment import Transcript
 from agent.chat.transcripts.messages import ASSISTANT, USER, KeptMessage
+from agent.chat.transcripts.prompts import Prompt
 
 ALIGNED_END: Final = 4
 _MARKS: Final = frozenset({quoting.KEY, forgetting.FORGOTTEN, forgetting.DELETED})
 
 
-def is_exact_resend(transcript: Transcript, stored: list[StoredMessage], user: str) -> bool:
+def is_exact_resend(transcript: Prompt, stored: list[StoredMessage], user: str) -> bool:
     resent = transcript.messages[-1 - transcript.compared : -1]
     if not 2 * ALIGNED_END <= len(resent) <= len(stored) or transcript.opening:
         return False

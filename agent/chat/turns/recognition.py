@@ -6,17 +6,17 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, NamedTuple, TypeVar
 
-from agent.chat.conversations import forgetting
+from agent.chat.conversations import forgetting, hidden_branches
+from agent.chat.conversations.hidden_branches import Selection
 from agent.chat.conversations.recalled_branches import Transcripts
 from agent.chat.conversations.stored_message import StoredMessage
 from agent.chat.personas.context_model import ALIGNED_MESSAGES, Passage, SimilarChat
 from agent.chat.personas.stories import story_of
 from agent.chat.scoring.fingerprints import fingerprint
-from agent.chat.transcripts import hidden_branches, matching, scaffolding, side_calls
-from agent.chat.transcripts.alignment import Alignment, Transcript
+from agent.chat.transcripts import matching, scaffolding, side_calls
+from agent.chat.transcripts.alignment import Alignment
 from agent.chat.transcripts.continuation import STRONG_SHARE, is_from_other_device
 from agent.chat.transcripts.differences import Rewrite
-from agent.chat.transcripts.hidden_branches import Selection
 from agent.chat.transcripts.messages import NOTES, KeptMessage, latest_notes, newest_start
 from agent.chat.transcripts.prompts import Prompt
 from agent.chat.transcripts.wording import DISTINCTIVE_LETTERS, line_key
@@ -59,14 +59,7 @@ class Recognition:
     """One request's view of a user's chats. Methods raise ApiError."""
 
     def __init__(self, calls: PersonaCalls, request: TurnRequest, prompt: Prompt) -> None:
-        self.transcript = Transcript(
-            prompt.messages,
-            prompt.prefill or "",
-            instructions="\n".join(prompt.instructions),
-            keeps_history=request.keeps_history,
-            closing=tuple(prompt.closing),
-            opening=tuple(prompt.opening),
-        )
+        self.transcript = prompt._replace(keeps_history=request.keeps_history)
         self.instruction = line_key(prompt.instruction)
         notes = request.metadata.get(NOTES)
         device = notes.get("device") if isinstance(notes, dict) else None
@@ -91,7 +84,7 @@ class Recognition:
             if other not in own and other.depth:
                 place = (await self._compare(other)).alignment.place
                 if place.anchors and place.is_same_chat(is_current=False):
-                    self.transcript = self.transcript._replace(messages=newest, opening=())
+                    self.transcript = self.transcript._replace(messages=newest, opening=[])
                     self._single = None
                     return await self._find_among(own)
         return chat

@@ -8,11 +8,10 @@ from msgspec import UNSET, to_builtins
 from msgspec.json import encode
 from msgspec.structs import replace
 
-from agent.chat.conversations import forgetting, quoting, recalled_branches
+from agent.chat.conversations import forgetting, hidden_branches, quoting, recalled_branches
 from agent.chat.conversations.conversation_model import ALTERNATIVES_MAX
 from agent.chat.conversations.stored_message import StoredMessage
 from agent.chat.personas.model import IMPORT_MESSAGES_MAX, ConversationEdit, ImportedMessage, MessageEdit, MessageImport, NewMessage
-from agent.chat.transcripts import hidden_branches
 from agent.chat.transcripts.closings import Purpose
 from agent.chat.transcripts.differences import Rewrite, Switch
 from agent.chat.transcripts.messages import ASSISTANT, DELETED, GENERATED_BY, NOTES, USER, KeptMessage, SentMessage

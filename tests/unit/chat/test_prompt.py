@@ -10,10 +10,10 @@ from msgspec.structs import replace
 from agent.chat.completions import context_limits, prompt
 from agent.chat.completions.request import parse_request
 from agent.chat.conversations.conversation_model import MESSAGES
+from agent.chat.conversations.payloads import storable_payload
 from agent.chat.indexes.speech import passage_of
 from agent.chat.personas.context_model import Passage
 from agent.chat.search import later_mentions
-from agent.chat.transcripts.prompts import storable_payload
 from agent.core.crdt.entries import Entry, Kind
 from agent.core.words import plain_words
 

@@ -72,7 +72,7 @@ def test_overlap_is_a_share_of_the_shorter_text(one, other, overlap):
 def test_another_version_is_chosen_only_if_it_shares_more_text_and_at_least_half(copy, version):
     message = with_versions(*kept("g({g1} {g2})"), a="{g1} {g3} {g4}", z="{g5} {g6}", short="Hm.", whole="{g7}")
     assert matching.closest_version(*sent(copy), message) == version
-    assert list(message.versions.values()) == list(message.version_wordings) == ["a", "z", "short", "whole"]
+    assert list(message.versions.values()) == ["a", "z", "short", "whole"]
 
 
 @pytest.mark.parametrize(("copy", "shows"), [("a(The do)", True), ("u(The do)", False), ("a(The dog)", False), ("a(The)", False)])

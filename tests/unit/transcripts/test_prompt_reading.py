@@ -3,8 +3,9 @@
 import pytest
 from msgspec.structs import replace
 
+from agent.chat.conversations.payloads import storable_payload
 from agent.chat.transcripts import closings, roles, side_calls
-from agent.chat.transcripts.prompts import read_prompt, storable_payload
+from agent.chat.transcripts.prompts import read_prompt
 from agent.chat.transcripts.single_prompt import SinglePrompt
 from tests.harness.chat_clients.notation import expand, kept, keys, payloads, sent, turns
 
@@ -296,7 +297,7 @@ def test_a_request_quotes_a_chat_with_enough_of_a_first_or_recent_reply(script, 
 def test_a_marked_last_turn_in_a_group_is_no_prefill(last, prefill):
     question = f"u({marked('Hi', 'Unknown Character')})"
     prompt = read_prompt(payloads(f"{question * 3} a({last})"))
-    assert prompt.prefill == prefill and not any(one.is_role_guessed for one in prompt.messages)
+    assert prompt.prefill == (prefill or "") and not any(one.is_role_guessed for one in prompt.messages)
 
 
 def test_a_message_without_labels_is_no_single_prompt():

@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from agent.chat.conversations import quoting
 from agent.chat.transcripts import older_part, scaffolding
-from agent.chat.transcripts.alignment import Alignment, Transcript
+from agent.chat.transcripts.alignment import Alignment
 from agent.chat.transcripts.prompts import read_prompt
 from agent.chat.transcripts.wording import key_of
 from tests.harness.chat_clients.notation import continuation, expand, kept, keys, payloads, sent, sentence, turns
@@ -18,7 +18,7 @@ CONTINUE = "s([Continue your last message.])"
 
 def aligned(script, chat, compared=100, **notes):
     prompt = read_prompt(payloads(script))
-    transcript = Transcript(prompt.messages, prompt.prefill or "", compared, closing=tuple(prompt.closing))
+    transcript = prompt._replace(compared=compared, opening=[])
     return Alignment(transcript, kept(chat, **notes), is_whole=True)
 
 
@@ -277,7 +277,8 @@ def test_a_prefill_that_does_not_come_back_is_scaffolding(copy, stored, is_scaff
 
 @pytest.mark.parametrize(("last", "contents"), [("g(Sure. Hi)", ["Hi"]), ("a(Sure. Hi)", [])])
 def test_a_bots_repeated_prefill_is_scaffolding(last, contents):
-    alignment = Alignment(Transcript(sent("u3"), "Sure."), kept(f"u1 g1 u2 {last}"), is_whole=True, is_named=True)
+    prompt = read_prompt(payloads("u3 a(Sure.)"))
+    alignment = Alignment(prompt, kept(f"u1 g1 u2 {last}"), is_whole=True, is_named=True)
     assert [one.speech for one in alignment.rewrites] == contents
     assert all(one.content == one.kept.content for one in alignment.rewrites)
 
