@@ -1,12 +1,12 @@
 """A conversation's messages in memory, compressed in small blocks. It does no I/O."""
 
-import zlib
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 from operator import attrgetter
-from typing import Final, NamedTuple
+from typing import Final
 
-from msgspec import Struct
+import zstandard
+from msgspec import Raw, Struct
 from msgspec.msgpack import Decoder, encode
 
 from agent.chat.conversations import branches, recalled_branches
@@ -21,13 +21,21 @@ OPEN_BLOCK_BYTES: Final = 4096
 """New messages join the last block while it is this small, which bounds the work of an append."""
 MESSAGE_BYTES_MAX: Final = 256 * 1024
 """A larger message would take too long to unpack on the event loop."""
+UNPACKED_BLOCKS_MAX: Final = 32
+UnpackedBlocks = dict[bytes, dict[bytes, Raw]]
+"""The blocks that one request has decompressed, by their compressed data."""
+_LOADING_LEVEL: Final = 6
+_EDITING_LEVEL: Final = 3
+"""zstd's levels. A chat is loaded on a thread, but edited on the event loop."""
 _BYTES_PER_BLOCK: Final = 400
 _BYTES_PER_CHAT: Final = 1200
 _decode = Decoder(list[Entry]).decode
+_decode_entry = Decoder(Entry).decode
+_split_block = Decoder(dict[bytes, Raw]).decode
 _stamp_of = attrgetter("stamp")
 
 
-class Shown(NamedTuple):
+class Shown(Struct, frozen=True):
     """A message that a search may return."""
 
     versions: list[Entry]
@@ -42,22 +50,40 @@ class _Block(Struct, frozen=True, gc=False):
     highest: EntryId
     data: bytes
 
+    @classmethod
+    def of(cls, messages: list[Entry], level: int) -> "_Block":
+        entry_ids = [entry.id for entry in messages]
+        by_id = dict(zip(map(encode, entry_ids), messages, strict=True))
+        compressed = zstandard.compress(encode(by_id), level)
+        data = bytes(memoryview(compressed))  # the original takes as much memory as its input
+        return cls(messages[0].stamp, min(entry_ids), max(entry_ids), data)
+
+    def encoded(self) -> dict[bytes, Raw]:
+        """Return the entries by their IDs, both still encoded, since most readers need only a few."""
+        return _split_block(zstandard.decompress(self.data))
+
     def unpack(self) -> list[Entry]:
-        return _decode(zlib.decompress(self.data))
+        return list(map(_decode_entry, self.encoded().values()))
 
-    def may_have(self, ascending: list[EntryId]) -> bool:
-        return bisect_left(ascending, self.lowest) < bisect_right(ascending, self.highest)
+    def find(self, ascending: list[EntryId], unpacked: UnpackedBlocks) -> list[Entry]:
+        """Return those of these entries that the block has."""
+        wanted = ascending[bisect_left(ascending, self.lowest) : bisect_right(ascending, self.highest)]
+        if not wanted:
+            return []
+        entries = unpacked.get(self.data) or self.encoded()
+        if len(unpacked) < UNPACKED_BLOCKS_MAX:
+            unpacked[self.data] = entries
+        return [_decode_entry(entries[name]) for name in map(encode, wanted) if name in entries]
 
 
-def _pack(messages: list[Entry]) -> Iterator[_Block]:
+def _pack(messages: list[Entry], level: int = _EDITING_LEVEL) -> Iterator[_Block]:
     block: list[Entry] = []
     size = 0
     for message in messages:
         block.append(message)
         size += len(message.value)
         if len(block) == BLOCK_MESSAGES or size >= BLOCK_BYTES or message is messages[-1]:
-            entry_ids = [entry.id for entry in block]
-            yield _Block(block[0].stamp, min(entry_ids), max(entry_ids), zlib.compress(encode(block)))
+            yield _Block.of(block, level)
             block = []
             size = 0
 
@@ -71,7 +97,7 @@ class PackedChat:
         self.version = version
         self.newest = messages[-1]
         """It is in no block, since a live reply is read and rewritten many times."""
-        self._blocks = list(_pack(messages[:-1]))
+        self._blocks = list(_pack(messages[:-1], _LOADING_LEVEL))
         self._other_entries = encode(others)
         self._path = branches.selected_path(Document(others))
 
@@ -97,17 +123,19 @@ class PackedChat:
         for block in reversed(self._blocks):
             if len(found) >= limit:
                 break
-            found[:0] = self._selected(block.unpack())
+            entries = list(block.encoded().values())
+            while entries and (missing := limit - len(found)):
+                found[:0] = self._selected(list(map(_decode_entry, entries[-missing:])))
+                del entries[-missing:]
         return found[max(len(found) - limit, 0) :]
 
-    def shown(self, entry_ids: list[EntryId]) -> dict[EntryId, Shown]:
+    def shown(self, entry_ids: list[EntryId], unpacked: UnpackedBlocks) -> dict[EntryId, Shown]:
         """Return those entries that are on the selected branch, or on one that is also in use."""
         wanted = set(entry_ids)
         ascending = sorted(wanted)
         found = [self.newest] if self.newest.id in wanted else []
         for block in self._blocks:
-            if block.may_have(ascending):
-                found += [entry for entry in block.unpack() if entry.id in wanted]
+            found += block.find(ascending, unpacked)
         shown = {entry.id: Shown([entry], on_other_branch=False) for entry in self._selected(found)}
         if hidden := [entry for entry in found if entry.id not in shown]:
             document = Document(_decode(self._other_entries))

@@ -18,7 +18,7 @@ from agent.chat.conversations import conversation_model as conversation
 from agent.chat.conversations.conversation_model import MESSAGES
 from agent.chat.embeddings.vector_cache import VectorCache
 from agent.chat.indexes.message_cache import MessageCache
-from agent.chat.indexes.packed_chat import Shown
+from agent.chat.indexes.packed_chat import Shown, UnpackedBlocks
 from agent.chat.indexes.persona_index import PersonaIndex
 from agent.chat.indexes.scopes import Scope
 from agent.chat.memories.recall import import_scoring
@@ -192,22 +192,23 @@ class MessageSearch:
         matches: dict[tuple[str, bytes], Match] = {}  # concurrent versions of a message are separate hits
         count = limit
         while len(matches) < limit and (batch := list(islice(hits, count))):
-            for hit, (versions, _) in await self.read_shown(batch):
-                match = Match(hit.key.id, hit.score, bytes(conversation.render(versions)))
+            for hit, shown in await self.read_shown(batch):
+                match = Match(hit.key.id, hit.score, bytes(conversation.render(shown.versions)))
                 matches.setdefault((match.document, match.message), match)
             count = min(2 * count, HITS_PER_READ_MAX)
         return list(matches.values())[:limit]
 
-    async def read_shown(self, hits: "list[Hit]") -> "list[tuple[Hit, Shown]]":
+    async def read_shown(self, hits: "list[Hit]", unpacked: UnpackedBlocks | None = None) -> "list[tuple[Hit, Shown]]":
         """The hits that their conversations still show, with the versions of their messages."""
+        unpacked = {} if unpacked is None else unpacked
         entry_ids = defaultdict(list)
         for hit in hits:
             entry_ids[hit.key].append(hit.entry)
-        shown = {key: chat.shown(wanted) for key, wanted in entry_ids.items() if (chat := self._chats.get(key))}
+        shown = {key: chat.shown(wanted, unpacked) for key, wanted in entry_ids.items() if (chat := self._chats.get(key))}
         keys = [key for key in entry_ids if key not in shown]
         for start in range(0, len(keys), PREFETCH_DOCUMENTS):
             shown |= await self._read_entries({key: entry_ids[key] for key in keys[start : start + PREFETCH_DOCUMENTS]})
-        return [(hit, shown[hit.key][hit.entry]) for hit in hits if hit.entry in shown[hit.key]]
+        return [(hit, message) for hit in hits if (message := shown[hit.key].get(hit.entry))]
 
     async def _read_entries(self, entry_ids: dict[DocumentKey, list[EntryId]]) -> dict[DocumentKey, dict[EntryId, Shown]]:
         """One job, so that the conversations load in one batch."""

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from msgspec.structs import replace
 
+from agent.chat.indexes.packed_chat import UnpackedBlocks
 from agent.chat.indexes.speech import passage_of
 from agent.chat.personas import ids
 from agent.chat.personas.context_model import Fact, Passage
@@ -39,13 +40,14 @@ class PassageReader:
 
     def __init__(self, search: MessageSearch) -> None:
         self._search = search
+        self._unpacked: UnpackedBlocks = {}
         self._passages: dict[tuple[DocumentKey, EntryId], Passage | None] = {}
 
     async def read(self, hits: "list[Hit]") -> list[Passage]:
         """Those that a prompt may quote, in the same order."""
         unread = [hit for hit in hits if (hit.key, hit.entry) not in self._passages]
         self._passages |= {(hit.key, hit.entry): None for hit in unread}
-        for hit, shown in await self._search.read_shown(unread):
+        for hit, shown in await self._search.read_shown(unread, self._unpacked):
             conversation = ids.conversation_name(hit.key)
             self._passages[hit.key, hit.entry] = passage_of(conversation, shown.versions, on_other_branch=shown.on_other_branch)
         return [passage for hit in hits if (passage := self._passages[hit.key, hit.entry]) is not None]
@@ -74,15 +76,14 @@ def _excerpts(quotes: list[Quoted], topics: list[Topic], bytes_max: int, room: i
     kept = []
     for quote in quotes:
         if room > 0:
-            kept.append(replace(quote, content=_excerpt(quote.content, topics, bytes_max)))
+            is_short = len(quote.content.encode()) <= bytes_max
+            kept.append(quote if is_short else replace(quote, content=_excerpt(quote.content, topics, bytes_max)))
             room -= len(kept[-1].content.encode())
     return kept
 
 
 def _excerpt(text: str, topics: list[Topic], bytes_max: int) -> str:
     """It starts at the sentence with most words of the first topic, then of the next, or a little earlier."""
-    if len(text.encode()) <= bytes_max:
-        return text
     wanted = [{word.root for word in topic.words} for topic in topics]
 
     def matches(sentence: re.Match[str]) -> list[int]:

@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+import tracemalloc
 from contextlib import suppress
 from random import Random
 from unittest.mock import Mock, patch
@@ -191,3 +192,31 @@ async def test_what_is_too_large_is_quoted_from_storage_and_not_loaded_again(tmp
 def test_a_concurrent_write_that_does_not_fit_the_log_discards_the_chat(key, stamp, replaced):
     chat = PackedChat.of([replace(entry(n, "a"), key=str(n), stamp=n) for n in (10, 20)], {})
     assert not chat.apply(Edit("us", 1, [replace(entry(1, "b", "us"), key=key, stamp=stamp)], [], replaced))
+
+
+def long_log(length):
+    return [replace(entry(n, "wolf " * 50), stamp=n) for n in range(length)]
+
+
+def test_a_chat_takes_no_more_memory_than_it_reports():
+    entries = long_log(2000)
+    PackedChat.of(entries, {})  # fills the interpreter's free lists
+    tracemalloc.start()
+    try:
+        chat = PackedChat.of(entries, {})
+        snapshot = tracemalloc.take_snapshot()
+    finally:
+        tracemalloc.stop()
+    held = snapshot.filter_traces([tracemalloc.Filter(True, name) for name in ("*packed_chat.py", "*zstandard*")])
+    assert 0 < sum(trace.size for trace in held.traces) <= chat.size
+
+
+def test_a_request_that_has_unpacked_a_block_still_sees_its_next_edit():
+    entries = long_log(5)
+    chat = PackedChat.of(entries, {})
+    edited = replace(entry(9, "fox"), key="2", stamp=2)
+    wanted = [entries[2].id, edited.id]
+    unpacked = {}
+    assert list(chat.shown(wanted, unpacked)) == [entries[2].id]
+    assert chat.apply(Edit("eu", 9, [edited], [], 1))
+    assert list(chat.shown(wanted, unpacked)) == [edited.id]

@@ -120,7 +120,7 @@ def test_only_text_is_quoted():
     ],
 )
 def test_reading_goes_on_while_over_an_eighth_of_the_budget_is_unused(texts, budget, batches, quotes):
-    read = AsyncMock(side_effect=lambda hits: [(hit, Shown([entry(1, texts[hit.entry[1]])], on_other_branch=False)) for hit in hits])
+    read = AsyncMock(side_effect=lambda hits, _: [(hit, Shown([entry(1, texts[hit.entry[1]])], on_other_branch=False)) for hit in hits])
     hits = [Hit(key_of("ann/inn"), ("eu", place, 0), 1) for place in range(len(texts))]
     reader = PassageReader(SimpleNamespace(read_shown=read))
     assert len(simulate(reader.fill(zip(hits, map(len, texts), strict=True), budget))) == quotes
