@@ -35,6 +35,7 @@ _COMMON_WORDS: Final = {
     "turkish": "bir ve bu için ile ben benim çok var yok değil ne",
 }
 _SIGNS: Final = {language: frozenset(words.split()) for language, words in _COMMON_WORDS.items()}
+_ALL_SIGNS: Final = frozenset[str]().union(*_SIGNS.values())
 LATIN_LANGUAGES: Final = tuple(_SIGNS)
 """Besides English."""
 _ARABIC_ARTICLE: Final = re.compile("^[وف]?(?:[بك]?ال|لل)(?=...)")
@@ -61,6 +62,8 @@ def other_languages(words: Iterable[str], english_words: frozenset[str]) -> tupl
     """The languages whose common words a text has most of, if that beats English. A text without any could be in all."""
     distinct = set(words)
     english = len(distinct & english_words)
+    if english > len(distinct & _ALL_SIGNS):
+        return ()
     counts = {language: len(distinct & signs) for language, signs in _SIGNS.items()}
     most = max(counts.values())
     if english and english >= most:

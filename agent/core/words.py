@@ -45,7 +45,7 @@ _SECOND_PERSON: Final = frozenset(["you", "your"])
 _TIME_WORDS: Final = frozenset(
     "ago last month months next recently since today tomorrow tonight week weekend weeks year years yesterday".split()  # noqa: SIM905
 )
-_NAME_OR_NUMBER: Final = re.compile(r'[a-z] ["A-Z]\w\w|\d')
+_NAME_OR_NUMBER: Final = re.compile(r'["A-Z\d](?:(?<=\d)|(?<=[a-z] .)\w\w)')
 _ENGLISH_SIGNS_MIN: Final = 3
 """A query with this many different stop words tells its language, which spares it the terms of all others."""
 _STEMMED_LENGTH_MAX: Final = 40
@@ -54,8 +54,15 @@ _ROOT_LENGTH: Final = 4
 _PREFIX_LENGTHS: Final = range(3, 13)
 QUERY_WORDS_MAX: Final = 64
 QUESTION_MARKS: Final = "?？؟"
-_SENTENCE: Final = re.compile(r"(?:[^.!?\n。！？؟।]|\.(?=\w)){1,200}\w{0,20}[.!?。！？؟।]*[*_\"”»」)]*\s*")
-_NAME: Final = re.compile(r"(?<=[^\W\d_][ ,]|, )[\"“]?([^\W\d_]{2,})")
+_IN_SENTENCE: Final = r"[^.!?\n。！？؟।]"
+_SENTENCE: Final = re.compile(
+    rf"(?:{_IN_SENTENCE}{{1,200}}+(?!\.\w)"  # a quicker form of the next line, unless a word has a dot
+    rf"|(?:{_IN_SENTENCE}|\.(?=\w)){{1,200}})"
+    r"\w{0,20}[.!?。！？؟।]*[*_\"”»」)]*\s*"
+)
+_BEFORE_NAME: Final = r"(?:[^\W\d_][ ,]|, )"
+_NAME: Final = re.compile(rf"[^a-z \W\d_](?:(?<={_BEFORE_NAME}.)|(?<={_BEFORE_NAME}[\"“].))[^\W\d_]+")
+"""It looks behind only after its first letter, so a search skips most of a text at once."""
 
 
 def _term(text: str) -> int:
@@ -88,7 +95,11 @@ class Analysis(NamedTuple):
 
 def terms_of(words: list[Word]) -> list[int]:
     """All but the prefixes."""
-    return [term for word in words for term in (*word.stems, word.root)]
+    terms: list[int] = []
+    for word in words:
+        terms += word.stems
+        terms.append(word.root)
+    return terms
 
 
 @cache

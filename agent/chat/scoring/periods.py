@@ -30,6 +30,11 @@ _DATE: Final = re.compile(
 )
 _ISO_DATE: Final = re.compile(r"(\d{4})-(\d\d)-(\d\d)")
 _CHINESE_DATE: Final = re.compile(r"(?:(\d{4})年)?(\d\d?)月(\d\d?)[日号]")
+_TIME_HINT: Final = re.compile(
+    r"day|week|ago|last|previous|morning| off|-\d|天|晚|周|星期|月|次"
+    rf"|n (?:the )?(?:\d|{'|'.join(_SHORT_MONTHS)})"
+)
+"""Every phrase for a time has one of these, so most sentences need no other pattern."""
 
 
 class Period(NamedTuple):
@@ -44,14 +49,14 @@ class Period(NamedTuple):
 
 def period_in(text: str, now: float) -> Period | None:
     """Return the period that the text's last question with a time names."""
-    today = datetime.fromtimestamp(now, UTC).date()
+    sentences = _SENTENCE.findall(text[-SEARCHED_LENGTH:].lower().replace("’", "'"))
     midnight = now - now % DAY_S
-    for sentence in reversed(_SENTENCE.findall(text[-SEARCHED_LENGTH:].lower().replace("’", "'"))):
+    for sentence in filter(_TIME_HINT.search, reversed(sentences)):
         is_plan = _PLANNING.search(sentence) and not _PAST.search(sentence)
         if is_plan or not _ASKING.search(sentence):
             continue
         is_subject = bool(_TALKING.search(sentence)) and not sentence.lstrip().startswith("when")
-        if days := _days_ago(sentence, today):
+        if days := _days_ago(sentence, datetime.fromtimestamp(now, UTC).date()):
             return Period(midnight - days[-1] * DAY_S, midnight - (days[0] - 1) * DAY_S, is_subject)
         if is_subject and _LAST_SITTING.search(sentence):
             return Period(0.0, now, is_subject, is_last_sitting=True)
