@@ -3,6 +3,7 @@
 import time
 from collections import OrderedDict
 from collections.abc import Callable
+from functools import lru_cache
 from typing import Final, Generic, NamedTuple, TypeVar
 
 from agent.chat.personas import ids
@@ -33,11 +34,13 @@ class Scope(NamedTuple):
         return cls(key.partition, key.id, is_prefix=False)
 
     @classmethod
-    def around(cls, key: DocumentKey) -> "list[Scope]":
+    @lru_cache(maxsize=256)  # one turn asks many times
+    def around(cls, key: DocumentKey) -> "tuple[Scope, ...]":
         """All that include the conversation, the widest last."""
         persona, _, name = ids.parse(key.id)
         user = user_in(name)
-        return [cls.of_conversation(key), *([cls.of_user(key.partition, persona, user)] if user else [])]
+        own = cls.of_conversation(key)
+        return (own, cls.of_user(key.partition, persona, user)) if user else (own,)
 
     @classmethod
     def for_user(cls, key: DocumentKey, user: str) -> "Scope":

@@ -27,7 +27,7 @@ def passage_of(conversation: str, versions: list[Entry], *, on_other_branch: boo
     role = (message.payload or {}).get("role")
     if role in ("tool", "function", "system", "developer") or not isinstance(message.content, str):
         return None
-    order = min(entry.stamp for entry in versions)
+    order = min([entry.stamp for entry in versions])
     is_users = conversation.startswith(f"{message.author}/")
     speech = quoting.speech_of(message.content, message.metadata or {})
     content = speech if is_users else without_reasoning(speech)

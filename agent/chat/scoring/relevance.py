@@ -30,7 +30,6 @@ CLOSE_TEXTS_MAX: Final = 128
 CLOSE_SIMILARITY_MIN: Final = 0.1
 SEARCH_SIMILARITY_MIN: Final = 0.2
 """A search returns no less similar text, unless it has one of the words."""
-_ALONE: Final = numpy.ones(1)
 _NEIGHBOURS: Final = numpy.array([0.2, 0.4, 1.0, 0.4, 0.2])
 _TOPIC: Final = numpy.ones(2 * REACH + 1)
 _NEARBY: Final = numpy.pad(_NEIGHBOURS, REACH - 2) + 0.07 * _TOPIC
@@ -56,6 +55,7 @@ _WORD_SHARE: Final = 0.35
 """Beside meaning, the features that match words keep this much of their weights."""
 _DEPTH_MAX: Final = 30
 _FEW_TERMS: Final = 1024
+_TRAIT_BITS: Final = 1 << numpy.arange(len(words.TRAITS), dtype=numpy.uint8)[:, None]
 
 
 class Texts(NamedTuple):
@@ -68,9 +68,6 @@ class Texts(NamedTuple):
     """A bit for each of `words.TRAITS`."""
     depths: Array
     """How many texts precede each in its conversation or sitting."""
-
-    def have(self, trait: int) -> Array:
-        return self.traits & trait_bit(trait) != 0
 
 
 class Occurrences(NamedTuple):
@@ -119,7 +116,8 @@ def find(terms: Array, wanted: list[int]) -> Array:
 
 def ranges(starts: Array, sizes: Array) -> Array:
     """All indexes of these ranges."""
-    return numpy.arange(sizes.sum()) + (starts - (sizes.cumsum() - sizes)).repeat(sizes)
+    shifts = (starts - (sizes.cumsum() - sizes)).repeat(sizes)
+    return numpy.arange(len(shifts)) + shifts
 
 
 def previous(values: Array, first: int) -> Array:
@@ -169,7 +167,7 @@ def closeness_of(similarities: Array) -> Array:
 
 
 def _scaled(scores: Array) -> Array:
-    return scores / (scores.max() or 1.0)
+    return scores / (scores[scores.argmax()] or 1.0)
 
 
 class Scorer:
@@ -179,12 +177,14 @@ class Scorer:
         self._texts = texts
         self._population = population
         self._occurrences = occurrences
-        self._by_term = occurrences.terms.argsort()
-        self._sorted_terms = occurrences.terms[self._by_term].astype(int)
+        terms = occurrences.terms.astype(int)
+        self._by_term = (terms * len(texts.lengths) + occurrences.texts).argsort()
+        """Within a term, by text."""
+        self._sorted_terms = terms[self._by_term]
         self._count = len(texts.lengths)
         self._places = numpy.arange(self._count) + REACH * (texts.groups + 1)
         self._width = int(self._places[-1]) + REACH + 1
-        self._mean_length = max(texts.lengths.mean(), 1.0)
+        self._mean_length = max(int(texts.lengths.sum()) / self._count, 1.0)
 
     def _rows_of(self, spellings: list[tuple[int, ...]]) -> tuple[Array, Array]:
         """The word and the occurrence of each match. A text counts once, however many of a word's spellings it has."""
@@ -193,6 +193,8 @@ class Scorer:
         sizes = self._sorted_terms.searchsorted(terms, "right") - starts
         rows = self._by_term[ranges(starts, sizes)]
         word_numbers = numpy.arange(len(spellings)).repeat(list(map(len, spellings))).repeat(sizes)
+        if all(len(word) == 1 for word in spellings):
+            return word_numbers, rows
         _, firsts = numpy.unique(word_numbers * self._count + self._occurrences.texts[rows], return_index=True)
         return word_numbers[firsts], rows[firsts]
 
@@ -207,8 +209,9 @@ class Scorer:
             holders = most_holders(spellings, self._population.holders)
             rarities = rarity(holders, self._population.size)
         if words_max is not None:
-            by_rarity = holders.argsort(kind="stable")
             rarities[holders == 0] = 0.0
+        if words_max is not None and len(spellings) > words_max:
+            by_rarity = holders.argsort(kind="stable")
             rarities[by_rarity[holders[by_rarity] > 0][words_max:]] = 0.0
             counts = rarities[word_numbers] > 0
             word_numbers, rows = word_numbers[counts], rows[counts]
@@ -217,36 +220,51 @@ class Scorer:
         norms = 1 - LENGTH_WEIGHT + LENGTH_WEIGHT * self._texts.lengths[texts] / self._mean_length
         return _Matches(word_numbers, texts, found.counts[rows] / norms, holders[word_numbers], rarities[word_numbers])
 
-    def _bm25(self, matches: _Matches, kernel: Array) -> Array:
-        """From 0 to 1. `kernel` has the shares that a text gives to those around it."""
-        far = (len(kernel) - len(_NEIGHBOURS)) // 2
-        if far <= 0:
-            return self._spread(matches, kernel)[self._places]
-        is_common = matches.holders > max(COMMON_HOLDERS, self._count // 100)
-        if not is_common.any():
-            return self._spread(matches, kernel)[self._places]
-        scores = self._spread(_Matches(*(column[is_common] for column in matches)), kernel[far:-far])
-        scores += self._spread(_Matches(*(column[~is_common] for column in matches)), kernel)
-        return scores[self._places]
+    def _bm25(self, matches: _Matches, *kernels: Array) -> list[Array]:
+        """Score each text from 0 to 1, for each kernel.
 
-    def _spread(self, matches: _Matches, kernel: Array) -> Array:
-        """The score of each place. All words are summed in one array, in which the gaps between their matches are cut out."""
+        A kernel has the shares that a text gives to those around it. All have the same length.
+        """
+        far = (len(kernels[0]) - len(_NEIGHBOURS)) // 2
+        if far <= 0:
+            return self._spread(matches, *kernels)
+        is_common = matches.holders > max(COMMON_HOLDERS, self._count // 100)
+        if not numpy.count_nonzero(is_common):
+            return self._spread(matches, *kernels)
+        narrow = [kernel[far:-far] for kernel in kernels]
+        common = self._spread(_Matches(*(column[is_common] for column in matches)), *narrow)
+        rare = self._spread(_Matches(*(column[~is_common] for column in matches)), *kernels)
+        return list(map(numpy.add, common, rare))
+
+    def _own_bm25(self, matches: _Matches) -> Array:
+        """Score each text by its own words alone."""
+        scores = matches.rarities * matches.frequencies / (matches.frequencies + SATURATION)
+        return numpy.bincount(matches.texts, scores, self._count)
+
+    def _spread(self, matches: _Matches, *kernels: Array) -> list[Array]:
+        """Sum all words in one array, in which the gaps between their matches are cut out."""
         if not len(matches.texts):
-            return numpy.zeros(self._width)
+            return [numpy.zeros(self._count) for _ in kernels]
+        span = len(kernels[0])
         places = self._places[matches.texts]
-        steps = numpy.arange(len(kernel))[:, None]
+        steps = numpy.arange(span)[:, None]
         positions = matches.words * self._width + places
         gaps = positions - previous(positions, 0)
-        slots = steps + numpy.minimum(gaps, len(kernel)).cumsum()
-        shares = kernel[:, None] * matches.frequencies
-        summed = numpy.bincount(slots.ravel(), shares.ravel())[slots]
-        scores = matches.rarities * shares / (summed + SATURATION)
-        return numpy.bincount((places + (steps - len(kernel) // 2)).ravel(), scores.ravel(), self._width)
+        slots = steps + numpy.minimum(gaps, span).cumsum()
+        receivers = (places + (steps - span // 2)).ravel()
+        by_kernel = []
+        for kernel in kernels:
+            shares = kernel[:, None] * matches.frequencies
+            summed = numpy.bincount(slots.ravel(), shares.ravel())[slots]
+            scores = matches.rarities * shares / (summed + SATURATION)
+            by_kernel.append(numpy.bincount(receivers, scores.ravel(), self._width)[self._places])
+        return by_kernel
 
     def for_search(self, spellings: list[tuple[int, ...]]) -> Array:
         """From 0 to 1, given the terms that stand for each word. 0 for a text that has none itself."""
         matches = self._matches(spellings)
-        return self._bm25(matches, _NEIGHBOURS) * (self._bm25(matches, _ALONE) > 0)
+        (nearby,) = self._bm25(matches, _NEIGHBOURS)
+        return nearby * (self._own_bm25(matches) > 0)
 
     def for_prompt(self, query: list[Word], closeness: Array | None = None) -> Array:
         """From 0 to 1: how much each text deserves its room in a prompt. 0 if none near it has one of the words, or a similar meaning.
@@ -260,7 +278,9 @@ class Scorer:
             features |= self._meaning_features(closeness)
             is_related |= features["nearby_meaning"] > 0
             weights |= {name: _WORD_SHARE * weights[name] for name in _WORD_FEATURES} | _MEANING_WEIGHTS
-        worth: Array = sum(weight * features[name] for name, weight in weights.items())
+        table = numpy.array([features[name] for name in weights], float)
+        table *= numpy.array(list(weights.values()))[:, None]
+        worth = table.sum(axis=0)  # a matrix product could round equal texts differently
         return numpy.exp(worth - worth.max()) * is_related
 
     def _meaning_features(self, closeness: Array) -> dict[str, Array]:
@@ -277,20 +297,23 @@ class Scorer:
         texts = self._texts
         stems = self._matches([word.stems for word in query], PROMPT_WORDS_MAX)
         roots = self._matches([(root,) for root in {word.root for word in query}], PROMPT_WORDS_MAX)
-        own = _scaled(self._bm25(stems, _ALONE))
-        answers = previous(texts.have(words.ASKS), 0) & (texts.groups == previous(texts.groups, 0))
+        own = _scaled(self._own_bm25(stems))
+        nearby, topic = self._bm25(stems, _NEARBY, _TOPIC)
+        (nearby_roots,) = self._bm25(roots, _NEARBY)
+        has_trait = dict(zip(words.TRAITS, texts.traits & _TRAIT_BITS != 0, strict=True))
+        answers = previous(has_trait[words.ASKS], 0) & (texts.groups == previous(texts.groups, 0))
         return {
-            "words": _scaled(self._bm25(stems, _NEARBY)),
-            "roots": _scaled(self._bm25(roots, _NEARBY)),
-            "topic": _scaled(self._bm25(stems, _TOPIC)),
+            "words": _scaled(nearby),
+            "roots": _scaled(nearby_roots),
+            "topic": _scaled(topic),
             "has_word": own > 0,
             "answers_match": previous(own, 0) * answers,
             "answers": answers,
-            "about_speaker": texts.have(words.ABOUT_SPEAKER),
-            "about_listener": texts.have(words.ABOUT_LISTENER),
-            "asks": texts.have(words.ASKS),
-            "has_detail": texts.have(words.HAS_DETAIL),
-            "has_time": texts.have(words.HAS_TIME),
+            "about_speaker": has_trait[words.ABOUT_SPEAKER],
+            "about_listener": has_trait[words.ABOUT_LISTENER],
+            "asks": has_trait[words.ASKS],
+            "has_detail": has_trait[words.HAS_DETAIL],
+            "has_time": has_trait[words.HAS_TIME],
             "length": numpy.log1p(texts.lengths, dtype=float),
             "depth": numpy.log1p(numpy.minimum(texts.depths, _DEPTH_MAX)),  # people bring their news at the start of a chat
         }
@@ -298,7 +321,7 @@ class Scorer:
 
 def best_first(scores: Array, limit: int | None = None) -> list[int]:
     """The indexes of the scores above 0. Of equal ones, the later comes first."""
-    found = numpy.flatnonzero(scores > 0)
+    found = (scores > 0).nonzero()[0]
     if limit is not None and 0 < limit < len(found):
         found = found[scores[found] >= numpy.partition(scores[found], -limit)[-limit]]
     order: list[int] = found[scores[found].argsort(kind="stable")[::-1][:limit]].tolist()

@@ -8,7 +8,7 @@ import asyncio
 from bisect import bisect_right
 from collections.abc import Callable
 from functools import cached_property
-from itertools import chain
+from itertools import accumulate, chain
 from typing import Final, NamedTuple, ParamSpec, TypeVar
 
 from agent.chat.scoring import relevance
@@ -86,8 +86,7 @@ class Corpus:
         self._parts = list(chain.from_iterable(self._parts_by_key.values()))
         self._directory = directory
         self.messages = numpy.frombuffer(directory, postings.MESSAGE)
-        self._sizes = numpy.array([part.size for part in self._parts], int)
-        self._starts: list[int] = (self._sizes.cumsum() - self._sizes).tolist()
+        *self._starts, _ = accumulate((part.size for part in self._parts), initial=0)
         self.keys = list(self._parts_by_key)
 
     def updated(self, keys: list[DocumentKey], searched: list[Searched]) -> "Corpus":
@@ -152,12 +151,15 @@ class Corpus:
         """Their postings still take room."""
         return self._row_count - len(self.messages)
 
+    def conversation_sizes(self) -> list[int]:
+        """Return the number of messages for each of `keys`."""
+        return [sum([part.size for part in parts]) for parts in self._parts_by_key.values()]
+
     @cached_property
     def conversations(self) -> Array:
         """For each message, an index into `keys`."""
-        part_counts = numpy.fromiter(map(len, self._parts_by_key.values()), int)
         numbers = numpy.arange(len(self.keys), dtype=numpy.min_scalar_type(len(self.keys)))
-        return numbers.repeat(part_counts).repeat(self._sizes)
+        return numbers.repeat(self.conversation_sizes())
 
     @cached_property
     def fingerprints(self) -> Array:
@@ -166,11 +168,10 @@ class Corpus:
         return column.copy() if len(column) > INLINE_MESSAGES_MAX else column
 
     @cached_property
-    def _parts_by_row(self) -> tuple[Array, Array, Array]:
+    def _parts_by_row(self) -> Array:
         """The first row, the size and the first number of each part, after an empty one."""
-        first_rows = numpy.array([-1, *(part.first_row for part in self._parts)])
-        order = first_rows.argsort()
-        return first_rows[order], numpy.concatenate([[0], self._sizes])[order], numpy.array([0, *self._starts])[order]
+        rows = [(part.first_row, part.size, start) for part, start in zip(self._parts, self._starts, strict=True)]
+        return numpy.array([(-1, 0, 0), *sorted(rows)]).T
 
     def _numbers_of(self, rows: Array) -> Array:
         """-1 for a row that has been replaced."""
@@ -219,20 +220,19 @@ class Corpus:
 
     def scorer(self, found: Occurrences, numbers: Array | None = None) -> Scorer:
         """With `numbers`, which ascend, it scores only those messages, at a cost that does not depend on the others."""
-        population = None
         if numbers is None:
-            numbers = numpy.arange(len(self.messages))
-        else:
-            population = Population(len(self.messages), self.holders)
-            places = numpy.full(len(self.messages), -1, numpy.int32)
-            places[numbers] = numpy.arange(len(numbers))
-            texts = places[found.texts]
-            is_listed = texts >= 0
-            found = Occurrences(found.terms[is_listed], texts[is_listed], found.counts[is_listed])
+            sittings = self.sittings()
+            depths = numpy.arange(len(sittings)) - self._sitting_starts[sittings - 1]
+            return Scorer(Texts(self.messages["words"].astype(int), sittings, self.messages["traits"], depths), found)
+        places = numpy.full(len(self.messages), -1, numpy.int32)
+        places[numbers] = numpy.arange(len(numbers))
+        texts = places[found.texts]
+        is_listed = texts >= 0
+        found = Occurrences(found.terms[is_listed], texts[is_listed], found.counts[is_listed])
         depths = numbers - self._sitting_starts[self._sitting_starts.searchsorted(numbers, "right") - 1]
         starts_group = (depths == 0) | (numbers != relevance.previous(numbers, -1) + 1)
         scored = Texts(self.messages["words"][numbers], starts_group.cumsum(), self.messages["traits"][numbers], depths)
-        return Scorer(scored, found, population)
+        return Scorer(scored, found, Population(len(self.messages), self.holders))
 
     def similarities(self, nearest: Nearest) -> Array:
         """For each message. 0 unless it is among the nearest."""

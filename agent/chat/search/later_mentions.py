@@ -4,14 +4,16 @@ People state a fact in the words of the question, and its change in others: "I h
 alone, the first would make the model confidently wrong.
 """
 
-from collections import Counter, defaultdict
+from bisect import bisect_left, bisect_right
+from collections import defaultdict
 from itertools import compress, islice
+from operator import neg
 from typing import Final, NamedTuple
 
 from agent.chat.personas.context_model import ContextQuery, Passage
 from agent.chat.scoring import relevance
 from agent.chat.scoring.fingerprints import fingerprint
-from agent.chat.scoring.relevance import Array, Occurrences, numpy
+from agent.chat.scoring.relevance import Occurrences, numpy
 from agent.chat.search.corpus import Corpus
 from agent.chat.search.postings import Hit
 from agent.core.words import Word, asks, names_in, plain_words, sentences_of
@@ -36,9 +38,8 @@ class Statement(NamedTuple):
     """By the terms that may name something."""
 
 
-def _weights(text: str, query: list[Word]) -> dict[int, float]:
-    """Of the sentences that state something in the query's words."""
-    asked = {word.root for word in query}
+def _weights(text: str, asked: set[int]) -> dict[int, float]:
+    """Weigh the other words of the sentences that state something with one of the query's roots."""
     weights: dict[int, float] = {}
     for sentence in sentences_of(text[:_SEARCHED_LENGTH_MAX]):
         words = [] if asks(sentence) else plain_words(sentence)
@@ -51,16 +52,13 @@ def _weights(text: str, query: list[Word]) -> dict[int, float]:
 
 
 def statements(best_first: list[Passage], query: list[Word]) -> list[Statement]:
-    found = (Statement(fingerprint(one.content), one.time, _weights(one.content, query)) for one in best_first[:PASSAGES_MAX])
-    return list(islice((one for one in found if one.weights), STATEMENTS_MAX))
-
-
-def _are_later(corpus: Corpus, numbers: Array, statement: Statement) -> Array:
-    """The index rounds times to minutes, so the order of the messages decides between equal ones."""
-    times = corpus.messages["time"][numbers]
-    time = numpy.float32(statement.time)
-    own = numbers[(corpus.messages["fingerprint"][numbers] == statement.fingerprint) & (times == time)]
-    return (times > time) | ((times == time) & (numbers > own.max(initial=-1)))
+    asked = {word.root for word in query}
+    found = (
+        Statement(fingerprint(passage.content), passage.time, weights)
+        for passage in best_first[:PASSAGES_MAX]
+        if (weights := _weights(passage.content, asked))
+    )
+    return list(islice(found, STATEMENTS_MAX))
 
 
 def _rare_holders(corpus: Corpus) -> int:
@@ -75,40 +73,62 @@ def _with_likely_names(corpus: Corpus, found: list[Statement]) -> list[Statement
     narrowed = []
     for statement in found:
         weights = {term: weight for term, weight in statement.weights.items() if weight == NAME_WEIGHT or term in rare}
-        narrowed.append(statement._replace(weights=weights))
+        narrowed.append(Statement(statement.fingerprint, statement.time, weights))
     return narrowed
 
 
-def _mentions(corpus: Corpus, statement: Statement, found: Occurrences, is_quotable: Array) -> list[int]:
-    """A rare name counts most, and of its mentions the latest."""
-    weights = statement.weights
-    rare_holders = _rare_holders(corpus)
-    holders = Counter(found.terms.tolist())
-    repeated = [term for term in weights if holders[term] > 1]
-    naming = [term for term in repeated if weights[term] == NAME_WEIGHT or holders[term] <= rare_holders]
-    if not naming:
-        return []
-    is_wanted = _are_later(corpus, found.texts, statement) & is_quotable
-    numbers = found.texts[is_wanted]
-    order = numpy.lexsort((numbers, corpus.messages["time"][numbers]))[::-1]
-    latest_first: dict[int, list[int]] = defaultdict(list)
-    for term, number in zip(found.terms[is_wanted][order].tolist(), numbers[order].tolist(), strict=True):
-        latest_first[term].append(number)
-    scores: dict[int, float] = {}
-    for term in filter(latest_first.__contains__, naming):
-        worth = weights[term] * relevance.rarity(holders[term], len(corpus.messages))
-        for rank, number in enumerate(latest_first[term][:MENTIONS_PER_STATEMENT], 1):
-            scores[number] = scores.get(number, 0.0) + worth / rank
-    return sorted(scores, key=scores.__getitem__, reverse=True)[:MENTIONS_PER_STATEMENT]
+class _Mentions:
+    """The occurrences of all statements' terms, the latest first. A *place* is an index into that order.
+
+    The index rounds times to minutes, so the order of the messages decides between equal ones.
+    """
+
+    def __init__(self, corpus: Corpus, found: Occurrences, in_prompt: set[int]) -> None:
+        self._corpus = corpus
+        self._in_prompt = in_prompt
+        times = corpus.messages["time"][found.texts]
+        order = numpy.lexsort((found.texts, times))[::-1]
+        numbers = found.texts[order]
+        self._numbers: list[int] = numbers.tolist()
+        self._times: list[float] = times[order].tolist()
+        self._fingerprints: list[int] = corpus.fingerprints[numbers].tolist()
+        self._places: dict[int, list[int]] = defaultdict(list)
+        for place, term in enumerate(found.terms[order].tolist()):
+            self._places[term].append(place)
+
+    def _place_of(self, statement: Statement) -> int:
+        """Return the first place that is not later than the statement."""
+        time = float(numpy.float32(statement.time))
+        start = bisect_left(self._times, -time, key=neg)
+        end = bisect_right(self._times, -time, key=neg)
+        try:
+            return self._fingerprints.index(statement.fingerprint, start, end)
+        except ValueError:
+            return end
+
+    def after(self, statement: Statement) -> list[int]:
+        """Return the best later messages. A rare name counts most, and of its mentions the latest."""
+        rare_holders = _rare_holders(self._corpus)
+        end = self._place_of(statement)
+        scores: dict[int, float] = defaultdict(float)
+        for term, weight in statement.weights.items():
+            places = self._places[term]
+            is_naming = len(places) > 1 and (weight == NAME_WEIGHT or len(places) <= rare_holders)
+            if not is_naming or places[0] >= end:
+                continue
+            worth = weight * float(relevance.rarity(len(places), len(self._corpus.messages)))
+            later = [one for one in places if one < end and self._fingerprints[one] not in self._in_prompt]
+            for rank, place in enumerate(later[:MENTIONS_PER_STATEMENT], 1):
+                scores[self._numbers[place]] += worth / rank
+        return sorted(scores, key=scores.__getitem__, reverse=True)[:MENTIONS_PER_STATEMENT]
 
 
 def find(corpus: Corpus, query: ContextQuery, stated: list[Statement]) -> list[Hit]:
     """Those of the best statement first. One lookup in the corpus serves all statements."""
     stated = _with_likely_names(corpus, stated)
     found = corpus.occurrences([term for statement in stated for term in statement.weights])
-    is_quotable = numpy.ones(len(found.texts), bool)
-    is_quotable[relevance.find(corpus.fingerprints[found.texts], query.fingerprints)] = False
-    numbers = [number for statement in stated for number in _mentions(corpus, statement, found, is_quotable)]
+    mentions = _Mentions(corpus, found, set(query.fingerprints))
+    numbers = [number for statement in stated for number in mentions.after(statement)]
     return [corpus.hit(number, 0.0) for number in dict.fromkeys(numbers)]
 
 

@@ -33,14 +33,14 @@ INTRODUCTIONS_MAX: Final = 4
 
 def _rarest(corpus: Corpus, words: list[Word]) -> list[Word]:
     """Those that the corpus has. In a large one, very common words are left out, which bounds the postings to read."""
-    holders = relevance.most_holders([word.stems for word in words], corpus.holders)
-    relatives = corpus.holders([word.root for word in words])
+    spellings = [word.stems for word in words] + [(word.root,) for word in words]
+    holders, relatives = relevance.most_holders(spellings, corpus.holders).reshape(2, -1)
     order = numpy.lexsort((holders, holders == 0))
     order = order[(holders + relatives)[order] > 0][: 2 * PROMPT_WORDS_MAX]
     if len(corpus.messages) > SHORTLIST_FROM:
         is_affordable = (holders + relatives)[order].cumsum() <= SEED_POSTINGS_MAX
         order = order[: max(is_affordable.sum(), 1)]
-    return [words[index] for index in order]
+    return [words[index] for index in order.tolist()]
 
 
 def _shortlist(corpus: Corpus, found: Occurrences, closeness: Array | None, in_prompt: Array) -> Array:
@@ -128,7 +128,7 @@ def candidates(
     if period is not None:
         scores = _favouring(corpus, scores, _within(corpus, query, period, in_prompt), period)
     sizes = corpus.messages["bytes"]
-    return ((corpus.hit(number, score), int(sizes[number])) for number, score in scores.items())
+    return ((corpus.hit(number, score), sizes.item(number)) for number, score in scores.items())
 
 
 def background(corpus: Corpus, query: ContextQuery) -> list[Hit]:

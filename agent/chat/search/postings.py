@@ -110,7 +110,7 @@ def _analyze(entries: list[Entry]) -> tuple[Array, list[list[words.Word]]]:
 
 
 def _prefixes_of(text: list[words.Word]) -> list[int]:
-    return [term for word in text for term in word.prefixes]
+    return list(chain.from_iterable([word.prefixes for word in text]))
 
 
 def _segment(key: DocumentKey, entries: list[Entry], messages: Array, page_count: int, *, is_full: bool) -> Segment:
@@ -121,13 +121,13 @@ def _segment(key: DocumentKey, entries: list[Entry], messages: Array, page_count
 
 
 def _count(terms_by_message: list[list[int]]) -> Array:
-    positions = numpy.repeat(numpy.arange(len(terms_by_message)), list(map(len, terms_by_message)))
+    positions = numpy.arange(len(terms_by_message)).repeat(list(map(len, terms_by_message)))
     flat = numpy.fromiter(chain.from_iterable(terms_by_message), numpy.int64)
     pairs, counts = numpy.unique(flat << 16 | positions, return_counts=True)
     postings = numpy.empty(len(pairs), _POSTING)
     postings["term"] = pairs >> 16
     postings["position"] = pairs & 0xFFFF
-    postings["count"] = counts.clip(max=0xFFFF)
+    postings["count"] = numpy.minimum(counts, 0xFFFF)
     return postings
 
 

@@ -50,13 +50,16 @@ class Run(NamedTuple):
 
     def holders(self, terms: Array) -> Array:
         """Return how many postings each of these terms has."""
-        places = self.terms.searchsorted(terms)
+        return self._sizes_at(self.terms.searchsorted(terms), terms)
+
+    def _sizes_at(self, places: Array, terms: Array) -> Array:
         return self.sizes.take(places, mode="clip") * (self.terms.take(places, mode="clip") == terms)
 
     def find(self, terms: Array) -> tuple[Array, Array]:
         """Return the term and the posting of each occurrence of these terms."""
-        sizes = self.holders(terms).astype(int)
-        ends = self.sizes.cumsum(dtype=int).take(self.terms.searchsorted(terms), mode="clip")
+        places = self.terms.searchsorted(terms)
+        sizes = self._sizes_at(places, terms).astype(int)
+        ends = self.sizes.astype(int).cumsum().take(places, mode="clip")
         return terms.repeat(sizes), self._postings_at(relevance.ranges(ends - sizes, sizes))
 
     def _postings_at(self, places: Array) -> Array:

@@ -1,5 +1,6 @@
 """Finds the chats that a transcript may continue, by the fingerprints in a user's index."""
 
+from itertools import accumulate
 from typing import Final
 
 from msgspec.structs import replace
@@ -36,7 +37,8 @@ def in_other_stories(corpus: Corpus, query: ContextQuery) -> list[SimilarChat]:
 
 def _latest(corpus: Corpus) -> list[str]:
     """The index holds times to about two minutes, and sequence numbers decide within those."""
-    starts = numpy.flatnonzero(numpy.diff(corpus.conversations, prepend=-1))
+    before = relevance.previous(corpus.conversations, len(corpus.keys))
+    starts = (corpus.conversations != before).nonzero()[0]
     times = numpy.maximum.reduceat(corpus.messages["time"], starts)
     sequences = numpy.maximum.reduceat(corpus.messages["sequence"], starts)
     latest = corpus.conversations[starts][numpy.lexsort((sequences, times))[::-1][:RECENT_CHATS_MAX]]
@@ -50,7 +52,7 @@ def _with_same_texts(corpus: Corpus, query: ContextQuery) -> list[SimilarChat]:
     places: dict[int, dict[int, int]] = {}
     for conversation, fingerprint, number in zip(corpus.conversations[numbers].tolist(), fingerprints, numbers.tolist(), strict=True):
         places.setdefault(conversation, {})[fingerprint] = number
-    ends = numpy.bincount(corpus.conversations).cumsum().tolist()
+    ends = list(accumulate(corpus.conversation_sizes()))
     sequences = corpus.messages["sequence"]
 
     def likelihood(conversation: int) -> tuple[int, int, int]:

@@ -108,7 +108,8 @@ class _OwnerCalls(PersonaCalls):
         latest = await _unless_interrupted(self._conversations.latest_in_memory(self._call, conversation, limit))
         if latest is None:
             return await super().history(conversation, limit)
-        return [read_message(render([entry]) if LEASE_FIELD in entry.value else entry.value) for entry in latest]
+        values = [entry.value if entry.value.find(LEASE_FIELD) < 0 else render([entry]) for entry in latest]
+        return list(map(read_message, values))
 
     async def add_turn(self, batch: MessageImport, reply: NewMessage) -> None:
         """In one change. It needs no erasure fence, which never refuses a user's own message."""

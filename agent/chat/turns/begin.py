@@ -250,7 +250,7 @@ class _Beginning:
         shown_messages = self._shown(prompt).messages
         unquotable = chat.alignment.unquotable_ids(len(prompt.messages) - len(shown_messages))
         texts = (payload.get("content") for payload in request.messages[request.dropped :])
-        shown = {line for text in texts if isinstance(text, str) for line in lines_of(text)}
+        shown = set(lines_of("\n".join(text for text in texts if isinstance(text, str))))
         passages = [one for one in context.passages if one.conversation != chat.conversation or one.id not in unquotable]
         passages = [_without_shown_lines(one, shown) for one in passages if not chat.has_left(one)]
         return Context(context.lore, context.memories, [one for one in passages if one.content])
