@@ -10,7 +10,9 @@ from collections import defaultdict, deque
 from functools import lru_cache
 from hashlib import blake2b
 from operator import attrgetter
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
+
+from msgspec import Struct
 
 from agent.chat.completions.block_tags import without_block_tags
 from agent.chat.completions.request import CompletionRequest
@@ -29,13 +31,13 @@ _TAG_START: Final = re.compile(r"<(?=[^\s\d])")
 _NOT_IN_NAME: Final = re.compile(r"[^\w'.-]+")
 
 
-class Section(NamedTuple):
+class Section(Struct, frozen=True, gc=False):
     heading: str
     conversation: str = ""
     """Chats of the same day stay apart, or one's reply would seem to answer another's question."""
 
 
-class Quote(NamedTuple):
+class Quote(Struct, frozen=True, gc=False):
     section: Section
     order: tuple[float, int]
     """Its place in the prompt."""
@@ -69,7 +71,7 @@ def quote_memory(source: str, text: str) -> Quote:
 def quote_passage(passage: Passage, user: str, persona: str) -> Quote:
     section = Section(_heading_of(passage.time // DAY_S), passage.conversation)
     speaker = {user: "User", persona: "You"}.get(passage.author, "Other")
-    if name := _NOT_IN_NAME.sub(" ", passage.author_name[:NAME_LENGTH_MAX]).strip():
+    if passage.author_name and (name := _NOT_IN_NAME.sub(" ", passage.author_name[:NAME_LENGTH_MAX]).strip()):
         speaker += f" ({name})"
     if passage.has_document:
         speaker += ", sharing a document"
