@@ -179,6 +179,9 @@ class ReplyWriter:
         if self._sender is not None:
             self._sender.cancel()
             await asyncio.wait([self._sender])
+            if self._sender.cancelled():
+                with suppress(asyncio.CancelledError):
+                    self._sender.result()  # releases its traceback, which refers back to this writer
         fields: Page = {name: dict(value) for name, value in (("payload", payload), ("metadata", metadata)) if value is not None}
         fields["end"] = end if self.status == STREAMING else "interrupted"
         try:

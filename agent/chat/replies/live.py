@@ -256,6 +256,7 @@ class Replies:
         self._broadcasts = broadcasts
         self._loop = asyncio.get_running_loop()
         self._replies: dict[DocumentKey, dict[ReplyKey, Reply]] = {}
+        self._timers: dict[Reply, asyncio.Handle] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         service.change_listeners.append(self._on_commit)
 
@@ -409,21 +410,18 @@ class Replies:
 
     # -- one reply's task
 
+    def _tick(self, reply: Reply, task: asyncio.Task[None]) -> None:
+        """End the task of a reply that is not needed. This is a timer, because the task may be waiting for a database that hangs."""
+        if self._is_needed(reply):
+            self._timers[reply] = self._loop.call_later(TICK_S, self._tick, reply, task)
+            self._follow_writer(reply)
+        else:
+            task.cancel()
+
     async def _run(self, reply: Reply) -> None:
         task = asyncio.current_task()
         assert task is not None
-        timer: asyncio.Handle
-
-        def tick() -> None:
-            """A timer, because the task may be waiting for a database that hangs."""
-            nonlocal timer
-            if self._is_needed(reply):
-                timer = self._loop.call_later(TICK_S, tick)
-                self._follow_writer(reply)
-            else:
-                task.cancel()
-
-        timer = self._loop.call_soon(tick)
+        self._timers[reply] = self._loop.call_soon(self._tick, reply, task)
         unsubscribe = self._broadcasts.subscribe(COLLECTION, reply.key.topic, partial(self._on_broadcast, reply))
         try:
             while self._is_needed(reply):
@@ -437,7 +435,7 @@ class Replies:
         except Exception:
             self._service.log.error("documents_request_failed", text=traceback.format_exc())
         finally:
-            timer.cancel()
+            self._timers.pop(reply).cancel()
             unsubscribe()
             self._forget(reply)
 
