@@ -17,6 +17,7 @@ from weakref import WeakValueDictionary
 
 from agent.core.backoff import Backoff
 from agent.documents.consistency.registers import LevelUnavailable, Registers, within
+from agent.runtime.task_set import TaskSet
 
 REVOKE_AFTER_S: Final = 2.0
 UNFENCED_WRITE_WITHIN_S: Final = 3.0
@@ -86,7 +87,7 @@ class Claims:
     def __init__(self) -> None:
         self._queues: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._sightings: dict[str, Sighting] = {}
-        self._releases: set[asyncio.Task[None]] = set()
+        self._releases = TaskSet()
 
     @asynccontextmanager
     async def hold(self, registers: Registers, claim: Claim, deadline: float) -> AsyncIterator[None]:
@@ -99,9 +100,7 @@ class Claims:
             yield
         finally:
             # The response does not wait for the release, which also follows a request that was cancelled.
-            release = asyncio.create_task(_release(registers, claim, holder, queue))
-            self._releases.add(release)
-            release.add_done_callback(self._releases.discard)
+            self._releases.start(_release(registers, claim, holder, queue))
 
     async def finish(self, timeout_s: float) -> None:
         """Wait for the releases in flight, so that a stopping agent leaves no claim behind."""
