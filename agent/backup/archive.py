@@ -49,8 +49,6 @@ class Manifest(Struct, frozen=True, kw_only=True):
     """No quorum confirmed that the state was current."""
     omitted: tuple[str, ...] = ()
     """The agent's data that is stored elsewhere, and how to back it up."""
-    group_created: float = 0.0
-    """When the consensus group started empty, in Unix time. A restore keeps it. 0 if unknown."""
 
 
 class Encoder:

@@ -38,7 +38,6 @@ class Line(Struct, omit_defaults=True):
     keys_revoked_at: float = 0.0
     installation: str = UNNAMED
     replicas: list[str] = []
-    backups: list[str] = []
 
 
 @dataclass
@@ -48,14 +47,11 @@ class Installation:
     replicas: set[str] = field(default_factory=set)
     erasures: dict[Erased, float] = field(default_factory=dict)
     revocations: dict[str, float] = field(default_factory=dict)
-    backups: set[str] = field(default_factory=set)
-    """The names of its files in the list's directory."""
     replayed: set[str] = field(default_factory=set)
     """The subjects that a restore has erased in the store. Those lines may have been another installation's."""
 
     def add(self, line: Line) -> None:
         self.replicas.update(line.replicas)
-        self.backups.update(line.backups)
         erased = Erased(line.subject, line.user_only)
         if line.time > self.erasures.get(erased, 0.0):
             self.erasures[erased] = line.time
@@ -71,7 +67,7 @@ class Installation:
 
     def lines(self, name: str = UNNAMED) -> Iterator[Line]:
         if self.replicas:
-            yield Line("", 0, installation=name, replicas=sorted(self.replicas), backups=sorted(self.backups))
+            yield Line("", 0, installation=name, replicas=sorted(self.replicas))
         for erased, time in self.erasures.items():
             yield Line(erased.subject, time, erased.user_only, installation=name)
         for user, time in self.revocations.items():
@@ -107,7 +103,6 @@ def extend_list(directory: Path, found: Installation) -> dict[str, Installation]
         for alias in set(names) - {name}:
             own.merge(listed.pop(alias))
         own.merge(found)
-        own.backups = {file for file in own.backups if (directory / file).exists()}
         if name != UNNAMED and UNNAMED in listed:
             _claim(listed[UNNAMED], found)
         lines = (line for name, installation in listed.items() for line in installation.lines(name))

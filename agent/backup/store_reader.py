@@ -46,8 +46,6 @@ class Inventory:
     """By collection, including deleted ones."""
     damaged: list[str]
     is_catching_up: bool
-    created: float
-    """When the store began, as a Unix time. A restore keeps it."""
 
 
 def _extents_in(data: bytes) -> list[Extent]:
@@ -91,7 +89,7 @@ class StoreReader:
 
     def installation(self) -> Installation:
         """Read the erasures and revocations. Partition 0 has every erasure, and archives none."""
-        found = Installation(self._replica_ids())
+        found = Installation(self.replica_ids())
         for subject, data in self._entries(ERASURES, 0):
             for extent in self._decoded(_extents_in, ERASURES, subject, data) or ():
                 found.add(Line(subject, extent.time, extent.user_only))
@@ -131,7 +129,7 @@ class StoreReader:
             self._decoded(archive.check, ERASURES, subject, data)
         counts = query(f"SELECT collection, count(*) FROM {prefix}documents GROUP BY collection")
         documents = Counter({name: count for name, count in counts if not name.startswith("_")})
-        return Inventory(self.installation(), documents, sorted(self.damaged), self.is_catching_up, self.created)
+        return Inventory(self.installation(), documents, sorted(self.damaged), self.is_catching_up)
 
     def _check_rows(self, table: str, columns: str, decode: Callable[[bytes], object]) -> None:
         select = f"SELECT rowid, collection, {columns} FROM {table} WHERE rowid > ? ORDER BY rowid LIMIT ?"
@@ -176,7 +174,7 @@ class StoreReader:
             for copy in self._decoded(archive.unpack, ERASURES, subject, data) or ():
                 yield from ((copy.partition, subject, bytes(entry)) for entry in copy.entries)
 
-    def _replica_ids(self) -> set[str]:
+    def replica_ids(self) -> set[str]:
         """Return the first IDs of this replica and its peers, and the ID of every writer."""
         first = self._servers[0]
         ((lineage, roster),) = first("SELECT lineage, roster FROM @replica, @replicator")

@@ -11,9 +11,9 @@ from contextlib import AbstractContextManager, ExitStack, nullcontext
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
-from agent.backup import encryption, erasures, rotation
+from agent.backup import encryption, erasures
 from agent.backup.archive import BackupError, Encoder, Kind, read_frames
 from agent.cli import coordinator_client
 from agent.cli.admin_client import Admin, AdminError, add_admin
@@ -21,6 +21,7 @@ from agent.runtime import atomic_file, scratch
 
 if TYPE_CHECKING:
     from agent.backup.contents import Contents
+    from agent.backup.sources import Source
     from agent.backup.store_reader import Inventory
     from agent.documents.storage.database import Database
 
@@ -125,6 +126,8 @@ class Progress:
 
 
 def _save(args: argparse.Namespace) -> int:
+    from agent.backup import rotation, sources, store_reader
+
     path: Path = args.file
     if args.keep is not None and (args.keep < 1 or not path.is_dir()):
         print("pilotfish backup save: --keep needs an existing directory and a count of at least 1", file=sys.stderr)
@@ -135,39 +138,39 @@ def _save(args: argparse.Namespace) -> int:
     if args.documents and args.coordinator:
         print("pilotfish backup save: --documents excludes --coordinator", file=sys.stderr)
         return 2
-    started = time.time()
     if path.is_dir():
-        path /= rotation.dated_name(started)
+        path /= rotation.dated_name(time.time())
     elif not path.parent.is_dir() or (path.exists() and not path.is_file()):
         raise BackupError(f"{path}: expected a regular file in an existing directory")
     recipients = encryption.parse_recipients(args.recipient)
     progress = Progress("saving")
-    manifest: dict[str, Any] = {}
+    inspector = sources.Inspector()
+    inventory = None
     with scratch.directory(path.parent) as folder, ExitStack() as cleanup:
         # With encryption, no plaintext touches the backups' volume.
         store = (cleanup.enter_context(scratch.directory()) if recipients else folder) / "documents"
         with atomic_file.replacing(folder / "backup") as file:
-            chunks = _encoded(_frames(args, store), progress, manifest)
+            chunks = _encoded(inspector.watch(_frames(args, store)), progress)
             if recipients:
                 encryption.encrypt(chunks, file, recipients)
             else:
                 file.writelines(chunks)
-        inventory = _inventory_of(store) if store.exists() else None
+        if store.exists():
+            with store_reader.of_file(store) as reader:
+                inventory = reader.inventory()
+                inspector.note_documents(reader)
         if inventory is not None and inventory.is_catching_up and not args.stale:
             raise BackupError(f"{CATCHING_UP}: back up another one, or add --stale to save it anyway")
-        group_created = manifest.get("group_created", 0.0)
-        if path != args.file and started < group_created:  # the download has waited for a new group
-            path = path.with_name(rotation.dated_name(time.time()))
         if _flaws(inventory) and (path != args.file or path.exists()):
             path = path.with_suffix(rotation.SUSPECT)
         (folder / "backup").replace(path)
     atomic_file.sync_directory(path.parent)
-    omitted = manifest.get("omitted", [])
+    omitted = inspector.manifest.omitted
     sizes = ", ".join(f"{name} {size:,} bytes" for name, size in progress.sizes.items())
     print(json.dumps({"file": str(path), "bytes": progress.sizes, "omitted": omitted}) if args.json else f"saved {path}: {sizes}")
     for text in omitted:
         print(f"left out: {text}", file=sys.stderr)
-    _update_directory(args, path, inventory, group_created)
+    _update_directory(args, path, inventory, inspector.source)
     if inventory is not None and inventory.damaged:
         raise BackupError(f"{_name_damaged(inventory.damaged)}; the rest can be restored, and earlier backups were kept")
     return 0
@@ -175,9 +178,10 @@ def _save(args: argparse.Namespace) -> int:
 
 def _frames(args: argparse.Namespace, store: Path) -> Iterator[tuple[Kind, bytes]]:
     """Yield a backup's frames, and leave its documents in `store`. Raises BackupError before the end of a damaged one."""
-    if args.documents:
-        from agent.backup.local_documents import frames_of
+    from agent.backup.local_documents import frames_of
+    from agent.backup.sources import extracting_documents
 
+    if args.documents:
         yield from frames_of(args.documents, store)
         return
     route = "/backup?stale=true" if args.stale else "/backup"
@@ -186,30 +190,17 @@ def _frames(args: argparse.Namespace, store: Path) -> Iterator[tuple[Kind, bytes
     else:
         download = Admin(args.admin).download(route)
     with download as response:
-        for kind, payload in read_frames(response.read):
-            if kind == Kind.DOCUMENTS:
-                with store.open("ab") as file:
-                    file.write(payload)
-            yield kind, payload
+        yield from extracting_documents(read_frames(response.read), store)
 
 
-def _encoded(frames: Iterator[tuple[Kind, bytes]], progress: Progress, manifest: dict[str, Any]) -> Iterator[bytes]:
-    """Yield a backup's bytes, and fill in its `manifest`."""
+def _encoded(frames: Iterator[tuple[Kind, bytes]], progress: Progress) -> Iterator[bytes]:
+    """Yield a backup's bytes."""
     encoder = Encoder()
     yield encoder.start()
     for kind, payload in frames:
         progress(kind, len(payload))
-        if kind == Kind.MANIFEST:
-            manifest.update(json.loads(payload))
         yield encoder.frame(kind, payload)
     yield encoder.finish()
-
-
-def _inventory_of(store: Path) -> "Inventory":
-    from agent.backup import store_reader
-
-    with store_reader.of_file(store) as reader:
-        return reader.inventory()
 
 
 def _name_damaged(labels: list[str]) -> str:
@@ -228,36 +219,30 @@ def _flaws(inventory: "Inventory | None") -> list[str]:
 
 def check_store(file: Path) -> None:
     """Raise OSError unless a plain copy of a document store is a good backup."""
+    from agent.backup import store_reader
+
     try:
-        flaws = _flaws(_inventory_of(file))
+        with store_reader.of_file(file) as reader:
+            flaws = _flaws(reader.inventory())
     except BackupError as error:
         flaws = [str(error)]
     if flaws:
         raise OSError(f"{file} was written, but is not a good backup: {'; '.join(flaws)}")
 
 
-def _update_directory(args: argparse.Namespace, saved: Path, inventory: "Inventory | None", group_created: float) -> None:
-    """Extend the list of erasures, and delete the older backups of the same installation."""
+def _update_directory(args: argparse.Namespace, saved: Path, inventory: "Inventory | None", source: "Source") -> None:
+    """Extend the list of erasures, and delete the older backups of the same stores."""
+    from agent.backup import rotation
+
     directory = saved.parent
-    dated = {path.name for path in rotation.dated_files(directory)}
-    protected = {name for name in dated if name < rotation.dated_name(group_created)}
+    is_dated = args.file.is_dir()
     if inventory is not None:
         found = inventory.installation
-        found.backups = dated & {saved.name}
-        listed = erasures.extend_list(directory, found) if found.erasures or found.revocations or found.backups else {}
-        for installation in listed.values():
-            if not installation.is_same_as(found):
-                protected |= dated & installation.backups
-            else:  # version 0.6 did not list its files. One that is older than the store may be a lost store's.
-                first = rotation.dated_name(inventory.created)
-                protected |= {name for name in dated - installation.backups if name < first or not inventory.documents}
-    elif args.keep and (directory / erasures.FILE_NAME).exists():  # a file without documents displaces none with them
-        for installation in erasures.read_list(directory / erasures.FILE_NAME).values():
-            protected |= dated & installation.backups
+        if is_dated or found.erasures or found.revocations:
+            erasures.extend_list(directory, found)
+    if is_dated and (spared := rotation.rotate(saved, source, args.keep)):
+        print(f"kept what may be another store's backups, until you delete them: {', '.join(spared)}", file=sys.stderr)
     if args.keep:
-        rotation.rotate(saved, args.keep, protected)
-        if protected:
-            print(f"kept another store's backups, until you delete them: {', '.join(sorted(protected))}", file=sys.stderr)
         for leftover in rotation.former_leftovers(directory):
             print(f"delete {leftover} if an interrupted backup left it: it may hold users' data", file=sys.stderr)
 

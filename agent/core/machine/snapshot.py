@@ -102,10 +102,7 @@ class Restored:
 def read_snapshot(registry: Registry, chunks: Iterable[bytes]) -> Restored:
     """Decode a snapshot. It touches no machine, so it may run on another thread. Raises SnapshotError."""
     frames = _split(chunks)
-    try:
-        header = _headers.decode(next(frames))
-    except (StopIteration, *UNREADABLE) as error:
-        raise SnapshotError("no header: not a state machine snapshot") from error
+    header = _next_header(frames)
     _check(header, registry)
     shared = SharedState(Limits())
     shared.index, shared.time_ms, shared.revision, shared.fence = header.index, header.time_ms, header.revision, header.fence
@@ -124,6 +121,18 @@ def read_snapshot(registry: Registry, chunks: Iterable[bytes]) -> Restored:
             raise SnapshotError(f"part {name}: more than it has rows for")
     reader.finish()
     return Restored(shared, parts)
+
+
+def read_header(chunks: Iterable[bytes]) -> Header:
+    """Decode only the header, for which the first chunk suffices. Raises SnapshotError."""
+    return _next_header(_split(chunks))
+
+
+def _next_header(frames: Iterator[bytes]) -> Header:
+    try:
+        return _headers.decode(next(frames))
+    except (StopIteration, *UNREADABLE) as error:
+        raise SnapshotError("no header: not a state machine snapshot") from error
 
 
 def _check(header: Header, registry: Registry) -> None:

@@ -102,14 +102,7 @@ class BackupApi(AdminApi):
         is_renamed = machine is not None and agent.settings.consensus is not None and group != agent.settings.consensus.group
         regional = is_renamed or (machine is not None and not machine.parts["global"].is_unused())
         manifest = Manifest(
-            created=time.time(),
-            build=describe(),
-            agent=agent.agent_id,
-            group=group,
-            regional=regional,
-            stale=stale,
-            omitted=omitted,
-            group_created=0.0 if machine is None else _creation_time(machine),
+            created=time.time(), build=describe(), agent=agent.agent_id, group=group, regional=regional, stale=stale, omitted=omitted
         )
         response = web.StreamResponse(headers={"Content-Type": "application/octet-stream", "Cache-Control": "no-store"})
         if request.method == "HEAD":
@@ -166,13 +159,6 @@ class BackupApi(AdminApi):
         if consensus.machine is None or not consensus.machine.index:
             raise RequestError(503, "this agent has no copy of the replicated state: back up a voter")
         return consensus.machine, consensus.config.group
-
-
-def _creation_time(machine: "Machine") -> float:
-    """Return when a group started empty. Its first revision was taken from the clock."""
-    from agent.consensus.bootstrap import NUMBERS_PER_S
-
-    return machine.shared.origin / NUMBERS_PER_S
 
 
 async def _catch_up(group: "Consensus | Hierarchy", name: str) -> None:

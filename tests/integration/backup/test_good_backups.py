@@ -11,6 +11,7 @@ from contextlib import closing
 import pyrage
 import pytest
 
+from agent.backup import rotation
 from agent.runtime import scratch
 from tests.compat.builds import group_configs
 from tests.harness.access import sdk, send
@@ -70,7 +71,7 @@ def test_a_plain_copy_of_a_flawed_store_fails(data, flaw):
 
 
 def test_a_store_rotates_its_unlisted_backups(data, good):
-    (data.parent / "erasures.jsonl").unlink()
+    (data.parent / rotation.INDEX).unlink()
     assert save(data) == 0
     assert not good.exists()
 
@@ -93,7 +94,48 @@ def test_a_new_consensus_group_rotates_only_its_own_backups(tmp_path):
         return sorted(tmp_path.glob("*.backup"))
 
     (good,) = run_group("lost")
-    assert run_group("new")[:-1] == [good]
+    good = good.rename(tmp_path / rotation.dated_name(time.time() + 3600))
+    new, _ = run_group("new")
+    assert good.exists()
+    assert run_group("lost")[:-1] == [new]
+
+
+def test_documents_alone_displace_no_backup_with_state(data, good, tmp_path):
+    (config,) = group_configs(tmp_path / "group", 1)
+    with AgentProcess(config | {"documents": {"data": str(data)}}) as agent:
+        wait_until(lambda: backup("save", tmp_path, "--admin", agent.addresses["admin"], "--keep=1") == 0, "a backup")
+        (whole,) = tmp_path.glob("*.backup")
+        assert save(data) == save(data) == 0
+    assert sorted(tmp_path.glob("*.backup"))[:-1] == [whole]
+
+
+def test_a_region_displaces_no_backup_of_another(data, good, capsys):
+    change(data, "UPDATE replica SET region = 'us'")
+    assert save(data) == 0
+    assert good.exists() and good.name in capsys.readouterr().err
+
+
+def test_files_expire_in_the_order_of_saving_whatever_the_clock(data, monkeypatch):
+    names = [rotation.dated_name(clock) for clock in (9000, 10, 20)]
+    for name in names:
+        monkeypatch.setattr(rotation, "dated_name", lambda now, name=name: name)
+        assert save(data, "--keep=2") == 0
+    assert sorted(file.name for file in data.parent.glob("*.backup")) == names[1:]
+
+
+def test_unrecorded_files_expire_one_at_a_time(data, good):
+    older = [shutil.copy(good, good.with_name(rotation.dated_name(clock))) for clock in (10, 20)]
+    assert save(data, "--keep=3") == 0
+    assert [file.exists() for file in (*older, good)] == [False, True, True]
+
+
+def test_an_encrypted_file_expires_only_if_its_source_is_recorded(data):
+    recipient = f"--recipient={pyrage.x25519.Identity.generate().to_public()}"
+    assert save(data, recipient) == save(data, recipient) == 0
+    (file,) = data.parent.glob("*.backup")
+    (data.parent / rotation.INDEX).write_text("{")
+    assert save(data, recipient) == 0
+    assert file.exists()
 
 
 def test_a_restored_store_leaves_an_unnamed_erasure_to_the_others(data, good, tmp_path):
@@ -113,7 +155,7 @@ def test_a_restored_store_leaves_an_unnamed_erasure_to_the_others(data, good, tm
 @pytest.mark.parametrize("is_listed", [True, False])
 def test_a_new_store_rotates_only_its_own_backups(data, good, is_listed):
     if not is_listed:
-        (data.parent / "erasures.jsonl").unlink()
+        (data.parent / rotation.INDEX).unlink()
     shutil.rmtree(data)
     with agent_on(data) as agent, sdk(agent) as sidecar:
         assert save(data) == 0

@@ -275,6 +275,16 @@ def test_total_loss_of_etcd(tmp_path):
 
 
 @pytest.mark.slow
+def test_a_new_etcd_rotates_only_its_own_backups(tmp_path):
+    for stores in (1, 2):
+        with etcd.Etcd() as server, CoordinatorProcess({"store": {"kind": "etcd", "endpoints": server.urls}}) as coordinator:
+            set_policy(coordinator)
+            for _ in range(2):
+                save(coordinator, tmp_path, "--keep=1")
+        assert len(list(tmp_path.glob("*.backup"))) == stores
+
+
+@pytest.mark.slow
 def test_total_loss_of_all_regions(tmp_path):
     with RegionGroups({"eu": ("a",), "us": ("b",)}) as realm:
 
