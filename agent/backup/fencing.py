@@ -12,10 +12,15 @@ from agent.coordinator.shards.part import MAPS
 from agent.core.machine.commands import Delete, Put
 from agent.core.machine.machine import Machine
 from agent.core.placement import document
+from agent.scenes.documents import HOME_KEY
+from agent.scenes.subjects import mark_restored
+from agent.state import retired_regions
 
 SHARD_MAPS: Final = f"data/{MAPS}".encode()
 """Follows the coordinator's configurable key prefix."""
 DOCUMENT_VERSIONS: Final = b"pilotfish/documents/"
+KEPT: Final = (HOME_KEY, retired_regions.PREFIX)
+"""These share the prefix of the documents' versions, but stay valid."""
 
 
 def floor_after(created: float, highest: int) -> int:
@@ -39,9 +44,12 @@ def advance(machine: Machine, created: float) -> None:
     for lease in sorted({*machine.locks.by_lease, *machine.elections.by_lease, *machine.barriers.by_lease, *machine.sessions.table}):
         machine.leases.end(lease, expired=False)
     for key, record in list(machine.kv.records.items()):
+        if key.startswith(KEPT):
+            continue
         if key.startswith(DOCUMENT_VERSIONS):  # strong reads would wait forever for writes that no restored replica has
             machine.kv.on_delete(Delete(key))
         elif SHARD_MAPS in key:
             with suppress(document.MapError):  # an application's key with a similar name
                 if error := machine.kv.on_put(Put(key, advance_shard_map(record.value, created))).error:
                     raise BackupError(f"cannot update the shard map {key!r}: {error}")
+    mark_restored(machine, created)

@@ -1,16 +1,20 @@
 """Export and erasure of the scenes that are kept in the consensus store. Those in documents need nothing of their own."""
 
 import asyncio
+import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from typing import Final
 from urllib.parse import unquote
 
-from msgspec.json import encode
+from msgspec import MsgspecError
+from msgspec.json import decode, encode
+from msgspec.structs import replace
 
 from agent.core.machine import commands as c
+from agent.core.machine.machine import Machine
 from agent.documents.interface.service import Rendered
-from agent.documents.interface.subjects import Due, ExternalStore, ExternalStores, Report
+from agent.documents.interface.subjects import Checkpoint, Due, ExternalStore, ExternalStores, Report
 from agent.runtime.api.errors import ApiError
 from agent.scenes.inline import decode_event
 from agent.scenes.model import SceneEvent, erased_event
@@ -24,6 +28,13 @@ ROUND_S: Final = 60.0
 DIRECT_S_MAX: Final = 2.0
 """A request must not wait longer for a group that has no quorum."""
 CONCURRENT_WRITES: Final = 32
+CHECKPOINT: Final = b"pilotfish/documents/_scenes/checkpoint"
+
+
+def mark_restored(machine: Machine, saved_at: float) -> None:
+    """Have the keeper repeat the erasures that followed a backup. A full store is restored without the mark."""
+    if any(key.startswith(PREFIX) and b"/events/" in key for key in machine.kv.records):
+        machine.kv.on_put(c.Put(CHECKPOINT, encode(Checkpoint(time.time(), saved_at, machine.revision))))
 
 
 class InlineSubjects:
@@ -56,17 +67,23 @@ class InlineSubjects:
             if event.author == subject or _owns(subject, name)
         ]
 
-    async def erase(self, subject: str, deadline: float) -> None:
-        """Delete the subject's own scenes, and blank its events in others."""
+    async def erase(self, subject: str, deadline: float, last_revision: int | None = None) -> None:
+        """Delete the subject's own scenes, and blank its events in others. Events beyond `last_revision` stay."""
         owned: set[bytes] = set()
         writes: list[c.Put] = []
+        continued: set[str] = set()
+        due: list[tuple[str, int, Item]] = []
         async for name, event, item in self._events(deadline):
-            if _owns(subject, name):
+            if last_revision is not None and item.revision > last_revision:
+                continued.add(name)
+            elif event.author == subject or _owns(subject, name):
+                due.append((name, event.sequence, item))
+        for name, sequence, item in due:
+            if _owns(subject, name) and name not in continued:
                 owned.add(item.key.rsplit(b"/", 2)[0] + b"/")
-            elif event.author == subject:
-                writes.append(
-                    c.Put(item.key, encode(erased_event(event.sequence)), checks=(c.Check(c.MOD_REVISION, number=item.revision),))
-                )
+            else:
+                is_unchanged = c.Check(c.MOD_REVISION, number=item.revision)
+                writes.append(c.Put(item.key, encode(erased_event(sequence)), checks=(is_unchanged,)))
         for prefix in owned:
             is_inline = isinstance((await self._ordering.read(prefix, deadline)).stored, InlineState)
             await self._store.delete_prefix(prefix if is_inline else prefix + b"events/", deadline)
@@ -92,11 +109,25 @@ class InlineSubjects:
                 done, erased, scans = erased, [], now() >= scan_at
                 if scans:
                     holds_data = await self.holds_data(now() + ROUND_S)
-                owed = await external.report(Report(self.identity, holds_data, done), now() + ROUND_S)
+                checkpoint = await self._checkpoint(done, now() + ROUND_S)
+                owed = await external.report(Report(self.identity, holds_data, done, checkpoint), now() + ROUND_S)
                 scan_at = now() + SCAN_S if scans else scan_at
                 for due in owed:
-                    await self.erase(due.subject, now() + ROUND_S)
+                    await self.erase(due.subject, now() + ROUND_S, due.last_revision)
                     erased.append(due)
+
+    async def _checkpoint(self, erased: list[Due], deadline: float) -> Checkpoint:
+        """Read the group's checkpoint, and move it past these erasures."""
+        checkpoint = Checkpoint()
+        for item in (await self._store.page(CHECKPOINT, CHECKPOINT + b"\0", deadline)).items:
+            with suppress(MsgspecError):
+                checkpoint = decode(item.value, type=Checkpoint)
+        latest = max((due.time for due in erased), default=0.0)
+        if latest > checkpoint.erased_until:
+            checkpoint = replace(checkpoint, erased_until=latest)
+            with suppress(ApiError):  # a full store must still acknowledge erasures
+                await self._store.submit(c.Put(CHECKPOINT, encode(checkpoint)), deadline)
+        return checkpoint
 
 
 class LocalInlineSubjects:

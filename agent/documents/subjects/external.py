@@ -2,6 +2,8 @@
 
 While such a store holds data, its keeper registers it, erases for each request, and acknowledges that in the request's record. An
 erasure is pending until every registered store has. The register and the acknowledgements are in partition 0.
+
+Either side may be restored without the other, so the store also keeps a `Checkpoint` with its own data.
 """
 
 import asyncio
@@ -39,6 +41,7 @@ class _Cursor(NamedTuple):
 
     replica: str
     store: str
+    restored_revision: int
     skips_old: bool
 
 
@@ -48,15 +51,31 @@ class ExternalStore(Struct, frozen=True, array_like=True):
     """Empty if every region can read it."""
 
 
+class Checkpoint(Struct, frozen=True, array_like=True):
+    """An external store's own record of erasures and restores. Times are Unix times."""
+
+    erased_until: float = 0.0
+    """The time of its latest erasure or restore."""
+    saved_at: float = 0.0
+    """When the backup was taken from which it was last restored."""
+    restored_revision: int = 0
+    """Its data up to this revision came from that backup. 0 if it was never restored."""
+
+
 class Due(Struct, frozen=True, array_like=True):
     subject: str
     requests: list[EntryId]
+    time: float = 0.0
+    """The time of the latest request that is not a replay."""
+    last_revision: int | None = None
+    """If set, the erasure is a repetition, and spares the store's later data."""
 
 
 class Report(Struct, frozen=True, array_like=True):
     store: ExternalStore
     holds_data: bool
     erased: list[Due] = []
+    checkpoint: Checkpoint = Checkpoint()
 
 
 class LocalStores(Protocol):
@@ -84,13 +103,24 @@ def _registered(replica: Replica, regions: Collection[str] | None = None) -> dic
     return stores
 
 
-def _owed(record: Document, store: ExternalStore, since: float) -> list[EntryId]:
-    """All the record's requests if the store has not acknowledged one of them."""
+def _owed(subject: str, record: Document, store: ExternalStore, since: float, checkpoint: Checkpoint) -> Due | None:
+    """Return the erasure if the store has not acknowledged one of its requests, or a restore has undone it."""
     done: set[EntryId] = set()
     for acknowledgement in record.field(("external", store.name)).walk():
         done.update(decode(acknowledgement.value, type=list[EntryId]))
-    requests = [entry.id for entry, request in erasure.requests_of(record) if request.time >= since - EARLIER_S]
-    return [] if done.issuperset(requests) else requests
+    requests = erasure.requests_of(record)
+    times = {entry.id: request.time for entry, request in requests if request.time >= since - EARLIER_S}
+    owed = list(times)
+    last_revision = 0
+    if checkpoint.restored_revision and any(request.time > checkpoint.saved_at for _, request in requests):
+        last_revision = checkpoint.restored_revision
+        owed.append(("restore", last_revision, 0))  # no acknowledgement from before the restore has this
+    if done.issuperset(owed):
+        return None
+    replays = {entry.id for entry, _ in requests if erasure.is_replay(entry)}
+    done.update(replay for replay in replays if times.get(replay, 0.0) <= checkpoint.erased_until)
+    latest = max((times[request] for request in times.keys() - replays), default=0.0)
+    return Due(subject, owed, latest, last_revision if done.issuperset(times) else None)
 
 
 def pending_stores(replica: Replica, subject: str, regions: Collection[str]) -> list[str]:
@@ -101,7 +131,7 @@ def pending_stores(replica: Replica, subject: str, regions: Collection[str]) -> 
     if not stores:
         return []
     record = replica.document(DocumentKey(ERASURES, subject))
-    return [store.name for store, since in stores.items() if _owed(record, store, since)]
+    return [store.name for store, since in stores.items() if _owed(subject, record, store, since, Checkpoint())]
 
 
 class ExternalStores:
@@ -177,32 +207,32 @@ class ExternalStores:
         if report.erased or is_registered != report.holds_data:
             await service.wait_verified()
             await service.on_replica(0, record, Phase.WRITE, fresh=True)
-        return await service.on_replica(0, partial(self._due, report.store)) if report.holds_data else []
+        return await service.on_replica(0, partial(self._due, report)) if report.holds_data else []
 
-    def _due(self, store: ExternalStore, replica: Replica) -> list[Due]:
+    def _due(self, report: Report, replica: Replica) -> list[Due]:
         """Find erasures that the store owes. A new owner examines all records again, and new ones must not wait for that."""
-        newest = _Cursor(replica.store.id, store.name, skips_old=True)
+        newest = _Cursor(replica.store.id, report.store.name, report.checkpoint.restored_revision, skips_old=True)
         if newest not in self._examined:
             rows = replica.query(f"SELECT revision {_RECORDS} ORDER BY revision DESC LIMIT 1 OFFSET ?", ERASURES, RECORDS_MAX)
             self._examined[newest] = rows[0][0] if rows else 0
         oldest = newest._replace(skips_old=False)
         if self._examined.get(oldest, 0) >= self._examined[newest]:
-            return self._due_after(oldest, store, replica)
-        return self._due_after(newest, store, replica) or self._due_after(oldest, store, replica)
+            return self._due_after(oldest, report, replica)
+        return self._due_after(newest, report, replica) or self._due_after(oldest, report, replica)
 
-    def _due_after(self, cursor: _Cursor, store: ExternalStore, replica: Replica) -> list[Due]:
-        since = _registered(replica).get(store, 0.0)
+    def _due_after(self, cursor: _Cursor, report: Report, replica: Replica) -> list[Due]:
+        since = _registered(replica).get(report.store, 0.0)
         select = f"SELECT id, revision {_RECORDS} AND revision > ?"
         due: list[Due] = []
         for subject, revision in replica.query(select + " ORDER BY revision LIMIT ?", ERASURES, self._examined.get(cursor, 0), RECORDS_MAX):
             key = DocumentKey(ERASURES, subject)
             try:
-                requests = _owed(replica.document(key), store, since)
+                owed = _owed(subject, replica.document(key), report.store, since, report.checkpoint)
             except damage.DAMAGE as error:
                 damage.report(replica, key, error)
-                requests = []
-            if requests:
-                due.append(Due(subject, requests))
+                owed = None
+            if owed is not None:
+                due.append(owed)
             elif not due:
                 self._examined[cursor] = revision
         return due

@@ -144,7 +144,7 @@ def test_external_store_gets_the_newest_erasure_first_and_then_the_old_ones(worl
     eu = world.nodes["eu/1"]
     for subject in ("ann", "bob", "cy", "zoe"):
         erase(eu, subject)
-    scenes = external.ExternalStore("scenes", "")
+    scenes = external.Report(external.ExternalStore("scenes", ""), holds_data=True)
     stores = external.ExternalStores(Mock(), None)
     found = []
     for _ in range(12):

@@ -9,7 +9,7 @@ from msgspec.msgpack import decode, encode
 from agent.core.replication.partitions import PARTITIONS
 from agent.documents.queries import Rendered
 from agent.documents.subjects import external
-from agent.documents.subjects.external import Due, ExternalStore, ExternalStores, Report, pending_stores
+from agent.documents.subjects.external import Checkpoint, Due, ExternalStore, ExternalStores, Report, pending_stores
 from tests.unit.erasure.stores import request_erasure, run
 from tests.unit.tokens.requests import refused
 
@@ -73,6 +73,23 @@ def test_an_acknowledgement_covers_only_its_store_and_the_requests_it_names(agen
     erase(node, "ann")
     assert [due.subject for due in report(agent, erased=first)] == ["ann"]
     assert set(pending(node)) == {SCENES.name, GLOBAL_SCENES.name}
+
+
+def test_a_restored_store_repeats_later_erasures_once_and_only_in_its_restored_data(agent, node):
+    def report_restored(erased=()):
+        return agent.run(agent.external.report(Report(SCENES, True, list(erased), checkpoint), agent.loop.time()))
+
+    report(agent)
+    for subject in ("abe", "ann"):
+        erase(node, subject)
+        node.world.now += 10
+    abe, ann = report(agent)
+    assert report(agent, erased=[abe, ann]) == []
+    checkpoint = Checkpoint(erased_until=ann.time + 1, saved_at=abe.time + 1, restored_revision=70)
+    erase(node, "bob")
+    due = report_restored()
+    assert [(owed.subject, owed.last_revision) for owed in due] == [("ann", 70), ("bob", None)]
+    assert report_restored(due) == []
 
 
 def test_a_store_without_data_is_not_awaited(agent, node):

@@ -1,0 +1,66 @@
+"""A restore brings scenes back, without what was erased since."""
+
+import pytest
+import yaml
+
+from tests.compat.builds import group_configs
+from tests.harness.access import sdk
+from tests.harness.agent import AgentProcess
+from tests.harness.wait import BOUND_S, wait_until
+from tests.integration.backup.test_privacy import backup
+
+SCENES = ("ambush", "ann/solo")
+
+
+def post(sidecar, text):
+    for name in SCENES:
+        sidecar.scene(name).post("ann", text)
+
+
+def texts(sidecar):
+    return [event.data for name in SCENES for event in sidecar.scene(name).history() if event.data]
+
+
+def is_registered(data):
+    return any(b"scenes in consensus" in file.read_bytes() for file in data.glob("documents.sqlite*"))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("section", "expected"), [("state", ["later"]), ("documents", ["returned", "later"])])
+def test_a_restore_erases_only_what_preceded_the_erasure(tmp_path, section, expected):
+    (config,) = group_configs(tmp_path, 1)
+    config |= {"documents": {"data": str(tmp_path / "documents")}, "scenes": {"storage": "consensus"}}
+    file, settings = tmp_path / "monday.backup", tmp_path / "restore.yaml"
+    settings.write_text(yaml.safe_dump(config))
+    with AgentProcess(config) as agent, sdk(agent) as sidecar:
+        sidecar.scene("other").post("bob", "stays")
+        post(sidecar, "private")
+    with AgentProcess(config) as agent, sdk(agent) as sidecar:  # the keeper looks for scenes when it starts
+        wait_until(lambda: is_registered(tmp_path / "documents"), "the registration of the scenes")
+        assert backup("save", file, "--admin", agent.addresses["admin"]) == 0
+        assert sidecar.documents.erase("ann", wait_s=BOUND_S).complete
+        post(sidecar, "returned")
+    assert backup("restore", file, "--config", settings, "--force", "--only", section) == 0
+    with AgentProcess(config) as agent, sdk(agent) as sidecar:
+        assert sidecar.documents.erase("nobody", wait_s=BOUND_S).complete  # the keeper has then dealt with Ann
+        post(sidecar, "later")
+        assert texts(sidecar) == expected * len(SCENES)
+        assert [event.data for event in sidecar.scene("other").history()] == ["stays"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("region", ["eu", "us"])
+def test_scenes_are_found_in_whichever_region_serves_them_first(tmp_path, region):
+    (config,) = group_configs(tmp_path, 1)
+    config["documents"] = {"data": str(tmp_path / "documents")}
+    config["agent"]["region"] = "eu"
+    file, settings = tmp_path / "monday.backup", tmp_path / "restore.yaml"
+    with AgentProcess(config) as agent, sdk(agent) as sidecar:
+        post(sidecar, "saved")
+        assert backup("save", file, "--admin", agent.addresses["admin"]) == 0
+    config["agent"]["region"] = region
+    settings.write_text(yaml.safe_dump(config))
+    assert backup("restore", file, "--config", settings, "--force") == 0
+    with AgentProcess(config) as agent, sdk(agent) as sidecar:
+        post(sidecar, "later")
+        assert texts(sidecar) == ["saved", "later"] * len(SCENES)
