@@ -4,8 +4,7 @@ import asyncio
 import secrets
 import time
 import traceback
-from collections.abc import Coroutine
-from typing import Any, Final
+from typing import Final
 from weakref import WeakValueDictionary
 
 from agent.chat.admission import Shed
@@ -30,6 +29,7 @@ from agent.runtime.api.user_grant import VerifiedToken
 from agent.runtime.api.user_request import forbidden
 from agent.runtime.local_request import ResponseError
 from agent.runtime.log import Logger
+from agent.runtime.task_set import TaskSet
 
 INLINE_BYTES_MAX: Final = 256 * 1024
 """A larger request is read on a thread."""
@@ -77,7 +77,7 @@ class CompletionsApi:
         verify: Verifier,
         log: Logger,
     ) -> None:
-        self.tasks: set[asyncio.Task[None]] = set()
+        self.tasks = TaskSet()
         self._server = server
         self._routes = routes
         self._catalog = catalog
@@ -95,14 +95,8 @@ class CompletionsApi:
         server.accepts_in_batches = config.require_storage
         server.mount_through(API, self._start)
 
-    def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        task = asyncio.create_task(work)
-        self.tasks.add(task)
-        task.add_done_callback(self.tasks.discard)
-        return task
-
     def _start(self, endpoint: Endpoint[str], call: Call) -> None:
-        task = self._spawn(self._respond(endpoint, call))
+        task = self.tasks.start(self._respond(endpoint, call))
 
         def cancel() -> None:
             task.cancel()
@@ -171,7 +165,7 @@ class CompletionsApi:
             _explain(call, turn, time.monotonic() - started)
             return
         request_id = secrets.token_hex(16)
-        self._spawn(turn.store())
+        self.tasks.start(turn.store())
         try:
             await turn.wait_begun()
             if self._requires_storage:

@@ -18,7 +18,7 @@ readers have received, and between a commit that may have deleted the reply and 
 import asyncio
 import time
 import traceback
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from copy import copy
 from functools import partial
@@ -42,6 +42,7 @@ from agent.documents.interface.jobs import Write
 from agent.documents.interface.service import Changed, DocumentService, Edit, NotOwnerError, State, Versioned
 from agent.documents.keys import DocumentKey
 from agent.runtime.api.errors import NO, UNKNOWN, ApiError
+from agent.runtime.task_set import TaskSet
 
 TICK_S: Final = 1.0
 INTEREST_S: Final = 5.0
@@ -257,7 +258,7 @@ class Replies:
         self._loop = asyncio.get_running_loop()
         self._replies: dict[DocumentKey, dict[ReplyKey, Reply]] = {}
         self._timers: dict[Reply, asyncio.Handle] = {}
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = TaskSet()
         service.change_listeners.append(self._on_commit)
 
     def get(self, key: ReplyKey) -> Reply | None:
@@ -290,13 +291,8 @@ class Replies:
             reply.read_until = self._loop.time() + INTEREST_S
             self._allow_for_outage(reply)
             self._replies.setdefault(key.document, {})[key] = reply
-            self._spawn(self._run(reply))
+            self._tasks.start(self._run(reply))
         return reply
-
-    def _spawn(self, work: Coroutine[None, None, None]) -> None:
-        task = self._loop.create_task(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
 
     async def expect_tokens(self, key: ReplyKey) -> Stored | None:
         """The writer's silence counts from now, so the reply also ends if no token ever comes."""
@@ -394,8 +390,7 @@ class Replies:
             reply.read_until = self._loop.time() + INTEREST_S
 
     def stop(self) -> None:
-        for task in self._tasks:
-            task.cancel()
+        self._tasks.cancel()
 
     def _on_commit(self, changed: Changed | None, before: State) -> None:
         if changed is None:
@@ -538,7 +533,7 @@ class Replies:
                 if tokens.offset <= len(reply.output.text):
                     reply.on_caught_up()
         elif reply.written_at is not None:
-            self._spawn(self._serve_replica(reply, tokens))
+            self._tasks.start(self._serve_replica(reply, tokens))
 
     async def _serve_replica(self, reply: Reply, request: Tokens) -> None:
         """Send another replica all that it lacks, including what the writer has gathered. A new reader there waits for this."""

@@ -76,5 +76,4 @@ class CompletionsFeature(Feature):
         await self.stop()
 
     async def stop(self) -> None:
-        for task in self._api.tasks:
-            task.cancel()
+        self._api.tasks.cancel()
