@@ -3,16 +3,18 @@
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
 from string import punctuation
+from typing import Any
 from urllib.parse import quote, urlsplit
 
 from agent import __version__
+from agent.core.inference.text_events import TextParser
 from agent.runtime.local_request import LocalRequest
 
 
 class ModelServer:
     """One route of a server. `accept` makes the proxy's protocol for a new connection."""
 
-    def __init__(self, accept: Callable[[], object], upstream: str, path: str) -> None:
+    def __init__(self, accept: Callable[[], Any], upstream: str, path: str) -> None:
         base = urlsplit(upstream)
         target = f"{base.path.rstrip('/')}/{path}?{base.query}".removesuffix("?")
         name, colon, port = base.netloc.partition(":")
@@ -23,23 +25,27 @@ class ModelServer:
         self._local_models: set[str] = set()
 
     @asynccontextmanager
-    async def post(self, model: str, body: bytes, headers: Mapping[str, str]) -> AsyncIterator[LocalRequest]:
+    async def post(
+        self, model: str, body: bytes, headers: Mapping[str, str], parser: TextParser | None = None
+    ) -> AsyncIterator[LocalRequest]:
         """Send JSON, and yield the response. Raises ResponseError or TimeoutError.
+
+        The proxy counts a stream's tokens with the caller's `parser`.
 
         Ollama on loopback answers with an empty 403 unless the Host header is local. The request
         is then repeated with such a name, which the model's later requests have at once.
         """
         if model not in self._local_models:
-            async with self._request(self._host, body, headers) as response:
+            async with self._request(self._host, body, headers, parser) as response:
                 if response.head.status != 403 or (await response.read()).strip():
                     yield response
                     return
-        async with self._request(self._local_host, body, headers) as response:
+        async with self._request(self._local_host, body, headers, parser) as response:
             if response.head.status < 500 and response.head.status != 403:
                 self._local_models.add(model)
             yield response
 
-    def _request(self, host: str, body: bytes, headers: Mapping[str, str]) -> LocalRequest:
+    def _request(self, host: str, body: bytes, headers: Mapping[str, str], parser: TextParser | None) -> LocalRequest:
         fields = {
             "Host": host,
             "Content-Type": "application/json",
@@ -51,4 +57,6 @@ class ModelServer:
         }
         lines = "".join(f"{name}: {value}\r\n" for name, value in fields.items())
         head = f"POST {self._target} HTTP/1.1\r\n{lines}\r\n"
-        return LocalRequest(self._accept(), head.encode() + body)
+        connection = self._accept()
+        connection.text_parser = parser
+        return LocalRequest(connection, head.encode() + body)

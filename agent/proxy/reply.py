@@ -9,6 +9,7 @@ from agent.core.http.fields import Field
 from agent.core.http.forwarding import FRAME_CHUNKED, FRAME_CLOSE, FRAME_LENGTH, FRAME_NONE, forward_response_head
 from agent.core.http.head import CHUNKED, LENGTH, NO_BODY, UNTIL_CLOSE, RequestHead, ResponseHead
 from agent.core.http.undelivered import connection_tag
+from agent.core.inference.text_events import TextParser
 from agent.hooks import RequestView
 from agent.proxy import error_responses, flags
 from agent.proxy.authorization import Peer
@@ -54,6 +55,8 @@ class Downstream:
         """Set once the client has used connection-based authentication."""
         self.token_clock: TokenClock | None = None
         """Set if a busy agent may join a model's tokens for this client."""
+        self.text_parser: TextParser | None = None
+        """Set if this client runs in the agent, and reads a model's tokens too."""
 
     def inherit(self, parent: "Downstream") -> None:
         """Copy what an HTTP/2 stream shares with its connection."""

@@ -74,8 +74,9 @@ class ModelCaller:
         attempt = _Attempt(turn, refuses_user=turn.character.model in self._refusing_user)
         # The client's headers stay here: they hold its key, and could select another user's rate limit.
         headers = {"X-Request-Id": request_id, "X-User-Id": quote(turn.caller.user, safe="@")}
+        parser = turn.recorder.output.parser
         while True:
-            async with self._proxy.server.post(turn.character.model, attempt.body(), headers) as response:
+            async with self._proxy.server.post(turn.character.model, attempt.body(), headers, parser) as response:
                 status = response.head.status
                 is_stream = status == 200 and await relay.has_events(response)
                 body = await (relay.read_start(response, turn) if is_stream else response.read())

@@ -6,7 +6,7 @@ from typing import Any, Final
 from msgspec import MsgspecError, Struct
 from msgspec.json import Decoder, encode
 
-from agent.core.inference.text_events import texts_of
+from agent.core.inference.text_events import TextParser
 
 _EVENT_END: Final = re.compile(rb"\n\r?\n|\r\r")
 _DONE: Final = b"[DONE]"
@@ -76,6 +76,7 @@ class ModelOutput:
     """The first choice of a response."""
 
     def __init__(self) -> None:
+        self.parser = TextParser(is_shared=True)
         self.new_text: list[str] = []
         self.new_reasoning: list[str] = []
         """The reader removes what it has taken from these two."""
@@ -107,16 +108,22 @@ class ModelOutput:
         return True
 
     def read_deferred(self) -> None:
-        """Read the deferred events. The last ones are read singly, since a stream ends with its reason and usage."""
-        batch, *last = bytes(self._deferred).rsplit(b"\n\n", LAST_EVENTS + 1)
+        """Read the deferred events, together where they hold only text.
+
+        A stream's first events name it, and its last ones have its reason and usage.
+        """
+        events = bytes(self._deferred)
         self._deferred.clear()
+        if not events or (self._latest.choices and self._try_reading_text(events)):
+            return
+        batch, *last = events.rsplit(b"\n\n", LAST_EVENTS + 1)
         is_read = len(last) > LAST_EVENTS and self._try_reading_text(batch + b"\n\n")
         for event in _EVENT_END.split(b"\n\n".join(last if is_read else [batch, *last]))[:-1]:
             self._read_event(event)
 
     def _try_reading_text(self, events: bytes) -> bool:
         """Read events in one call. Returns False, and reads none, unless they hold only text."""
-        texts = texts_of(events)
+        texts = self.parser.texts_of(events)
         if texts is None:
             return False
         try:

@@ -84,9 +84,10 @@ class EventStream:
             self._transport.write(encode_chunk(data) if self._is_chunked else data)
 
     def finish(self, data: bytes) -> None:
-        self.send(data)
+        if self._is_chunked:
+            data = encode_chunk(data) + LAST_CHUNK if data else LAST_CHUNK
         if not self._transport.is_closing():
-            self._transport.write(LAST_CHUNK if self._is_chunked else b"")
+            self._transport.write(data)
             self._transport.close()
 
     def abort_if_unfinished(self) -> None:

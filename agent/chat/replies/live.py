@@ -77,8 +77,12 @@ class Stored(NamedTuple):
 
     author: str
     version: Alternative
-    message: Raw
+    entries: list[Entry]
     is_selected: bool
+
+    @property
+    def message(self) -> Raw:
+        return conversation.render(self.entries)
 
 
 class Tokens(Struct, frozen=True, array_like=True):
@@ -106,7 +110,7 @@ def _stored_in(entries: list[Entry], key: ReplyKey) -> Stored | None:
     version = message.version(key.alternative or message.selected_id)
     if version is None:
         return None
-    return Stored(message.author, version, conversation.render(entries), is_selected=version.id == message.selected_id)
+    return Stored(message.author, version, list(entries), is_selected=version.id == message.selected_id)
 
 
 class Hold:

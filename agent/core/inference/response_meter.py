@@ -13,7 +13,7 @@ from agent.core.inference import event_stream
 from agent.core.inference.content_size import AUDIO_BYTES_PER_TOKEN, TEXT_KEYS, content_of
 from agent.core.inference.generated_text import GeneratedText
 from agent.core.inference.json_outline import JsonOutline
-from agent.core.inference.text_events import texts_of
+from agent.core.inference.text_events import TextParser
 from agent.core.inference.text_size import BYTES_PER_TOKEN
 from agent.core.inference.usage import NESTED_KEYS, Document, ReportedUsage, blames_request, error_of, is_bare_error, member
 
@@ -43,15 +43,17 @@ def _shows_work(event: Document) -> bool:
 
 def _may_report(lines: bytes) -> bool:
     """Whether these lines could hold usage or an error."""
-    has_usage = b'_tokens"' in lines or b'Tokens"' in lines or b'TokenCount"' in lines or b'"timings"' in lines
-    return has_usage or b"error" in lines or b"response.failed" in lines
+    find = lines.find  # on short bytes, `in` takes several times as long
+    has_usage = find(b'okens"') >= 0 or find(b'TokenCount"') >= 0 or find(b'"timings"') >= 0
+    return has_usage or find(b"error") >= 0 or find(b"response.failed") >= 0
 
 
 def is_plain_output(piece: bytes) -> bool:
     """Return whether a piece of a stream has whole lines that show progress, and no end, usage or error."""
     has_data = piece.startswith(b"data:") or b"\ndata:" in piece
-    is_special = b'"ping"' in piece or b'"stop"' in piece or b"[DONE]" in piece or _may_report(piece)
-    return has_data and piece.endswith(b"\n") and not is_special
+    find = piece.find
+    is_special = find(b'"ping"') >= 0 or find(b'"stop"') >= 0 or find(b"[DONE]") >= 0
+    return has_data and piece.endswith(b"\n") and not (is_special or _may_report(piece))
 
 
 def _tokens_without_text(line: bytes, cut_bytes: int) -> float:
@@ -71,6 +73,7 @@ class ResponseMeter:
         is_series = is_series or self._is_json_lines
         self.events = 0
         """Grows whenever the response makes progress. Keep-alives do not count."""
+        self.parser = TextParser()
         self._text = GeneratedText()
         self._cut_bytes = 0
         """How much of the unfinished line was not kept."""
@@ -134,6 +137,11 @@ class ResponseMeter:
         else:
             self.has_token = True
             self._feed_body(piece)
+
+    def feed_plain(self, pieces: bytes) -> None:
+        """Count pieces that have passed `is_plain_output`, while `is_between_tokens`."""
+        self._bytes += len(pieces)
+        self._read_output(pieces)
 
     def end(self) -> None:
         """The response is complete. Its last line may lack a line break."""
@@ -206,15 +214,18 @@ class ResponseMeter:
             self._cut_bytes = len(self._line) - LINE_BYTES_MAX
             self._line = self._line[:LINE_BYTES_MAX]
 
+    def _read_output(self, lines: bytes) -> None:
+        if (texts := self.parser.texts_of(lines)) is not None:
+            self.events += len(texts)
+            self._text.read_texts(texts)
+            return
+        for line in lines.split(b"\n"):
+            if line.startswith(b"data:"):
+                self._read_text(line, 0)
+
     def _read_lines(self, lines: bytes) -> None:
         if self.has_token and not self._in_error_event and not _may_report(lines):
-            if (texts := texts_of(lines)) is not None:
-                self.events += len(texts)
-                self._text.read_texts(texts)
-                return
-            for line in lines.split(b"\n"):
-                if line.startswith(b"data:"):
-                    self._read_text(line, 0)
+            self._read_output(lines)
             return
         for line in lines.split(b"\n"):
             if not line.startswith((b"data:", b"error:")):

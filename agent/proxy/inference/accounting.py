@@ -168,6 +168,7 @@ class Accounting:
         self._media_response = content_type.startswith(_BINARY_TYPES) or b"/images/" in self._exchange.head.path
         self._audio_response = content_type.startswith(_AUDIO_TYPES) and b"/images/" not in self._exchange.head.path
         meter = self.meter = meter_for(head, is_series=self.labels.operation == gemini.GENERATE)
+        meter.parser = self._exchange.connection.text_parser or meter.parser
         return meter
 
     def begin_stream(self) -> None:

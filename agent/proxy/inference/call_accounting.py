@@ -67,7 +67,7 @@ class CallAccounting(Accounting):
 
     def read_deferred(self) -> None:
         if self._deferred and self.meter is not None:
-            self.meter.feed(self._deferred)
+            self.meter.feed_plain(self._deferred)
         self._deferred = b""
 
     def is_cut_short(self, meter: ResponseMeter) -> bool:

@@ -15,10 +15,24 @@ from tests.harness.wait import wait_until
 
 REPLY = "".join(f",{number}" for number in range(100, 160))
 ALWAYS_BUSY = """
+import os
+
+from agent.core.inference import text_events
 from agent.hooks import Plugin
 from agent.runtime.token_clock import TokenClock
 
 TokenClock.is_busy = lambda self: True
+parse = text_events._parse
+
+
+def logged_parse(events):
+    texts = parse(events)
+    with open(os.path.dirname(__file__) + "/parsed", "ab") as log:
+        log.writelines(text + b" " for text in texts or ())
+    return texts
+
+
+text_events._parse = logged_parse
 
 
 class Busy(Plugin):
@@ -62,6 +76,8 @@ def output_tokens(agent):
 
 @pytest.mark.parametrize(("user", "status"), [("ann", None), ("cut", "interrupted"), ("bo", None)])
 def test_joined_tokens_are_relayed_stored_and_counted(agent, user, status):
+    log = Path(agent.config["plugins"][0]["path"]).with_name("parsed")
+    log.write_text("")
     counted = output_tokens(agent)
     body = {"model": "mira", "user": user, "stream": True, "messages": [{"role": "user", "content": "Count."}]}
     chunks = []
@@ -81,3 +97,5 @@ def test_joined_tokens_are_relayed_stored_and_counted(agent, user, status):
     assert ('"model":"2.0"' in events) == (agent.config["services"]["llm"]["protocol"] == "http2")
     assert len(chunks) < 50
     wait_until(lambda: output_tokens(agent) - counted == 60, "the count of tokens")
+    parsed = log.read_text().split()
+    assert len(parsed) == len(set(parsed)) > 0

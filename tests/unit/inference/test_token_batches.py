@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from agent.chat.completions.model_output import ModelOutput
-from agent.core.inference import response_meter
+from agent.core.inference import text_events
 from agent.core.inference.response_meter import ResponseMeter, is_plain_output
 from agent.core.inference.stats import Labels
 from agent.proxy.inference import accounting, call_accounting
@@ -37,6 +37,7 @@ def test_a_batch_reads_like_its_single_events(monkeypatch, odd, newline):
     def read(pieces):
         meter = ResponseMeter(streaming=True, encoding=b"")
         output = ModelOutput()
+        meter.parser = output.parser
         for piece in (token("first"), *pieces):
             meter.feed(piece)
             output.defer(piece)
@@ -44,7 +45,7 @@ def test_a_batch_reads_like_its_single_events(monkeypatch, odd, newline):
         return meter.estimated_output_tokens(), meter.events, output.new_text, output.new_reasoning
 
     together = read([b"".join(events)])
-    monkeypatch.setattr(response_meter, "texts_of", lambda events: None)
+    monkeypatch.setattr(text_events, "_parse", lambda events: None)
     assert together == read(events)
 
 
@@ -67,6 +68,35 @@ def test_the_count_lags_by_a_bounded_amount_and_progress_not_at_all(monkeypatch)
         assert forward.progress.call_count == number
         lags.append(number + 1 - call.meter.estimated_output_tokens())
     assert max(lags) == 4096 // len(token("four"))
+
+
+@pytest.mark.parametrize(("metered", "recorded"), [(25, 100), (25, 1), (1, 10), (20, 25)])
+def test_the_meter_and_the_recorder_parse_each_token_once(monkeypatch, metered, recorded):
+    meter = ResponseMeter(streaming=True, encoding=b"")
+    output = ModelOutput()
+    meter.parser = output.parser
+    meter.feed(token("Well"))
+    output.read_events(token("Well"))
+    parse = Mock(wraps=text_events._parse)
+    monkeypatch.setattr(text_events, "_parse", parse)
+    texts = [f" {number}" for number in range(100, 200)]
+    events = list(map(token, texts))
+    for end, one in enumerate(events, 1):
+        output.defer(one)
+        if end % metered == 0:
+            meter.feed_plain(b"".join(events[end - metered : end]))
+        if end % recorded == 0:
+            output.read_deferred()
+    assert sum(len(call.args[0]) for call in parse.call_args_list) == 100
+    assert (output.new_text, meter.estimated_output_tokens()) == (["Well", *texts], 101)
+    assert not output.parser._kept
+
+
+def test_a_parser_with_one_reader_keeps_a_bounded_amount():
+    parser = text_events.TextParser(is_shared=True)
+    for number in range(100):
+        assert parser.texts_of(token(f"{number:1000}")) == [b'"%1000d"' % number]
+    assert sum(map(len, parser._kept)) <= text_events.KEPT_BYTES_MAX
 
 
 class Stream:
