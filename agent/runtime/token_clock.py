@@ -9,6 +9,8 @@ INTERVAL_S: Final = 0.1
 """Ticks fall on multiples of this on the wall clock, so that all agents tick together."""
 BUSY_SHARE: Final = 0.25
 """An agent that uses more of a core than this is busy."""
+CALM_SHARE: Final = 0.15
+"""It stays busy down to this share, because joining tokens itself lowers its load."""
 SAMPLE_S: Final = 1.0
 EARLY_S: Final = 0.002
 """A timer may fire this much early, which must not repeat its tick."""
@@ -28,7 +30,8 @@ class TokenClock:
         elapsed_s = monotonic() - self._sampled_at
         if elapsed_s >= SAMPLE_S:
             used_s = process_time() - self._cpu_s
-            self._is_busy = elapsed_s < 2 * SAMPLE_S and used_s > BUSY_SHARE * elapsed_s
+            share = CALM_SHARE if self._is_busy else BUSY_SHARE
+            self._is_busy = elapsed_s < 2 * SAMPLE_S and used_s > share * elapsed_s
             self._sampled_at += elapsed_s
             self._cpu_s += used_s
         return self._is_busy

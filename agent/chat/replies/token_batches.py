@@ -71,9 +71,10 @@ async def _write(forwarder: Forwarder, call: Call, batch: TokenBatch) -> TokensA
             for index, outcome in zip(indexes, outcomes, strict=True):
                 accepted[index] = outcome
 
+    writes = list(map(write_share, forwarder.shares(by_partition).values()))
     with suppress(TimeoutError):
         async with asyncio.timeout_at(deadline):
-            await asyncio.gather(*map(write_share, forwarder.shares(by_partition).values()))
+            await (writes[0] if len(writes) == 1 else asyncio.gather(*writes))
     return TokensAccepted(accepted)
 
 

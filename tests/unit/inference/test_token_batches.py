@@ -1,6 +1,7 @@
 """Reading and relaying tokens in batches changes neither their text nor their count."""
 
 import asyncio
+from itertools import accumulate, count
 from random import Random
 from unittest.mock import Mock
 
@@ -144,3 +145,11 @@ def test_only_a_recent_load_makes_the_agent_busy(monkeypatch, elapsed_s, used_s,
     monkeypatch.setattr(token_clock, "monotonic", iter([0, elapsed_s]).__next__)
     monkeypatch.setattr(token_clock, "process_time", iter([0, used_s]).__next__)
     assert TokenClock().is_busy() is is_busy
+
+
+def test_the_saving_from_joined_tokens_does_not_end_the_joining(monkeypatch):
+    loads = [0.2, 0.3, 0.2, 0.1, 0.2]
+    monkeypatch.setattr(token_clock, "monotonic", count().__next__)
+    monkeypatch.setattr(token_clock, "process_time", accumulate(loads, initial=0).__next__)
+    clock = TokenClock()
+    assert [clock.is_busy() for _ in loads] == [False, True, True, False, False]
