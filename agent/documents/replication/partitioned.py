@@ -208,7 +208,9 @@ class PartitionedReplicator(Replicator):
             self._trimmers[number] = LogTrimmer(owned[number])
         due = sorted((trimmer.stepped_at, number) for number, trimmer in self._trimmers.items() if trimmer.is_due(now))
         for _, number in due[:TRIMS_PER_TICK]:
-            self._trimmers[number].step()
+            self._trimmers[number].find_oldest()
+        for _, number in due[:TRIMS_PER_TICK]:  # after all the reads, so that one pipeline has them
+            self._trimmers[number].remove_expired()
             owned[number].discard_orphaned_chunks()
 
     def _lead(self, leaders: Collection[str], now: float) -> None:
@@ -286,7 +288,8 @@ class PartitionedReplicator(Replicator):
         """Each partition's messages. One that has read its log goes to the end of the queue, so that all get their turn."""
         monotonic = self._store.environment.monotonic
         spent_s = 0.0
-        for number, streams in list(self._streams.items()):
+        due = [(number, streams) for number, streams in self._streams.items() if streams.needs_flush]
+        for number, streams in due:
             if spent_s < CATCH_UP_S and streams.is_catching_up:
                 began = monotonic()
                 messages = streams.flush()

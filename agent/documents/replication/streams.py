@@ -53,6 +53,14 @@ class Streams:
         return bool(self._busy_senders())
 
     @property
+    def needs_flush(self) -> bool:
+        for peer in self.peers.values():
+            has_changes = peer.sender is not None and peer.sender.has_work
+            if has_changes or peer.subscribe_due or peer.heartbeat_due:
+                return True
+        return False
+
+    @property
     def is_catching_up(self) -> bool:
         return any(sender.is_catching_up for sender in self._busy_senders())
 

@@ -28,18 +28,24 @@ class LogTrimmer:
         return self.due <= now and (self._pause_until <= now or self.replica.log_end - self._log_end >= ROWS_MIN)
 
     def step(self, rows_min: int = ROWS_MIN) -> None:
+        self.find_oldest()
+        self.remove_expired(rows_min)
+
+    def find_oldest(self) -> None:
+        """Begin a step by reading when the log's first change expires."""
         replica = self.replica
-        now = replica.database.now()
+        self.stepped_at = stored_at = replica.database.now()
+        select = "SELECT revision, stored FROM $changes WHERE {scope} AND revision >= ? ORDER BY revision LIMIT 1"
+        if oldest := replica.query(select, self._start):
+            self._start, stored_at = oldest[0]
+        self.due = stored_at + replica.config.history
+
+    def remove_expired(self, rows_min: int = ROWS_MIN) -> None:
+        """End the step. Its statement travels with the batch's next query or its commit."""
+        replica = self.replica
+        now = self.stepped_at
         gained = replica.log_end - self._log_end
         self._log_end = replica.log_end
-        self.stepped_at = now
-        select = "SELECT revision, stored FROM $changes WHERE {scope} AND revision >= ? ORDER BY revision LIMIT 1"
-        oldest = replica.query(select, self._start)
-        if not oldest:
-            self.due = now + replica.config.history
-            return
-        self._start, stored_at = oldest[0]
-        self.due = stored_at + replica.config.history
         if self.due < now:
             rows = min(rows_min + 2 * gained, ROWS_MAX)
             end = min(self._start + rows, replica.waiting_from)

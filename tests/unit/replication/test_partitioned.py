@@ -434,7 +434,7 @@ def test_lone_replica_needs_heartbeats_only_while_a_log_is_due(world, eu):
 def test_logs_are_read_for_trimming_only_when_they_are_due(world, eu, monkeypatch, idle_s, reads_logs):
     trim_all(eu)
     steps = []
-    monkeypatch.setattr(partitioned.LogTrimmer, "step", lambda trimmer: steps.append(trimmer))
+    monkeypatch.setattr(partitioned.LogTrimmer, "find_oldest", lambda trimmer: steps.append(trimmer))
     world.now += idle_s
     tick(eu)
     assert len(steps) == (TRIMS_PER_TICK if reads_logs else 0)
