@@ -81,7 +81,10 @@ class Client:
         except BaseException:
             writer.close()
             raise
-        self._idle.append((reader, writer, time.monotonic()))
+        if b"\r\nConnection: close\r\n" in response:
+            writer.close()
+        else:
+            self._idle.append((reader, writer, time.monotonic()))
         if not response.startswith(b"HTTP/1.1 200 "):
             raise RuntimeError(content.decode()[:200])
         return content

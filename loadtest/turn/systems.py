@@ -91,7 +91,8 @@ class OneServer(System):
         try:
             return await super().call(route, body, **query)
         except (OSError, EOFError) as error:
-            error.add_note(f"The log of {self.name} ends with: {self._process.tail()}")
+            state = "is running" if self._process.alive() else "has exited"
+            error.add_note(f"{self.name} {state}, and its log ends with: {self._process.tail()}")
             raise
 
     async def wait_ready(self) -> None:
