@@ -15,7 +15,7 @@ import uvloop
 from loadtest.harness import machine
 from loadtest.harness.processes import files_allowed
 from loadtest.turn.cell import Cell
-from loadtest.turn.disk import reporting_disk_use
+from loadtest.turn.disk import report_disk_use
 from loadtest.turn.rows import Rows
 from loadtest.turn.streams import Model
 from loadtest.turn.systems import HandBuilt, OneAgent
@@ -59,7 +59,7 @@ async def measure_agents(builds: dict[str, Build], rows: Rows, options: argparse
 
 
 async def measure_cells(builds: dict[str, Build], rows: Rows, options: argparse.Namespace) -> None:
-    if "cell" not in options.rows:
+    if "cell" not in options.rows and "disk" not in options.rows:
         builds = {THIS_BUILD: builds[THIS_BUILD]}
     async with AsyncExitStack() as stack:
         trials = [Trial(Cell(name, stack, build), options.users // 3) for name, build in builds.items()]
@@ -69,8 +69,8 @@ async def measure_cells(builds: dict[str, Build], rows: Rows, options: argparse.
         if "cell-users" in options.rows:
             await rows.users(trials[0], options.cell_rate / 2)
         if "disk" in options.rows:
-            async with reporting_disk_use(trials[0]):
-                await trials[0].measure(options.cell_rate, 2 * options.seconds)
+            for trial in trials:
+                await report_disk_use(trial, options.cell_rate, 2 * options.seconds)
         await asyncio.gather(*map(rows.checks.check_storage, trials))
 
 
