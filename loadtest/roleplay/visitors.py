@@ -1,6 +1,7 @@
 """The users of `churn.py`. Each one chats and edits a room in one region, is checked in the other, and is then erased."""
 
 import asyncio
+import random
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable
@@ -12,6 +13,7 @@ import aiohttp
 from loadtest.roleplay.backend import reply_to
 from loadtest.roleplay.workload import SENTENCE, TIMEOUT_S
 from pilotfish import AsyncSidecar, SidecarError
+from pilotfish.transport import BACKOFF_S, BACKOFF_S_MAX
 
 CHARACTER = "mira"
 TURNS = 2
@@ -43,7 +45,20 @@ class Visit:
         self.acknowledged.setdefault(self.tavern, set()).update((question, answer))
 
     async def complete(self, question: str) -> None:
-        """Calls the endpoint like a chat client, on a new connection and without retries."""
+        """Call the endpoint like a chat client. Retry a lost connection or a 503, as the SDKs do."""
+        deadline = time.monotonic() + TIMEOUT_S
+        pause_s = BACKOFF_S
+        while True:
+            try:
+                return await self._complete_once(question)
+            except aiohttp.ClientError as error:
+                is_final = isinstance(error, aiohttp.ClientResponseError) and error.status != 503
+                if is_final or time.monotonic() + pause_s >= deadline:
+                    raise
+            await asyncio.sleep(random.uniform(0.25, 1.0) * pause_s)
+            pause_s = min(2 * pause_s, BACKOFF_S_MAX)
+
+    async def _complete_once(self, question: str) -> None:
         messages = [*self._transcript, {"role": "user", "content": question}]
         body = {"model": CHARACTER, "user": self.user, "stream": True, "messages": messages}
         async with aiohttp.request("POST", f"http://{self._api}/v1/chat/completions", json=body, raise_for_status=True) as response:
