@@ -36,6 +36,7 @@ from agent.objects.tier_selector import TierSelector
 from agent.objects.write_behind import WriteBehindQueue
 from agent.objects.writing import Writer
 from agent.runtime.redis.interfaces import Key, Tier
+from agent.runtime.task_set import TaskSet
 from agent.runtime.ticks import until_tick
 
 if TYPE_CHECKING:
@@ -104,7 +105,7 @@ class ObjectService:
         """Shutdown callbacks registered by the service's components."""
         self._oracle: VersionOracle | None = None
         self._flights: dict[tuple[str, bytes], asyncio.Future[ReadResult | None]] = {}
-        self._publishing: set[asyncio.Future[None]] = set()
+        self._publishing = TaskSet()
         self._unnamed = 0
         self._sampled = 0
         self._sweeping: asyncio.TimerHandle | None = None
@@ -366,9 +367,7 @@ class ObjectService:
             record = records.decode(data)
             waiting = self.writer.on_written(key.namespace, key.key, record.version, record.affinity)
             if waiting is not None:
-                task = asyncio.ensure_future(waiting)
-                self._publishing.add(task)
-                task.add_done_callback(self._publishing.discard)
+                self._publishing.add(asyncio.ensure_future(waiting))
 
     def _on_superseded(self, key: Key, data: bytes) -> None:
         """Handle a queued write that another agent's newer write superseded."""
