@@ -6,6 +6,7 @@ the cells that have it open find each other by its name.
 """
 
 import asyncio
+from collections import defaultdict
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
@@ -26,6 +27,7 @@ from agent.documents.replication.network import Broadcast
 from agent.rooms.storage.documents import POLL_S, TIMEOUT_S, Poll
 from agent.rooms.storage.versions import Query as VersionQuery
 from agent.runtime.api.errors import ApiError
+from agent.runtime.task_set import TaskSet
 
 _USES: Final = {
     "yjs.poll": Use.READ,
@@ -66,7 +68,7 @@ class RoomRouter:
         self._broadcasts = broadcasts
         self._linked: dict[DocumentKey, dict[str, asyncio.TimerHandle]] = {}
         """By room, its guests or its home. For one without a home, the cells that have it open, including this one."""
-        self._sending: dict[str, set[asyncio.Task[None]]] = {}
+        self._sending: dict[str, TaskSet] = defaultdict(TaskSet)
         for name in _USES:
             operation, handler = cell.forwarder.handler_of(name)
             router.handlers[name] = partial(self._serve, operation, handler)
@@ -138,11 +140,9 @@ class RoomRouter:
     def _pass_on(self, broadcast: Broadcast, source: str) -> None:
         room = DocumentKey(broadcast.collection, broadcast.topic)
         for cell in self._linked.get(room, ()):
-            sending = self._sending.setdefault(cell, set())
+            sending = self._sending[cell]
             if cell not in (source, self._cell.name) and len(sending) < SENDING_MAX:
-                task = asyncio.create_task(self._send(cell, room, broadcast))
-                sending.add(task)
-                task.add_done_callback(sending.discard)
+                sending.start(self._send(cell, room, broadcast))
 
     async def _send(self, cell: str, room: DocumentKey, broadcast: Broadcast) -> None:
         with suppress(ApiError):
