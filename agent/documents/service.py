@@ -385,14 +385,15 @@ class DocumentService:
         return partition not in state.owned and state.positions[partition].server == 0
 
     @contextmanager
-    def watching(self, key: DocumentKey, *, is_prefix: bool = False) -> Iterator[ChangeEvent]:
-        """An event that is set when the document may have changed. With `is_prefix`, any whose ID starts with the key's."""
+    def watching(self, *keys: DocumentKey, is_prefix: bool = False) -> Iterator[ChangeEvent]:
+        """An event that is set when one of the documents may have changed. With `is_prefix`, any whose ID starts with a key's."""
         changed = ChangeEvent()
-        cancel = self._watchers.add(key, changed, is_prefix=is_prefix)
+        cancels = [self._watchers.add(key, changed, is_prefix=is_prefix) for key in keys]
         try:
             yield changed
         finally:
-            cancel()
+            for cancel in cancels:
+                cancel()
 
     async def wait_for(self, condition: Callable[[], bool], deadline: float | None) -> bool:
         """Wait for a condition on `state`. False if the event loop's time reaches `deadline` first."""
