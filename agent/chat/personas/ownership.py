@@ -97,6 +97,8 @@ def _is_reindexing(replica: Replica) -> bool:
 
 def owns(subject: str, key: DocumentKey) -> bool:
     """Whether the subject owns the whole document."""
+    if key.collection == InternalCollection.CELLS:
+        return False  # a name keeps its home
     public_key = DocumentKey(key.collection, ids.public(key.id))
     return public_key.is_named_for(subject) or ids.conversation_name(key).startswith(f"{subject}/")
 

@@ -13,6 +13,7 @@ from agent.core.crdt.document import Document
 from agent.core.crdt.entries import Entry, Kind
 from agent.core.crdt.partial import Selection
 from agent.core.replication.partitions import partition_of
+from agent.core.stored_names import InternalCollection
 from agent.documents.api.extension import Extension
 from agent.documents.erasure.deletion import STEP_EVENTS, events_per_step, needs_steps
 from agent.documents.erasure.ownership import is_content, owned_documents, share_of
@@ -86,7 +87,9 @@ def _owned(subject: str, replicas: list[Replica], *, user_only: bool) -> list[Do
 
 
 def _tagged(subject: str, reader: Reader) -> list[DocumentKey]:
-    return [DocumentKey(*row) for row in reader.query(_TAGGED, subject)]
+    """Find the documents with the subject's entries. A cell's record of an owner is tagged only for her erasure."""
+    keys = (DocumentKey(*row) for row in reader.query(_TAGGED, subject))
+    return [key for key in keys if key.collection != InternalCollection.CELLS]
 
 
 def _in_order(groups: list[list[DocumentKey]], after: tuple[str, ...]) -> list[DocumentKey]:
