@@ -10,10 +10,12 @@ from agent.cells.directory.census import Census
 from agent.cells.endpoints import UserMoveRequest, UserPlacement
 from agent.cells.moves.ownership import Ownership
 from agent.cells.moves.source import MOVE, MoveQuery
+from agent.cells.names import has_prefix
 from agent.cells.responses import CellsStatus, CellUsers, UserCell, UserMove, UserNames
 from agent.cells.routing.router import CONFIRM, Routed, Router, Use
 from agent.core.replication.partitions import partition_of
 from agent.documents.interface.routes import path_name, wait_time
+from agent.documents.keys import check_name
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import NO, ApiError, bad
 
@@ -27,6 +29,11 @@ def _user_of(call: Call) -> str:
     if "/" in user and user != "/":
         raise bad("user", user, "a name without a slash")
     return user
+
+
+def _name_of(call: Call) -> str:
+    """Return the user or the chat in the path."""
+    return check_name("ID", path_name(call)) if has_prefix(path_name(call)) else _user_of(call)
 
 
 class CellsApi:
@@ -69,12 +76,12 @@ class CellsApi:
     async def move(self, call: Call) -> UserMove:
         cell = self._cell
         request = call.read_body(_MOVE)
-        query = MoveQuery(_user_of(call), cell.check_member(request.cell), wait_time(call), request.accept_loss)
+        query = MoveQuery(_name_of(call), cell.check_member(request.cell), wait_time(call), request.accept_loss)
         source = cell.check_member(request.source) if request.source else (await self.find(call))["cell"]
         return await cell.call(source, partition_of(query.name), MOVE, query, cell.requests.deadline(call) + query.wait_s)
 
     async def names(self, call: Call) -> UserNames:
-        name = _user_of(call)
+        name = _name_of(call)
         cell = self._cell.check_member(call.plan.text("cell") or (await self.find(call))["cell"])
         deadline = self._cell.requests.deadline(call)
         return UserNames(
@@ -85,8 +92,8 @@ class CellsApi:
         )
 
     async def _locate(self, call: Call, use: Use, wanted: str = "") -> UserCell:
-        answer = await self._router.run(Routed(_user_of(call), use, call.plan.timeout_s, CONFIRM, cell=wanted, needs_data=False))
+        answer = await self._router.run(Routed(_name_of(call), use, call.plan.timeout_s, CONFIRM, cell=wanted, needs_data=False))
         if answer.home is None:
-            raise ApiError(404, "user_not_found", f"{_user_of(call)} has no cell yet", NO)
+            raise ApiError(404, "user_not_found", f"{_name_of(call)} has no cell yet", NO)
         member = self._cell.config.members[answer.home.cell]
         return UserCell(cell=answer.home.cell, region=member.region, url=member.url)

@@ -8,6 +8,7 @@ from typing import Final, TypeVar
 
 from agent.cells import names
 from agent.cells.config import CellsConfig
+from agent.cells.directory import records
 from agent.cells.links import Links
 from agent.cells.spreading import Spreading
 from agent.core.replication.partitions import partition_of
@@ -137,7 +138,10 @@ class Cell:
         partition = partition_of(name)
         scan = partial(names.documents_of, name=name, collections=self.collections(partition))
         (keys,) = await self.scanner.run([partition], scan)
-        return keys
+        if not await records.load_has_detached(self.service, name):
+            return keys
+        detached = await records.load_detached(self.service, map(names.narrowest_name, keys))
+        return [key for key in keys if names.narrowest_name(key) not in detached]
 
     async def sync(self, partition: int, deadline: float) -> None:
         """Wait until the cell's other replicas have this partition's log, and this one has applied what they wrote before that."""

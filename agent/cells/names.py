@@ -21,6 +21,11 @@ def name_in(identifier: str) -> str:
     return identifier.partition("/")[0] or identifier[:1]
 
 
+def has_prefix(identifier: str) -> bool:
+    """Return whether an ID goes on after its first segment. Among names, only a detached chat's does."""
+    return identifier.partition("/")[2] != ""
+
+
 def has_names(collection: str) -> bool:
     """Whether the collection's documents can have a home."""
     return collection != CHARACTERS and not collection.startswith("_")
@@ -34,6 +39,12 @@ def name_of(key: DocumentKey, subject: str = "") -> str:
     if section in (ids.CONVERSATIONS, ids.RELATIONSHIPS):
         return name_in(rest)
     return name_in(subject) if section == ids.MEMORIES else ""
+
+
+def narrowest_name(key: DocumentKey) -> str:
+    """Like `name_of`, but return a chat's whole ID, which is its name if it has been detached."""
+    chat = ids.conversation_name(key)
+    return chat if has_prefix(chat) else name_of(key)
 
 
 def is_whole_name(key: DocumentKey) -> bool:
@@ -62,7 +73,10 @@ def stored_name(replica: Replica, key: DocumentKey, subject: str = "") -> str:
 
 
 def documents_of(reader: Reader, name: str, collections: Iterable[str]) -> list[DocumentKey]:
-    """The name's documents, including deleted ones. Blocks."""
+    """The name's documents, including deleted ones and a prefix's detached chats. Blocks."""
+    if has_prefix(name):
+        first = ids.conversation_id("", name)
+        return sorted(DocumentKey(PERSONAS, found) for found in _conversations(reader, name, first, first + "\x01"))
     segment = name.removesuffix("/")
     keys: set[DocumentKey] = set()
     for collection in filter(has_names, collections):
@@ -75,11 +89,15 @@ def documents_of(reader: Reader, name: str, collections: Iterable[str]) -> list[
     return sorted(keys)
 
 
+def _conversations(reader: Reader, name: str, first: str, end: str) -> list[str]:
+    return id_scans.below_each_segment(reader, reader.engine, PERSONAS, first, end, prefix=PREFIXES[partition_of(name)])
+
+
 def _persona_documents(reader: Reader, name: str) -> list[DocumentKey]:
     segment = name.removesuffix("/")
     first = ids.conversation_id("", segment)
     _, end = range_below(first)
-    found = id_scans.below_each_segment(reader, reader.engine, PERSONAS, first, end, prefix=PREFIXES[partition_of(name)])
+    found = _conversations(reader, name, first, end)
     found += documents_of_subject(reader, PERSONAS, segment)
     found += [document for (document,) in reader.query(_TAGGED_BELOW, *range_below(segment), PERSONAS)]
     keys = [DocumentKey(PERSONAS, document) for document in found if is_spread(document)]

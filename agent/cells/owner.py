@@ -12,8 +12,10 @@ from agent.cells.config import CellsConfig
 from agent.cells.directory import records
 from agent.cells.directory.adoption import adopt_all, mark_as_cell
 from agent.cells.directory.census import Census
+from agent.cells.directory.detached import DetachedChats
 from agent.cells.directory.forgetting import Forgetting
 from agent.cells.directory.homes import Homes
+from agent.cells.directory.placements import Placements
 from agent.cells.directory.started import MetCells
 from agent.cells.moves.abandoned import remove_abandoned_copies
 from agent.cells.moves.late_writes import LateWrites
@@ -51,16 +53,18 @@ class CellOwner:
         assert broadcasts.subscriptions is not None
         self._subscriptions = broadcasts.subscriptions
         homes = Homes(cell)
+        placements = Placements(cell, homes)
+        DetachedChats(cell)
         recent = RecentMoves(cell)
         recovery = Recovery(cell, homes)
         moves = MoveSource(cell, homes, recent, recovery)
         MoveTarget(cell, recent)
         shared = SharedDocuments(cell)
         census = Census(cell, lambda: len(moves.running) + bool(recovery.unclaimed_partitions()))
-        router = self._router = Router(cell, homes, census, recovery)
+        router = self._router = Router(cell, homes, census, recovery, placements)
         LateWrites(cell, router)
         gathering = Gathering(cell, homes, router, recent)
-        ownership = Ownership(cell, homes, router)
+        ownership = Ownership(cell, homes, router, placements)
         forgetting = Forgetting(cell, homes, ownership)
         revocations = Revocations(cell)
         self.api = CellsApi(cell, router, census, ownership)
@@ -69,10 +73,10 @@ class CellOwner:
         RoomRouter(cell, router, broadcasts)
         router.handlers[SCENE.name] = scenes.serve
         cell.forwarder.handle(SCENE, self._route_scene)
-        cell.service.residency = CellResidency(cell, gathering)
+        cell.service.residency = CellResidency(cell, gathering, ownership, recovery)
         cell.service.change_listeners.insert(0, self._on_changes)
         work = [cell.spreading.run(), moves.resume_all(), recovery.run(), LogScrubber(cell).run(), self._keep_report()]
-        work += [MetCells(cell).run(), adopt_all(cell, ownership), revocations.run()]
+        work += [MetCells(cell).run(), adopt_all(cell, ownership), revocations.run(), placements.run()]
         work += [forgetting.follow_changes(), forgetting.sweep(), remove_abandoned_copies(cell)]
         work.append(shared.run() if cell.is_directory else mark_as_cell(cell))
         self._tasks = list(map(asyncio.create_task, work))

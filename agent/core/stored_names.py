@@ -16,7 +16,6 @@ class SubjectPrefix:
     EPHEMERAL: Final = "\x04"
     DELETING: Final = "\x05"
     MOVING: Final = "\x06"
-    NAME_OWNER: Final = "\x07"
 
 
 FORMER_EPHEMERAL_PREFIX: Final = SubjectPrefix.CHAT_OWNER

@@ -29,6 +29,12 @@ class Residency(Protocol):
     def is_away(self, replica: Replica, key: DocumentKey) -> bool:
         """Whether the document's home is another cell. Blocks."""
 
+    async def may_be_outdated(self, key: DocumentKey, delivered: Vector) -> bool:
+        """Return whether a document's events must wait, since its new home may have deleted what they contain."""
+
+    async def has_chats_elsewhere(self, prefix: str, deadline: float) -> bool:
+        """Return whether other cells may store chats below a name that is at home here."""
+
     async def classify(self, session: Vector, deadline: float) -> None:
         """Find out which of the session's writes other cells have made."""
 

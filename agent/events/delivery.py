@@ -17,6 +17,7 @@ from agent.runtime.destinations.interfaces import Message, is_accepted
 from agent.runtime.destinations.receiver import Receiver
 
 RETRY_S: Final = (0.5, 60.0)
+RECHECK_S: Final = 1.0
 _CONTENT_REFUSED: Final = frozenset({400, 409, 413, 422, 500})
 """The statuses that may concern only one event."""
 FRESH_S: Final = 1.0
@@ -48,6 +49,8 @@ class Delivery:
         backoff = Backoff(*RETRY_S)
         while True:
             try:
+                while await events.must_wait(self.key, self.after):  # noqa: ASYNC110
+                    await asyncio.sleep(RECHECK_S)
                 async with receiver.slots:
                     await receiver.wait_until_due()
                     self.has_changed = False

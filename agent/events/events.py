@@ -133,6 +133,11 @@ class Events:
         current = await self._service.inspect(key, lambda document: None, Selection())
         return descends(since, current.version)
 
+    async def must_wait(self, key: DocumentKey, after: Vector) -> bool:
+        """Return whether the document may be a copy that a move or a restore has left in this cell."""
+        residency = self._service.residency
+        return residency is not None and await residency.may_be_outdated(key, after)
+
     async def of(self, key: DocumentKey, after: dict[str, int], delivered: Set[bytes], *, everything: bool) -> Versioned[list[Event]]:
         """What has changed beyond `after`, without the messages whose digests are in `delivered`. The version is how far that reaches."""
         built = await self._build(key, after, delivered, everything=everything)

@@ -50,3 +50,20 @@ def test_rolling_upgrade_with_moves_in_flight_loses_nothing(release, tmp_path):
                 cells.move(user, homes[other])
                 cells.move(user, homes[user])
         assert {user: texts(cells.client("eu"), f"{user}/1") for user in homes} == said
+
+
+@each_release(since="0.6.0", before="0.6.1")
+def test_chat_leaves_a_shared_prefix_only_once_every_cell_is_upgraded(release, tmp_path):
+    released = {"ap"}
+    with Cells(tmp_path, "eu", "us", "ap", over=BesideRelease(release, released)) as cells:
+        eu = cells.client("eu")
+        eu.place_user("ann", cell="us")
+        eu.persona("mira").add_message("chats/1", "ann", "secret one")
+        cells.client("ap").persona("mira").add_message("chats/1", "ann", "secret two")
+        cells.move("chats", "ap")
+        released.clear()
+        cells.restart("ap")
+        cells.wait_connected()
+        assert cells.command("move", "ann", "--to", "us").returncode == 0
+        assert cells.holders("secret") == {"us"}
+        assert texts(eu, "chats/1") == ["secret one", "secret two"]

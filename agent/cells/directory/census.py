@@ -67,8 +67,7 @@ async def homes_in(cell: Cell, other: str, partition: int) -> AsyncIterator[tupl
             yield name, home
 
 
-async def pages_in(cell: Cell, other: str, partition: int) -> AsyncIterator[RecordPage]:
-    after = ""
+async def pages_in(cell: Cell, other: str, partition: int, after: str = "") -> AsyncIterator[RecordPage]:
     while True:
         page = await cell.call(other, partition, RECORDS, Cursor(partition, after), cell.now() + PAGE_S)
         yield page

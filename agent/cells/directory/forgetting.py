@@ -5,7 +5,8 @@
 3. The others drop theirs, if they still have that version.
 
 No write waits for this. After step 2, the home must claim the name before it serves it again, which changes the
-directory's version. Users and names that have moved keep their records, and only stop counting against capacity.
+directory's version. Users, names that have moved and the prefixes of detached chats keep their records, and
+only stop counting against capacity.
 """
 
 import asyncio
@@ -152,7 +153,7 @@ class Forgetting:
         if await self._has_data(name) or name in self._changed_at:
             return
         cell.require_authority()
-        if record.is_forgettable and not is_user:
+        if record.is_forgettable and not is_user and not await records.load_has_detached(self._service, name):
             await self._forget(name, record.home)
         else:
             await self._ownership.store(name, tenancy, replace(tenancy, is_empty=True))
@@ -163,7 +164,7 @@ class Forgetting:
         erasure = await self._service.on_replica(partition_of(user), partial(erasure_state, subject=user))
         if not erasure.requested_at:
             return False
-        return not await self._ownership.stored_in(cell.name, user, cell.now() + CALL_S, includes_emptied=False)
+        return not await self._ownership.stored_in(cell.name, user, cell.now() + CALL_S)
 
     async def _has_data(self, name: str) -> bool:
         for keys in in_steps(await self._cell.documents_of(name)):

@@ -17,6 +17,7 @@ from agent.cells.cell import Cell
 from agent.cells.directory import records
 from agent.cells.directory.records import Home, Record, Stage
 from agent.cells.directory.started import meet
+from agent.cells.names import has_prefix
 from agent.core.replication.partitions import partition_of
 from agent.documents.erasure.records import erasure_state, repeat_erasure
 from agent.documents.interface.jobs import Need, Replica, Write
@@ -198,8 +199,10 @@ class Homes:
                 await asyncio.wait_for(changed.wait(), wait_s)
 
     async def _known_here(self, names: list[str], peer: str) -> dict[str, Home]:
-        found = await asyncio.gather(*(records.load(self._service, name) for name in names))
-        return {name: record.home for name, record in zip(names, found, strict=True) if record is not None}
+        segments = [name for name in names if not has_prefix(name)]
+        found = await asyncio.gather(*(records.load(self._service, name) for name in segments))
+        homes = {name: record.home for name, record in zip(segments, found, strict=True) if record is not None}
+        return homes | await records.load_detached(self._service, names)
 
     async def _find_here(self, name: str, peer: str) -> Home | None:
         """The directory's cell is also the home of all that it stored before there were cells."""
@@ -208,7 +211,7 @@ class Homes:
         summary = await records.load_summary(self._service, partition_of(name))
         if record := await records.load(self._service, name):
             return record.home
-        if not cell.is_directory or summary.is_adopted:
+        if not cell.is_directory or summary.is_adopted or has_prefix(name):
             return None
         if not await cell.spreading.wait() or await cell.documents_of(name):
             return Home(0, cell.name)
@@ -239,6 +242,8 @@ class Homes:
     def _store_if_newer(self, name: str, home: Home, replica: Replica) -> None:
         record = records.read(replica, records.key_of(name))
         if record is not None and (record.home.epoch >= home.epoch or record.stage != Stage.SETTLED):
+            return
+        if records.is_part_of_move(replica, name):
             return
         if home.cell == self._cell.name:
             if home.epoch:

@@ -13,6 +13,7 @@ from msgspec import Struct
 from msgspec.json import Decoder
 from msgspec.structs import replace
 
+from agent.cells import names
 from agent.cells.directory.tenancy import Role, Tenancy
 from agent.core.crdt.editor import Editor
 from agent.core.crdt.entries import Kind
@@ -26,6 +27,8 @@ COLLECTION: Final = InternalCollection.CELLS
 _FIELD: Final = ("home",)
 _TENANCY: Final = ("tenancy",)
 _REVOKED_AT: Final = ("revoked_at",)
+_HAS_DETACHED: Final = ("has_detached",)
+"""Marks a prefix with detached chats. No request under another prefix reads a second record."""
 
 
 class Home(Struct, frozen=True, array_like=True, order=True):
@@ -89,6 +92,10 @@ class Record(Struct, frozen=True, array_like=True, order=True):
             return self.restored_epoch
         return self.home.epoch - 1 if self.stage == Stage.LEFT else self.home.epoch
 
+    def has_copy_in(self, cell: str) -> bool:
+        """Return whether the cell that stores this record is the home, or has yet to hand the name over."""
+        return self.home.cell == cell or self.stage == Stage.LEFT
+
 
 def settled(home: Home, copy_epoch: int) -> Record:
     """Return the record of a home with a copy from that epoch."""
@@ -126,6 +133,7 @@ class _Rendered(Struct):
     home: list[Record] = []
     tenancy: list[Tenancy] = []
     revoked_at: list[float] = []
+    has_detached: list[bool] = []
 
 
 _decode_record = Decoder(Record).decode
@@ -157,6 +165,46 @@ async def load(service: DocumentService, name: str) -> Record | None:
     return max(_decode_rendered(rendered.value or b"{}").home, default=None)
 
 
+def _has_detached(replica: Replica, prefix: str) -> bool:
+    return any(replica.document(key_of(prefix)).field(_HAS_DETACHED).entries(Kind.SET))
+
+
+async def load_has_detached(service: DocumentService, prefix: str) -> bool:
+    rendered, _, _ = await service.read(key_of(prefix))
+    return any(_decode_rendered(rendered.value or b"{}").has_detached)
+
+
+async def is_detached(service: DocumentService, chat: str) -> bool:
+    """Return whether this cell knows a chat to have a home of its own."""
+    if not chat or not await load_has_detached(service, names.name_in(chat)):
+        return False
+    return await load(service, chat) is not None
+
+
+async def load_detached(service: DocumentService, identifiers: Iterable[str]) -> dict[str, Home]:
+    """Return the homes of the detached chats among these IDs."""
+    prefixed = filter(names.has_prefix, identifiers)
+    chats = [chat for chat in prefixed if await load_has_detached(service, names.name_in(chat))]
+    found = await service.inspect_each(list(map(key_of, chats)), read)
+    return {chat: record.home for chat, record in zip(chats, found.value, strict=True) if record}
+
+
+def name_with_home(replica: Replica, key: DocumentKey, subject: str = "") -> str:
+    """Return the name whose record gives a document's home: a detached chat's ID, or else the first segment."""
+    name = names.stored_name(replica, key, subject)
+    chat = names.narrowest_name(key)
+    may_be_detached = names.has_prefix(chat) and partition_of(chat) == key.partition and _has_detached(replica, name)
+    return chat if may_be_detached and read(replica, key_of(chat)) else name
+
+
+def is_part_of_move(replica: Replica, name: str) -> bool:
+    """Return whether a name is that of a chat which this cell copies or removes with its prefix."""
+    if not names.has_prefix(name) or read(replica, key_of(name)):
+        return False
+    prefix = read(replica, key_of(names.name_in(name)))
+    return prefix is not None and prefix.stage != Stage.SETTLED
+
+
 async def load_summary(service: DocumentService, partition: int) -> Summary:
     rendered, _, _ = await service.read(summary_key(partition))
     return _decode_summary(rendered.value or b"{}")
@@ -169,6 +217,8 @@ def store(replica: Replica, cell: str, name: str, record: Record) -> Record:
     record = replace(record, step=former.step + 1 if former else 0)
     subject = "" if record.stage == Stage.SETTLED else SubjectPrefix.MOVING
     replica.write(key, Write(partial(_replace, _FIELD, record), subject))
+    if names.has_prefix(name) and not _has_detached(replica, names.name_in(name)):
+        replica.write(key_of(names.name_in(name)), Write(partial(Editor.add, path=_HAS_DETACHED, value=True)))
     was_here = former is not None and former.home.cell == cell
     arrivals = int(record.home.cell == cell) - int(was_here)
     _count(replica, key, "residents", arrivals)
@@ -193,7 +243,7 @@ def drop(replica: Replica, cell: str, name: str, home: Home) -> None:
     if home.cell == cell:
         store_tenancy(replica, cell, name, Tenancy())
         _count(replica, key, "residents", -1)
-    replica.write(key, Write(delete))
+    replica.write(key, Write(partial(Editor.remove, path=_FIELD) if _has_detached(replica, name) else delete))
 
 
 def was_dropped(replica: Replica, key: DocumentKey) -> bool:
@@ -202,7 +252,10 @@ def was_dropped(replica: Replica, key: DocumentKey) -> bool:
 
 
 def _highest(tenancies: Iterable[Tenancy]) -> Tenancy:
-    """Choose among those that two regions have stored concurrently."""
+    """Choose among those that two regions have stored concurrently.
+
+    An empty one wins, because the next write corrects it. It only frees capacity: `forgetting` looks at the data itself.
+    """
 
     def rank(one: Tenancy) -> tuple[int, bool, bool, int, str]:
         return one.role, one.is_empty, one.is_shared, len(one.authors), one.owner
@@ -232,8 +285,9 @@ def store_tenancy(replica: Replica, cell: str, name: str, tenancy: Tenancy) -> N
     former = read_tenancy(replica, name)
     if tenancy == former:
         return
-    subject = SubjectPrefix.NAME_OWNER + tenancy.owner if tenancy.owner else ""
-    replica.write(key, Write(partial(_replace, _TENANCY, tenancy), subject))
+    replica.write(key, Write(partial(_replace, _TENANCY, tenancy.without_owner())))
+    if tenancy.owner:  # this member ranks higher, until her erasure removes it
+        replica.write(key, Write(lambda editor: editor.add(_TENANCY, tenancy), tenancy.owner))
     record = read(replica, key)
     if record is not None and record.home.cell == cell:
         _count(replica, key, "uncounted", former.is_counted - tenancy.is_counted)

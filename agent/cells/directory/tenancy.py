@@ -3,6 +3,7 @@
 The first author of a chat or document with a random ID is its *owner*. A second author makes it shared, with one
 exception: a placed user owns it beside authors who are not users, such as a narrator. Each author is considered once.
 A name with an owner is *private*: it starts in the owner's cell, and moves with the owner.
+The same holds for a detached chat, until the user whom its prefix names writes in it and so becomes its owner.
 """
 
 from collections.abc import Collection
@@ -12,6 +13,8 @@ from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
+
+from agent.cells.names import name_in
 
 AUTHORS_MAX: Final = 64
 """A chat with more authors is shared, even if only one is a user."""
@@ -60,13 +63,15 @@ class Tenancy(Struct, frozen=True, array_like=True):
     is_empty: bool = False
     """All its data has expired, or has been deleted or erased."""
     owner: str = ""
-    """It stays when her words are deleted, since she may write there again."""
+    """It stays when her words are deleted, since she may write there again. Her erasure removes it."""
     authors: frozenset[str] = frozenset()
     """The `digest` of each author who has been considered."""
     is_shared: bool = False
     """No further author can become its owner."""
     is_inferred: bool = False
     """Its first authors were read from the data of 0.6, which did not store who is placed."""
+    is_astray: bool = False
+    """Its owner was erased or could not be recorded, so it may not be in her cell. It follows even one who is not placed."""
 
     @property
     def is_placed(self) -> bool:
@@ -81,12 +86,18 @@ class Tenancy(Struct, frozen=True, array_like=True):
         """Return whether a write with this role and these authors leaves the tenancy as it is."""
         if self.role < role or self.is_empty:
             return False
-        if self.role > Role.ITEM or self.is_shared:
+        if self.role > Role.ITEM or self.owner == name_in(name):
             return True
+        if self.is_shared:
+            return name_in(name) not in authors
         return all(digest(name, author) in self.authors for author in authors)
 
     def raised_to(self, role: Role) -> "Tenancy":
         return Tenancy(role) if role > self.role else replace(self, is_empty=False)
+
+    def without_owner(self) -> "Tenancy":
+        """Return what is left after the owner's erasure."""
+        return Tenancy(self.role, self.is_empty, is_astray=True) if self.owner else self
 
     def candidates(self, name: str, authors: Collection[str]) -> list[str]:
         """Return the owner and the new authors. The others have been found not to be users."""
@@ -95,9 +106,12 @@ class Tenancy(Struct, frozen=True, array_like=True):
 
     def with_authors(self, name: str, authors: Collection[str], candidates: list[Author]) -> "Tenancy":
         """Apply the rule to an item."""
+        if name_in(name) in authors:
+            return Tenancy(self.role, owner=name_in(name))
         owners = candidates if len(authors) == 1 else [one for one in candidates if one.is_user]
         has_unplaced_user = len(authors) > 1 and not all(one.is_placed for one in owners)
         if len(owners) > 1 or has_unplaced_user or len(authors) > AUTHORS_MAX:
             return replace(self, owner="", authors=frozenset(), is_shared=True)
         owner = owners[0].name if owners else ""
-        return replace(self, owner=owner, authors=frozenset(digest(name, one) for one in authors))
+        considered = frozenset(digest(name, one) for one in authors)
+        return replace(self, owner=owner, authors=considered, is_astray=False)

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from agent.cells.cell import Cell
 from agent.cells.directory import records
+from agent.cells.directory.detached import send_detached_chats
 from agent.cells.moves import parcels, scene_keys, target
 from agent.cells.moves.parcels import PARCEL_BYTES, PARCEL_ENTRIES, START, Parcel
 from agent.cells.moves.removal import STEP_DOCUMENTS, needs_of
@@ -92,6 +93,10 @@ class Copy:
     async def tell(self, operation: Operation[Attempt, bool]) -> bool:
         return await self._call(operation, self._attempt)
 
+    async def begin(self) -> None:
+        await self.tell(target.RESET)
+        await send_detached_chats(self._cell, self._attempt.name, self._to)
+
     async def _call(self, operation: Operation[Q, bool], query: Q) -> bool:
         return await self._cell.call(self._to, self._attempt.partition, operation, query, self._cell.now() + CALL_S)
 
@@ -110,8 +115,12 @@ class Copy:
             self._requests_sent[parcel.key] = load.log_end
 
     async def seal(self) -> None:
-        tenancy = await records.load_tenancy(self._cell.service, self._attempt.name)
-        await self._call(target.SEAL, Shipment(self._attempt, self._shipments + 1, [], {}, tenancy))
+        def last_shipment(replica: Replica) -> Shipment:
+            tenancy = records.read_tenancy(replica, self._attempt.name)
+            erasures = _erasures(replica, tenancy.owner, []) if tenancy.owner else {}
+            return Shipment(self._attempt, self._shipments + 1, [], erasures, tenancy)
+
+        await self._call(target.SEAL, await self._cell.service.on_replica(self._attempt.partition, last_shipment))
 
     async def send_changed(self, keys: list[DocumentKey]) -> None:
         """Send the documents that have changed since this attempt sent them."""

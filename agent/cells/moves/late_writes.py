@@ -19,6 +19,7 @@ from agent.cells.moves.copy import CALL_S
 from agent.cells.moves.late_scenes import EventId, event_id, request_for
 from agent.cells.moves.parcels import START, Parcel
 from agent.cells.moves.removal import needs_of
+from agent.cells.names import narrowest_name
 from agent.cells.routing.router import Routed, Router, Use
 from agent.cells.routing.scenes import SCENE, parse_response
 from agent.core.clocks.hybrid import physical_ms
@@ -137,7 +138,8 @@ class LateWrites:
             router.handlers[operation.name] = handler
 
     async def _route(self, kind: str, late: _Late, peer: str) -> bool:
-        await self._router.run(Routed(late.name, Use.WRITE, CALL_S / 2, kind, encode(late)))
+        name = narrowest_name(late.parcel.key) or late.name
+        await self._router.run(Routed(name, Use.WRITE, CALL_S / 2, kind, encode(late)))
         return True
 
     async def _merge_event_here(self, payload: bytes, wait_s: float) -> bytes:

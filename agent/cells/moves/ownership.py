@@ -1,20 +1,26 @@
 """Records the role and the owner of each name before it is written, by the rule in `directory.tenancy`.
 
-Before a placed user's first write to her private name, its home moves it to her cell.
+Before a placed user's first write to her private name, its home moves it to her cell. A chat below another
+name is detached first.
 """
 
 import asyncio
+from collections import OrderedDict
+from collections.abc import Iterable
 from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from agent.cells import names
 from agent.cells.cell import Cell, unless_too_old
 from agent.cells.directory import records
-from agent.cells.directory.homes import SEARCH_S, Homes
-from agent.cells.directory.records import Home, Stage
+from agent.cells.directory.detached import DETACH
+from agent.cells.directory.homes import Homes
+from agent.cells.directory.placements import Placements
+from agent.cells.directory.records import Stage
 from agent.cells.directory.second_homes import DESCRIBE
 from agent.cells.directory.tenancy import AUTHORS_MAX, Author, Role, Tenancy, role_of_write
 from agent.cells.moves.late_writes import MERGE_ROLE
@@ -23,43 +29,43 @@ from agent.cells.routing.router import CONFIRM, Routed, Router, Use
 from agent.chat.personas import ids
 from agent.chat.personas.model import COLLECTION as PERSONAS
 from agent.core.replication.partitions import partition_of
-from agent.core.stored_names import SubjectPrefix
 from agent.core.yjs.versions import SUFFIX as VERSIONS_SUFFIX
 from agent.documents.interface.jobs import Need, Replica
 from agent.documents.interface.owners import Operation
-from agent.documents.interface.scans import Reader, documents_of_subject, id_scans
+from agent.documents.interface.scans import Reader, documents_of_subject
 from agent.documents.keys import FIRST_PUBLIC, DocumentKey, public
 from agent.runtime.api.errors import NO, ApiError
 from agent.scenes.records import COLLECTION as SCENES
 
 LOOKUP_S: Final = 3.0
+GUESTS_MAX: Final = 50_000
 _SUBJECTS: Final = "SELECT DISTINCT subject || '' FROM $entries WHERE {scope} AND collection = ? AND document = ?"
 
 
 class _CellSearch(Struct, frozen=True, array_like=True):
     user: str
     timeout_s: float
-    includes_emptied: bool = True
 
 
 class _OwnerSearch(Struct, frozen=True, array_like=True):
     user: str
     partitions: list[int]
-    includes_emptied: bool = True
 
 
 _PLACE: Final = Operation("cells.place_user", str, bool)
-_NOTE_PLACED: Final = Operation("cells.note_placed", tuple[str, Home], bool)
 _USER_OF: Final = Operation("cells.private.user", str, str)
 _SEARCH_CELL: Final = Operation("cells.private.search", _CellSearch, list[str])
 _SEARCH_OWNER: Final = Operation("cells.private.scan", _OwnerSearch, list[str])
 
 
-def _names_written_by(user: str, collections: set[str], reader: Reader) -> set[str]:
-    found: set[str] = set()
+def _names_tagged_with(user: str, collections: set[str], reader: Reader) -> set[str]:
+    """Find the names that are recorded as the user's, or that hold her data and could be."""
+    found = set(map(public, documents_of_subject(reader, records.COLLECTION, user)))
     for collection in filter(names.has_names, collections):
-        keys = (DocumentKey(collection, document) for document in documents_of_subject(reader, collection, user))
-        found.update(map(names.name_of, filter(names.is_whole_name, keys)))
+        for document in documents_of_subject(reader, collection, user):
+            key = DocumentKey(collection, document)
+            if names.is_whole_name(key) or (ids.conversation_name(key) and names.name_of(key) != user):
+                found.add(names.narrowest_name(key))
     return found
 
 
@@ -93,15 +99,17 @@ def _with_contents(tenancy: Tenancy, contents: _Contents) -> Tenancy:
 class Ownership:
     """Places users, and keeps their private names with them. Methods raise ApiError."""
 
-    def __init__(self, cell: Cell, homes: Homes, router: Router) -> None:
+    def __init__(self, cell: Cell, homes: Homes, router: Router, placements: Placements) -> None:
         self._cell = cell
         self._homes = homes
         self._router = router
+        self._placements = placements
+        self._guests: OrderedDict[tuple[str, str], None] = OrderedDict()
+        """The latest chats and authors that were found to need no detaching."""
         router.admit_writer = self._admit
         cell.forwarder.handle(DESCRIBE, self._describe_here)
         cell.forwarder.handle(MERGE_ROLE, self._merge_role_here)
         cell.forwarder.handle(_PLACE, self._place_here)
-        cell.forwarder.handle(_NOTE_PLACED, self._note_placed_here)
         cell.forwarder.handle(_USER_OF, self._user_here)
         cell.forwarder.handle(_SEARCH_CELL, self._search_cell)
         cell.forwarder.handle(_SEARCH_OWNER, self._search_owner)
@@ -110,30 +118,38 @@ class Ownership:
         """Empty unless the name is private."""
         return await self._cell.call(home, partition_of(name), _USER_OF, name, deadline)
 
-    async def stored_in(self, cell: str, user: str, deadline: float, *, includes_emptied: bool = True) -> list[str]:
-        search = _CellSearch(user, deadline - self._cell.now(), includes_emptied)
+    async def stored_in(self, cell: str, user: str, deadline: float) -> list[str]:
+        search = _CellSearch(user, deadline - self._cell.now())
         return await self._cell.call(cell, None, _SEARCH_CELL, search, deadline)
 
     async def _search_cell(self, search: _CellSearch, peer: str) -> list[str]:
         cell = self._cell
         deadline = cell.now() + search.timeout_s
-        share = partial(_OwnerSearch, search.user, includes_emptied=search.includes_emptied)
+        share = partial(_OwnerSearch, search.user)
         parts = await cell.forwarder.scatter(cell.service.partitions, _SEARCH_OWNER, share, deadline)
         return sorted(name for part in parts for name in part)
 
     async def _search_owner(self, search: _OwnerSearch, peer: str) -> list[str]:
         collections = {collection for partition in search.partitions for collection in self._cell.collections(partition)}
-        scan = partial(_names_written_by, search.user, collections)
+        scan = partial(_names_tagged_with, search.user, collections)
         found = {name for part in await self._cell.scanner.run(search.partitions, scan, slow=True) for name in part}
-        if search.includes_emptied:
-            recorded = partial(id_scans.with_marker, subject=SubjectPrefix.NAME_OWNER + search.user)
-            for part in await self._cell.scanner.run(search.partitions, recorded):
-                found.update([name for name in map(public, part) if await self._is_resident(name)])
         owned = [name for name in found if partition_of(name) in search.partitions]  # the others are left from the first layout
-        return [name for name in owned if await self._user_here(name, peer) == search.user]
+        return [name for name in owned if await self._is_private_here(name, search.user)]
+
+    async def _is_private_here(self, name: str, user: str) -> bool:
+        record = await records.load(self._cell.service, name)
+        if record is not None and not record.has_copy_in(self._cell.name):
+            return False
+        if record is None and names.has_prefix(name) and await self._is_resident(names.name_in(name)):
+            owner = await self._placed_owner(name, (await self._contents(name)).authors, LOOKUP_S)
+            if owner is not None:  # she wrote it before her placement was stored
+                await self._detach(name, LOOKUP_S)
+        return await self._user_here(name, "") == user
 
     async def _user_here(self, name: str, peer: str) -> str:
         """Return the recorded owner. Authors whom 0.6 or a backup region has admitted are recorded first."""
+        if names.has_prefix(name) and not await records.is_detached(self._cell.service, name):
+            return ""
         stored = await records.load_tenancy(self._cell.service, name)
         if stored.role > Role.ITEM or (stored.is_shared and not stored.is_inferred):
             return ""
@@ -164,9 +180,11 @@ class Ownership:
         keys = await self._cell.documents_of(name)
         if not keys:
             return _Contents(Role.UNKNOWN, set())
-        if not all(map(_is_part_of_item, keys)):
-            return _Contents(Role.PREFIX, set())
-        scan = partial(_users_in, list(filter(names.is_whole_name, keys)))
+        if not names.has_prefix(name):
+            if not all(map(_is_part_of_item, keys)):
+                return _Contents(Role.PREFIX, set())
+            keys = list(filter(names.is_whole_name, keys))
+        scan = partial(_users_in, keys)
         (authors,) = await self._cell.scanner.run([partition_of(name)], scan, slow=True)
         role = role_of_write(name, authors, is_whole_name=True)
         return _Contents(role, authors)
@@ -174,7 +192,7 @@ class Ownership:
     async def _describe_candidates(
         self, name: str, tenancy: Tenancy, authors: set[str], timeout_s: float
     ) -> tuple[list[Author], dict[str, ApiError]]:
-        """Return the possible owners whose homes respond, and the errors for the others."""
+        """Return the possible owners and the errors for those whose homes are down. Of these, only placed users count."""
         described: list[Author] = []
         failures: dict[str, ApiError] = {}
 
@@ -183,6 +201,8 @@ class Ownership:
                 described.append(await self.describe(author, timeout_s))
             except ApiError as error:
                 failures[author] = error
+                if await self._placements.is_noted(author):
+                    described.append(Author(author, is_placed=True))
 
         if len(authors) <= AUTHORS_MAX:
             await asyncio.gather(*map(describe, tenancy.candidates(name, authors)))
@@ -220,20 +240,10 @@ class Ownership:
         stored = await records.load_tenancy(self._cell.service, name)
         if not await self.store(name, stored, Tenancy(Role.PLACED), stays_in_region=not stored.is_placed):
             return False
-        cell = self._cell
-        witnesses = cell.others[:1] if cell.is_directory else [cell.config.directory]
-        record = await records.load(cell.service, name)
+        record = await records.load(self._cell.service, name)
         if record is None:
             return False
-        for other in filter(cell.is_connected, witnesses):
-            with suppress(ApiError):  # only a restore needs it
-                await cell.call(other, partition_of(name), _NOTE_PLACED, (name, record.home), cell.now() + SEARCH_S)
-        return True
-
-    async def _note_placed_here(self, request: tuple[str, Home], peer: str) -> bool:
-        user, home = request
-        await self._homes.learn(user, home)
-        await self._cell.commit(partition_of(user), partial(records.note_placed, self._cell.name, user))
+        await self._placements.announce(name, record.home)
         return True
 
     async def _merge_role_here(self, request: tuple[str, Role, str], peer: str) -> bool:
@@ -249,10 +259,57 @@ class Ownership:
             raise ApiError(503, "moving", f"{name} is moving to another cell", NO)
         return True
 
+    # -- chats below another name
+
+    def new_guests(self, chat: str, authors: Iterable[str]) -> set[str]:
+        """Return the authors who may have the chat detached. The storage thread calls this too."""
+        return {author for author in authors if author != names.name_in(chat) and (chat, author) not in self._guests}
+
+    async def _admit_guests(self, write: Routed) -> bool:
+        """Detach a chat that the write makes a placed user's. Returns False if it has."""
+        chat = write.chat
+        guests = self.new_guests(chat, write.authors)
+        if not guests:
+            return True
+        timeout_s = min(write.timeout_s / 2, LOOKUP_S)
+        earlier = (await self._contents(chat)).authors
+        owner = await self._placed_owner(chat, earlier | write.authors, timeout_s)
+        if owner is None:
+            self._guests.update({(chat, guest): None for guest in guests})
+            while len(self._guests) > GUESTS_MAX:
+                self._guests.popitem(last=False)
+            return True
+        try:
+            return not await self._detach(chat, timeout_s)
+        except ApiError as error:
+            stays_in_her_cell = owner.cell == self._cell.name and error.code != "moving"
+            if owner.name in earlier or stays_in_her_cell:
+                return True  # her next write tries again
+            raise
+
+    async def _placed_owner(self, chat: str, authors: set[str], timeout_s: float) -> Author | None:
+        if names.name_in(chat) in authors:
+            return None
+        candidates, _ = await self._describe_candidates(chat, Tenancy(), authors, timeout_s)
+        owner = Tenancy().with_authors(chat, authors, candidates).owner
+        return next((one for one in candidates if one.name == owner and one.is_placed), None)
+
+    async def _detach(self, chat: str, timeout_s: float) -> bool:
+        """Returns False during an upgrade from 0.6."""
+        cell = self._cell
+        with unless_too_old():
+            await cell.call(cell.name, partition_of(chat), DETACH, chat, cell.now() + timeout_s)
+            await self._homes.await_record(chat, timeout_s)  # in a backup region
+            return True
+        return False
+
     # -- writes
 
     async def _admit(self, write: Routed) -> bool:
         """Record what a request shows about its name. Returns False if it must be routed again."""
+        return await self._admit_name(write) and (not write.chat or await self._admit_guests(write))
+
+    async def _admit_name(self, write: Routed) -> bool:
         name = write.name
         role = Role.USER
         if write.use == Use.WRITE:
@@ -268,45 +325,47 @@ class Ownership:
                 return await self._admit_authors(write, stored, tenancy, contents)
         return await self._store_for_write(name, stored, tenancy)
 
-    async def _admit_authors(self, write: Routed, stored: Tenancy, tenancy: Tenancy, contents: _Contents) -> bool:
+    async def _admit_authors(self, write: Routed, stored: Tenancy, before: Tenancy, contents: _Contents) -> bool:
         name = write.name
         authors = contents.authors | write.authors
         timeout_s = min(write.timeout_s / 2, LOOKUP_S)
-        candidates, failures = await self._describe_candidates(name, tenancy, authors, timeout_s)
-        tenancy = tenancy.with_authors(name, authors, candidates)
-        owner = tenancy.owner
+        candidates, failures = await self._describe_candidates(name, before, authors, timeout_s)
+        tenancy = before.with_authors(name, authors, candidates)
+        owner = next((one for one in candidates if one.name == tenancy.owner), Author(""))
         # Only a chat follows its owner. A document may be another's, such as a profile.
-        writers = write.authors if write.is_chat else set()
-        target = next((one.cell for one in candidates if one.name == owner and one.is_placed), self._cell.name)
-        must_follow = owner in writers and target != self._cell.name
+        writes_abroad = write.is_chat and owner.name in write.authors and owner.cell != self._cell.name
+        is_first_word = owner.name not in contents.authors
         if failures and not tenancy.is_shared:
-            newcomers = writers - contents.authors
-            may_belong_elsewhere = (must_follow and owner in newcomers) or (not owner and newcomers & failures.keys())
-            if may_belong_elsewhere:
+            if writes_abroad and owner.is_placed and is_first_word:
                 raise next(iter(failures.values()))
-            return True  # the chat goes on, and a later write records its authors
-        if must_follow:
-            return await self._follow(write, target, has_written=owner in contents.authors)
+            # The chat goes on, and a later write or a move records its authors.
+            is_astray = before.is_astray or not contents.authors
+            return await self._store_for_write(name, stored, replace(before, is_astray=is_astray))
+        if writes_abroad and owner.cell:
+            wait_s = timeout_s if is_first_word else 0.0
+            is_bound = owner.is_placed or owner.name == names.name_in(name)
+            if is_bound and is_first_word:
+                await self._follow(write, owner.cell, wait_s)
+                return False
+            if is_bound or before.is_astray:
+                with suppress(ApiError):  # her next write tries again
+                    return not await self._follow(write, owner.cell, wait_s)
+                return True
         if tenancy.owner != stored.owner:
             try:
-                await self._register(owner, timeout_s)
+                await self._register(tenancy.owner, timeout_s)
             except ApiError:
                 return True
         return await self._store_for_write(name, stored, tenancy)
 
-    async def _follow(self, write: Routed, target: str, *, has_written: bool) -> bool:
-        """Move a chat to its writer's cell. Returns True if the write need not wait, since her words are here already."""
+    async def _follow(self, write: Routed, target: str, wait_s: float) -> bool:
+        """Move a chat to its writer's cell, and return whether it has left."""
         cell = self._cell
-        query = MoveQuery(write.name, target, 0.0 if has_written else min(write.timeout_s / 2, LOOKUP_S))
-        moving = cell.call(cell.name, partition_of(write.name), MOVE, query, cell.now() + write.timeout_s)
-        if has_written:
-            with suppress(ApiError):  # her next write tries again
-                await moving
-            return True
-        move = await moving
+        query = MoveQuery(write.name, target, wait_s)
+        move = await cell.call(cell.name, partition_of(write.name), MOVE, query, cell.now() + write.timeout_s)
         if move["problem"] and move["cell"] == cell.name:
             raise ApiError(503, "moving", f"{write.name} must first move to cell {target}, but {move['problem']}", NO)
-        return False
+        return move["cell"] != cell.name
 
     async def _store_for_write(self, name: str, stored: Tenancy, tenancy: Tenancy) -> bool:
         """Store a tenancy if possible. A deletion must work on a full volume, and only the home region counts users."""

@@ -12,6 +12,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from agent.cells import names
+from agent.cells.directory import records
 from agent.chat.conversations.conversation_model import MESSAGES, as_announced
 from agent.chat.personas import ids
 from agent.chat.personas.layout import record_spreading
@@ -65,7 +66,7 @@ class Parcel(Struct, frozen=True, array_like=True):
 
     def oldest_stamps(self, name: str) -> dict[str, int]:
         """For each subject whose erasure would remove some of the entries, when the first of those was written."""
-        owners = {name, ids.parse(self.key.id).persona} if self.key.collection == PERSONAS else {name}
+        owners = {name, names.name_in(name), ids.parse(self.key.id).persona} if self.key.collection == PERSONAS else {name}
         oldest: dict[str, int] = {}
         for entry in filter(is_content, self.entries):
             for subject in {*owners, entry.subject}:
@@ -107,7 +108,7 @@ def pack(replica: Replica, name: str, key: DocumentKey, after: EntryId, since: i
     entries: list[Entry] = []
     size = 0
     rest = None
-    if names.stored_name(replica, key) == name:  # a memory may have been forgotten, or given to another user
+    if records.name_with_home(replica, key) == name:  # a memory may have been forgotten, or given to another user
         for entry in _stored_entries(replica, key, after):
             if (len(entries) >= PARCEL_ENTRIES or size >= PARCEL_BYTES) and _may_split(entries[-1], entry):
                 rest = entries[-1].id

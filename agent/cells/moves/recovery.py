@@ -22,6 +22,7 @@ from agent.cells.directory.homes import Homes
 from agent.cells.directory.records import Home, Record, Stage
 from agent.cells.directory.second_homes import SecondHomes
 from agent.cells.moves.missed_erasures import MissedErasures
+from agent.cells.names import has_prefix, name_in
 from agent.core.replication.partitions import partition_of
 from agent.documents.interface.jobs import Replica
 from agent.documents.interface.owners import Operation
@@ -77,17 +78,24 @@ class Recovery:
         self._claimed: set[int] = set()
         cell.forwarder.handle(RECORD, self._record_here)
 
-    async def check(self, name: str, timeout_s: float) -> None:
-        """Correct the name's record if it may have been restored. A cell that does not respond cannot stop the request."""
+    async def check(self, name: str, timeout_s: float) -> bool:
+        """Correct the records of a name and its prefix if they may have been restored.
+
+        A cell that does not respond cannot stop the request. Returns False if there was one.
+        """
         unread = await self._unread_cells(partition_of(name))
         if not unread:
-            return
+            return True
+        return all(await asyncio.gather(*(self._check(one, unread, timeout_s) for one in {name, name_in(name)})))
+
+    async def _check(self, name: str, unread: set[str], timeout_s: float) -> bool:
         deadline = self._cell.now() + min(timeout_s / 2, LOOKUP_S)
         erasures = (self._erasures.learn_one(other, name, deadline) for other in unread)
         lookups = (self._record_in(other, name, timeout_s / 2) for other in unread)
         found = await asyncio.gather(*lookups, *erasures)
         if homes := [record.home for record in found if isinstance(record, Record)]:
             await self._correct(name, max(homes))
+        return not any(isinstance(record, ApiError) for record in found)
 
     async def refuse_lost(self, name: str) -> None:
         """Raise ApiError for a lost name, unless it has been erased since and so lacks nothing."""
@@ -197,15 +205,16 @@ class Recovery:
             await self._second_homes.register(partition, homes)
 
     async def _learn_placements(self, page: RecordPage) -> None:
-        """Store which residents have been placed since the backup. The directory keeps that for all cells."""
+        """Store which users have been placed since the backup."""
         cell = self._cell
         for user in page.placed:
             home = page.homes.get(user)
-            if home is None or not (cell.is_directory or home.cell == cell.name):
+            if home is None:
                 continue
             record = await records.load(self._service, user)
-            is_leaving = record is not None and record.stage == Stage.LEFT  # the note would pass for a placement here
-            if not is_leaving and not (await records.load_tenancy(self._service, user)).is_placed:
+            if record is not None and record.has_copy_in(cell.name) and not home.cell == record.home.cell == cell.name:
+                continue  # the note would pass for a placement here
+            if not (await records.load_tenancy(self._service, user)).is_placed:
                 if not home.epoch:
                     await self._homes.accept(user, home, cell.now() + LOOKUP_S, may_place=True)
                 await cell.commit(partition_of(user), partial(records.note_placed, cell.name, user))
@@ -240,6 +249,8 @@ class Recovery:
             if is_member and await cell.commit(partition_of(name), partial(self._store_if_newer, name, left)):
                 self._service.log.warning("cell_departure_repeated", user=name, cell=home.cell)
                 self._homes.resume_move(name)
+        elif record is None and has_prefix(name):  # this cell may be the prefix's home
+            await cell.commit(partition_of(name), partial(self._store_if_newer, name, Record(home)))
         elif cell.is_directory or record is not None:  # outdated records could lead in a circle
             await self._homes.learn(name, home)
 
@@ -254,6 +265,11 @@ class Recovery:
     async def _was_here(self, name: str, record: Record | None) -> bool:
         if record is not None:
             return record.home.cell == self._cell.name
+        if has_prefix(name):  # a backup from before it was detached
+            prefix = await records.load(self._service, name_in(name))
+            is_leaving = prefix is not None and prefix.stage == Stage.LEFT
+            had_prefix = is_leaving or await self._has_copy(name_in(name), prefix)
+            return had_prefix and bool(await self._cell.documents_of(name))
         return self._cell.is_directory and bool(await self._cell.documents_of(name))  # a backup from before there were cells
 
     def _store_if_newer(self, name: str, record: Record, replica: Replica) -> bool:

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from agent.cells.cell import Cell
 from agent.cells.directory import records
+from agent.cells.directory.detached import send_detached_chats
 from agent.cells.directory.homes import Homes
 from agent.cells.directory.records import OUTGOING, Home, Record, Stage
 from agent.cells.directory.started import meet
@@ -29,6 +30,7 @@ from agent.cells.moves.recent import RecentMoves
 from agent.cells.moves.recovery import RECORD, Recovery, data_lost, settle_if_erased
 from agent.cells.moves.removal import remove_documents
 from agent.cells.moves.target import SYNC_S, Attempt
+from agent.cells.names import has_prefix
 from agent.cells.responses import UserMove
 from agent.core.backoff import Backoff
 from agent.core.crdt.editor import EditError
@@ -41,7 +43,7 @@ from agent.documents.interface.scans import id_scans
 from agent.documents.interface.service import NotOwnerError
 from agent.documents.interface.subjects import erasure_state
 from agent.documents.keys import public
-from agent.runtime.api.errors import NO, ApiError
+from agent.runtime.api.errors import NO, ApiError, bad
 from agent.runtime.ticks import next_tick
 
 RESUME_INTERVAL_S: Final = 1.0
@@ -130,6 +132,8 @@ class MoveSource:
     async def _order(self, name: str, to: str, *, accepts_loss: bool) -> Record:
         """Store the request. A move to another cell is cancelled first."""
         record = await records.load(self._service, name)
+        if record is None and has_prefix(name):
+            raise bad("user", name, "a name without a slash, or a chat with a home of its own")
         if record is None:
             raise ApiError(503, "catching_up", f"cell {self._cell.name} has no record of {name} yet", NO)
         if record.lost_at and not await settle_if_erased(self._cell, name):
@@ -208,7 +212,7 @@ class MoveSource:
     async def _copy(self, name: str, record: Record, progress: Progress) -> None:
         self._cell.require_authority()
         record, copy = await self._new_attempt(name, record, progress)
-        await copy.tell(target.RESET)
+        await copy.begin()
         await meet(self._cell, record.target)
         await asyncio.gather(self._sync(name), copy.tell(target.SYNC))  # a region that is down must not keep the name frozen
         keys = await self._cell.documents_of(name)
@@ -255,7 +259,7 @@ class MoveSource:
         await self._sync(name)  # a backup region that takes over must know that the name has left
         record, copy = await self._new_attempt(name, record, progress)
         if not await copy.tell(target.ACTIVATE):
-            await copy.tell(target.RESET)
+            await copy.begin()
             await copy.send_changed(await self._cell.documents_of(name))
             await copy.seal()
             return
@@ -268,6 +272,7 @@ class MoveSource:
         is_newer = 0 <= at_target.restored_epoch < record.copy_epoch
         merges_all = is_newer or record.is_duplicate
         if merges_all or record.late_writer:
+            await send_detached_chats(self._cell, name, record.target)
             await send_late_writes(self._cell, name, replace(record, is_duplicate=merges_all))
             await send_role(self._cell, name, record)
         keys = await self._cell.documents_of(name)

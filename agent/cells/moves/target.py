@@ -17,6 +17,7 @@ from agent.cells.moves import parcels, scene_keys
 from agent.cells.moves.parcels import Parcel
 from agent.cells.moves.recent import RecentMoves
 from agent.cells.moves.removal import in_steps, needs_of, remove_documents
+from agent.cells.names import name_in, narrowest_name
 from agent.core.clocks.hybrid import physical_ms
 from agent.core.crdt.editor import EditError
 from agent.core.replication.partitions import partition_of
@@ -93,6 +94,15 @@ def _check_erasures(shipment: Shipment, replica: Replica) -> None:
                 raise EditError("conflict", "an erasure has yet to complete")
 
 
+def _check_shipment(shipment: Shipment, replica: Replica) -> Record:
+    """Like `_current`, and keep a restored source from replacing a chat that has been detached since its backup."""
+    name = shipment.attempt.name
+    for parcel in shipment.parcels:
+        if records.name_with_home(replica, parcel.key, name) != name:
+            raise EditError("conflict", f"{narrowest_name(parcel.key)} has a home of its own")
+    return _current(shipment.attempt, replica, shipment.number)
+
+
 def _touch(keys: list[DocumentKey], replica: Replica) -> None:
     for key in keys:
         replica.write(key, Write(lambda editor: None))
@@ -118,6 +128,8 @@ class MoveTarget:
         return True
 
     def _begin(self, attempt: Attempt, replica: Replica) -> None:
+        if records.is_part_of_move(replica, attempt.name):
+            raise EditError("conflict", f"{name_in(attempt.name)} is moving")
         record = records.read(replica, records.key_of(attempt.name))
         if record is not None and not _lacks_data(record, attempt):
             if record.stage in OUTGOING or record.home.cell == self._cell.name:
@@ -136,13 +148,13 @@ class MoveTarget:
         renamed = [replace(parcel, key=scene_keys.incoming(parcel.key, cell.scene_group)) for parcel in shipment.parcels]
         shipment = replace(shipment, parcels=renamed)
         replaced = [parcel.key for parcel in shipment.parcels if parcel.is_first]
-        await remove_documents(cell, replaced, partial(_current, shipment.attempt, before_shipment=shipment.number))
+        await remove_documents(cell, replaced, partial(_check_shipment, shipment))
         needs = [Need(parcel.key, parcels.selection_of(parcel)) for parcel in shipment.parcels]
         await cell.commit(shipment.attempt.partition, partial(self._store, shipment), needs)
         return True
 
     def _store(self, shipment: Shipment, replica: Replica) -> None:
-        record = _current(shipment.attempt, replica, shipment.number)
+        record = _check_shipment(shipment, replica)
         if record.received != shipment.number - 1:
             raise EditError("conflict", "the target has lost a shipment")
         name = shipment.attempt.name
@@ -162,8 +174,10 @@ class MoveTarget:
 
         def seal(replica: Replica) -> None:
             self._store(last, replica)
-            if last.tenancy is not None:
-                records.store_tenancy(replica, self._cell.name, last.attempt.name, last.tenancy)
+            if (tenancy := last.tenancy) is not None:
+                if tenancy.owner and erasure_state(replica, tenancy.owner).requested_at > last.erasures[tenancy.owner]:
+                    tenancy = tenancy.without_owner()
+                records.store_tenancy(replica, self._cell.name, last.attempt.name, tenancy)
             self._enter(last.attempt, Stage.ARRIVED, replica)
 
         await self._cell.commit(last.attempt.partition, seal)

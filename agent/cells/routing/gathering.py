@@ -15,11 +15,12 @@ from msgspec.msgpack import encode
 from msgspec.structs import replace
 
 from agent.cells.cell import Cell, unless_too_old
+from agent.cells.directory.detached import has_detached_chats
 from agent.cells.directory.homes import Homes
 from agent.cells.directory.records import Home
 from agent.cells.directory.started import started_cells
 from agent.cells.moves.recent import RecentMoves
-from agent.cells.names import name_in, name_of
+from agent.cells.names import name_in, narrowest_name
 from agent.cells.routing.router import CONFIRM, Routed, Router, Use
 from agent.cells.routing.spans import CHECK_ERASURE, EXPORT, INDEX_SCAN, SPANS, Span
 from agent.chat.memories.writes import FIND as FIND_MEMORY
@@ -55,6 +56,8 @@ class _Gathered(Struct, frozen=True, array_like=True):
     homes: dict[str, Home]
     is_behind: bool
     departures: set[tuple[str, Home]]
+    has_detached: bool = False
+    """Some chats below the name of a token's user may be in any cell."""
 
 
 _GATHER: Final = Operation("cells.gather", _Gather, _Gathered)
@@ -94,9 +97,10 @@ class Gathering:
         """One result from each owner. A user token names its group chats, so its requests involve only their cells and the user's."""
         user = name_in(getattr(query, "user", ""))
         exported = name_in(query.subject) if operation.name == EXPORT else ""
-        group_chats = {name_of(DocumentKey(PERSONAS, one)) for one in getattr(query, "group_chats", ())}
-        named = {user, exported, *group_chats} - {""}
+        group_chats = {narrowest_name(DocumentKey(PERSONAS, one)) for one in getattr(query, "group_chats", ())}
+        named = {user, exported, *map(name_in, group_chats)} - {""}
         located = await self._locate(named, user, deadline)
+        named |= group_chats - {""}  # a prefix's home reports those that are detached
         by_cell, homes = await self._ask_despite_moves(operation, query, named, located, deadline)
         needed: Iterable[str] = by_cell
         if user or SPANS[operation.name].may_be_partial:
@@ -168,6 +172,8 @@ class Gathering:
             if not missing:
                 return by_cell, homes
             by_cell |= await self._ask(missing, operation, query, named, deadline, departures_s)
+            if any(isinstance(gathered, _Gathered) and gathered.has_detached for gathered in by_cell.values()):
+                cells = await started_cells(self._cell)
             newest = _newest_homes(by_cell, homes)
             departures = _departures(by_cell) - followed
             followed |= departures
@@ -209,7 +215,8 @@ class Gathering:
         def counts(name: str) -> bool:
             if not name:
                 return is_own
-            return name not in homes or homes[name].cell == cell
+            home = homes.get(name) or homes.get(name_in(name))
+            return home is None or home.cell == cell
 
         parts = [SPANS[operation.name].select(operation.decode_result(part), counts) for part in gathered.parts]
         if is_own or not hasattr(parts[0], "version"):
@@ -246,17 +253,18 @@ class Gathering:
         cell.refuse_earlier_data()
         is_behind = request.operation == EXPORT and not await self._catch_up(request.timeout_s / 4)
         operation, _ = cell.forwarder.handler_of(request.operation)
-        share_of = partial(_for_partitions, operation.decode_query(request.query))
+        query = operation.decode_query(request.query)
+        share_of = partial(_for_partitions, query)
         parts = await cell.forwarder.scatter(cell.service.partitions, operation, share_of, deadline)
         if request.operation == CHECK_ERASURE and not any(part.is_removing for part in parts):
-            subject = operation.decode_query(request.query).subject
+            subject = query.subject
             with unless_too_old():
                 if await cell.call_here(partition_of(subject), _JOINED_LATER, subject, deadline):
                     parts = [ErasurePart(is_known=True, is_done=True, pending=[])]  # its other partitions never get it
         named = set(request.names)
 
         def note(name: str) -> bool:
-            named.add(name)
+            named.update((name, name_in(name)))
             return True
 
         for part in parts:
@@ -270,7 +278,9 @@ class Gathering:
             departed = await self._homes.known(moved.departed, deadline)
             departures = {name: home for name, home in departed.items() if home.cell != cell.name}
         encoded = [Raw(encode(part)) for part in parts]
-        return _Gathered(encoded, homes | departures, is_behind, set(departures.items()))
+        has_token = getattr(query, "scope", None) is not None
+        has_detached = has_token and await has_detached_chats(cell, cell.name, name_in(query.user), deadline)
+        return _Gathered(encoded, homes | departures, is_behind, set(departures.items()), has_detached)
 
     async def _joined_later_here(self, subject: str, peer: str) -> bool:
         return await self._cell.service.on_replica(partition_of(subject), partial(_has_joined_after_erasure, subject))

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from agent.cells.cell import Cell
 from agent.cells.directory.homes import Homes
 from agent.cells.directory.started import started_cells
-from agent.cells.names import name_of
+from agent.cells.names import name_in, narrowest_name
 from agent.core.clocks.session_token import decode_token, encode_token
 from agent.core.clocks.vector import merge
 from agent.documents.api.documents import PAGE_MAX
@@ -124,11 +124,13 @@ class Listings:
         """Leaves out the names that are not at home. A move would otherwise look like a deletion."""
         page = _decode_page((await self._routes.run_request(request)).body)
         self._cell.refuse_earlier_data()
-        named = [name_of(DocumentKey(request.name.decode(), _decode_listed(one).id)) for one in page.documents]
+        named = [narrowest_name(DocumentKey(request.name.decode(), _decode_listed(one).id)) for one in page.documents]
         deadline = self._cell.now() + request.timeout_s
-        homes = await self._homes.known(set(named) - {""}, deadline)
+        segments = set(map(name_in, named))
+        homes = await self._homes.known({*named, *segments} - {""}, deadline)
         if not self._cell.is_directory:  # a name that was deleted and forgotten here may live elsewhere now
-            homes |= await self._homes.known_to_directory(set(named) - {"", *homes}, deadline)
+            homes |= await self._homes.known_to_directory(segments - {"", *homes}, deadline)
+        named = [name if name in homes else name_in(name) for name in named]
         away = {name for name, home in homes.items() if home.cell != self._cell.name}
         documents = [one for one, name in zip(page.documents, named, strict=True) if name not in away]
         return json.encode(replace(page, documents=documents))

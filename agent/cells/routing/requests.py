@@ -10,11 +10,12 @@ from msgspec.structs import replace
 
 from agent.cells import names
 from agent.cells.cell import Cell
+from agent.cells.directory.detached import has_detached_chats
 from agent.cells.moves.revocations import Revocations
 from agent.cells.moves.shared import SharedDocuments
 from agent.cells.routing.gathering import UNREACHABLE, Gathering
 from agent.cells.routing.listings import Listings
-from agent.cells.routing.router import Routed, Router, Use
+from agent.cells.routing.router import CONFIRM, Routed, Router, Use
 from agent.chat.personas.model import COLLECTION as PERSONAS
 from agent.chat.personas.request_names import persona_name
 from agent.chat.turns import api_keys
@@ -36,6 +37,7 @@ _WRITE_SHARED: Final = Operation("cells.write_shared", ForwardedRequest, Reply)
 class _Addressed(Struct):
     """The fields of a body that bear on its cell."""
 
+    conversation: str | None = None
     user: str | None = None
     author: str | None = None
     id: str | None = None
@@ -115,6 +117,10 @@ class RequestRouter:
         identifier = endpoint.partition_by(call) if endpoint.partition_by else ""
         if not identifier:
             return await self._handle_here(endpoint, call)
+        is_conversation = identifier in (addressed.conversation, call.plan.text("conversation"))
+        if is_conversation and names.has_prefix(identifier) and endpoint.handler != "context.gather":
+            authors = _authors(endpoint, call, addressed)
+            return await self._send(endpoint, call, identifier, addressed.user or "", *authors, may_be_detached=True)
         if "/" in identifier or identifier == addressed.user:
             return await self._send(endpoint, call, identifier, addressed.user or "")
         return await self._send(endpoint, call, identifier, *_authors(endpoint, call, addressed))
@@ -125,20 +131,31 @@ class RequestRouter:
         is_listing = endpoint.is_read and not slash
         if is_listing:
             document = plan.text("id")
-        if is_listing and not document:
+        is_range = is_listing and not document
+        if is_range:
             document = plan.text("prefix").rpartition("/")[0]
-            spans_names = names.has_names(collection) and not names.name_of(DocumentKey(collection, document))
-            if spans_names and self._cell.others:
+            if self._cell.others and await self._spans_names(DocumentKey(collection, document), call):
                 if AT_HOME_PARAMETER in plan.parameters:
                     raise held_watch()
                 return await self._listings.page(ForwardedRequest.of(endpoint, call), call)
         key = DocumentKey(collection, document)
         if name := names.name_of(key):
             user = unquote(name) if is_item_of(unquote(name), document) else plan.text("subject")
-            return await self._send(endpoint, call, name if collection == PERSONAS else document, near=user)
+            if collection != PERSONAS:
+                return await self._send(endpoint, call, document, near=user)
+            identifier = name if is_range else names.narrowest_name(key)
+            return await self._send(endpoint, call, identifier, near=user, may_be_detached=True)
         if names.is_shared(key) and not endpoint.is_read:
             return await self._write_shared(ForwardedRequest.of(endpoint, call), document)
         return await self._handle_here(endpoint, call)
+
+    async def _spans_names(self, folder: DocumentKey, call: Call) -> bool:
+        """Return whether the documents below an ID may have several homes."""
+        name = names.name_of(folder)
+        if not name or folder.collection != PERSONAS:
+            return not name and names.has_names(folder.collection)
+        home = (await self._router.run(Routed(name, Use.READ, call.plan.timeout_s, CONFIRM))).home
+        return home is not None and await has_detached_chats(self._cell, home.cell, name, self._cell.requests.deadline(call))
 
     async def _write_memory(self, endpoint: DocumentEndpoint, call: Call, addressed: _Addressed) -> Reply:
         """A memory without a user is lore, unless its ID is that of a user's memory, in any cell."""
@@ -173,10 +190,13 @@ class RequestRouter:
         pending += [f"cell {cell}" for cell in sorted(unreachable)]
         return replace(reply, body=_with_fields(reply.body, complete=False, pending=pending))
 
-    async def _send(self, endpoint: DocumentEndpoint, call: Call, identifier: str, near: str = "", *further: str) -> Reply:
+    async def _send(
+        self, endpoint: DocumentEndpoint, call: Call, identifier: str, near: str = "", *further: str, may_be_detached: bool = False
+    ) -> Reply:
         payload = encode(ForwardedRequest.of(endpoint, call))
         name = names.name_in(identifier)
-        request = Routed(name, _use_of(endpoint, call), call.plan.timeout_s, _KIND, payload, wait_time(call))
+        routed_by = identifier if may_be_detached else name
+        request = Routed(routed_by, _use_of(endpoint, call), call.plan.timeout_s, _KIND, payload, wait_time(call))
         request = replace(request, near=names.name_in(near), further_authors=tuple(map(names.name_in, further)))
         return await self._run(replace(request, is_whole_name=name == identifier, is_chat=endpoint.path.startswith("personas/")))
 

@@ -6,8 +6,12 @@ from typing import Final
 from agent.cells import names
 from agent.cells.cell import Cell
 from agent.cells.directory import records
-from agent.cells.directory.records import Stage
+from agent.cells.directory.detached import has_detached_chats
+from agent.cells.directory.records import Record, Stage
+from agent.cells.directory.started import started_cells
 from agent.cells.directory.tenancy import role_of_write
+from agent.cells.moves.ownership import Ownership
+from agent.cells.moves.recovery import LOOKUP_S, Recovery
 from agent.cells.routing.gathering import Gathering
 from agent.cells.routing.spans import SPANS
 from agent.chat.personas import ids
@@ -22,23 +26,24 @@ from agent.documents.partitions.partition import Partition
 
 SYNC_S: Final = 2.0
 FOREIGN_MAX: Final = 4096
+_WRITERS: Final = "SELECT origin, max(sequence) FROM $entries WHERE {scope} AND collection = ? AND document = ? GROUP BY origin"
 
 
-def _changes_tenancy(replica: Replica, name: str, key: DocumentKey, subject: str) -> bool:
-    """Return whether the router must see a write first, to record the name's role or owner."""
-    is_persona = key.collection == PERSONAS and subject == ids.parse(key.id).persona
-    authors = [names.name_in(subject)] if subject and not is_persona else []
-    role = role_of_write(name, authors, is_whole_name=names.is_whole_name(key))
-    return not records.read_tenancy(replica, name).covers(name, role, authors)
+def _record_of(replica: Replica, key: DocumentKey) -> Record | None:
+    name = records.name_with_home(replica, key)
+    record_key = records.key_of(name)
+    return records.read(replica, record_key) if name and record_key.partition == key.partition else None
 
 
 class CellResidency:
     """Implements the store's `Residency`."""
 
-    def __init__(self, cell: Cell, gathering: Gathering) -> None:
+    def __init__(self, cell: Cell, gathering: Gathering, ownership: Ownership, recovery: Recovery) -> None:
         self._cell = cell
         self._service = cell.service
         self._gathering = gathering
+        self._ownership = ownership
+        self._recovery = recovery
         self._own: set[str] = set()
         self._foreign: set[str] = set()
         """The IDs of replicas."""
@@ -46,7 +51,7 @@ class CellResidency:
     # -- on the storage thread
 
     def check_write(self, replica: Replica, key: DocumentKey, subject: str = "", *, is_routed: bool = True) -> None:
-        name = names.stored_name(replica, key, subject)
+        name = records.name_with_home(replica, key, subject)
         record_key = records.key_of(name)
         if not name or record_key.partition != key.partition:  # the first layout of personas has no moves
             return
@@ -55,17 +60,50 @@ class CellResidency:
             is_allowed = is_routed and not records.was_dropped(replica, record_key)
         else:
             is_allowed = record.home.cell == self._cell.name and record.stage != Stage.FROZEN
-            if not is_routed and (record.lost_at or _changes_tenancy(replica, name, key, subject)):
+            if not is_routed and (record.lost_at or self._changes_tenancy(replica, name, key, subject)):
                 is_allowed = False
-        may_be_frozen = isinstance(replica, Partition) and record_key in replica.inbox.documents
+        waiting = replica.inbox.documents if isinstance(replica, Partition) else ()
+        may_be_frozen = record_key in waiting or records.key_of(names.narrowest_name(key) or name) in waiting
         if not is_allowed or may_be_frozen:
             raise NotOwnerError
 
+    def _changes_tenancy(self, replica: Replica, name: str, key: DocumentKey, subject: str) -> bool:
+        """Return whether the router must see a write first, to record the name's role or owner."""
+        is_persona = key.collection == PERSONAS and subject == ids.parse(key.id).persona
+        authors = [names.name_in(subject)] if subject and not is_persona else []
+        chat = names.narrowest_name(key)
+        if chat not in ("", name) and self._ownership.new_guests(chat, authors):
+            return True
+        role = role_of_write(name, authors, is_whole_name=names.has_prefix(name) or names.is_whole_name(key))
+        return not records.read_tenancy(replica, name).covers(name, role, authors)
+
     def is_away(self, replica: Replica, key: DocumentKey) -> bool:
-        name = names.stored_name(replica, key)
-        record_key = records.key_of(name)
-        record = records.read(replica, record_key) if name and record_key.partition == key.partition else None
+        record = _record_of(replica, key)
         return record is not None and record.home.cell != self._cell.name
+
+    # -- event destinations
+
+    async def may_be_outdated(self, key: DocumentKey, delivered: Vector) -> bool:
+        if await self._may_have_left(key, delivered):
+            return True
+        record = await self._service.on_replica(key.partition, lambda replica: _record_of(replica, key))
+        return record is not None and record.stage == Stage.LEFT
+
+    async def _may_have_left(self, key: DocumentKey, delivered: Vector) -> bool:
+        """Correct the home of a document with undelivered changes from a backup. Returns True if that needs a cell that is down."""
+        service = self._service
+        store = service.state.id
+        if not self._cell.others or (await records.load_summary(service, key.partition)).compared == store:
+            return False
+        (writers,) = await self._cell.scanner.run([key.partition], lambda reader: reader.query(_WRITERS, *key))
+        if all(origin.startswith(store) or sequence <= delivered.get(origin, 0) for origin, sequence in writers):
+            return False
+        name = await service.on_replica(key.partition, lambda replica: names.stored_name(replica, key))
+        if not name or records.key_of(name).partition != key.partition:
+            return False
+        if await self._recovery.check(names.narrowest_name(key) or name, 2 * LOOKUP_S):
+            return False
+        return (await started_cells(self._cell)).issuperset(self._cell.others)
 
     # -- sessions
 
@@ -97,6 +135,9 @@ class CellResidency:
 
     def spans_cells(self, operation: str) -> bool:
         return bool(self._cell.others) and operation in SPANS
+
+    async def has_chats_elsewhere(self, prefix: str, deadline: float) -> bool:
+        return await has_detached_chats(self._cell, self._cell.name, prefix, deadline)
 
     async def gather(self, operation: Operation[Q, R], query: Callable[[list[int]], Q], deadline: float) -> list[R]:
         return await self._gathering.gather(operation, query([]), deadline)

@@ -19,8 +19,10 @@ from agent.cells.cell import Cell
 from agent.cells.directory import records
 from agent.cells.directory.census import Census
 from agent.cells.directory.homes import Homes
+from agent.cells.directory.placements import Placements
 from agent.cells.directory.records import Home, Stage
 from agent.cells.moves.recovery import Recovery
+from agent.cells.names import has_prefix, name_in
 from agent.core.replication.partitions import partition_of
 from agent.documents.interface.owners import Operation
 from agent.documents.keys import check_name
@@ -67,6 +69,8 @@ class Routed(Struct, frozen=True, array_like=True):
     further_authors: tuple[str, ...] = ()
     """Those of an import, besides `near`."""
     is_chat: bool = False
+    chat: str = ""
+    """The whole ID of a chat below `name`, which may have been detached."""
 
     @property
     def authors(self) -> set[str]:
@@ -98,7 +102,7 @@ def _ignore_outcome(task: "asyncio.Task[bytes]") -> None:
 
 
 class Router:
-    def __init__(self, cell: Cell, homes: Homes, census: Census, recovery: Recovery) -> None:
+    def __init__(self, cell: Cell, homes: Homes, census: Census, recovery: Recovery, placements: Placements) -> None:
         self.handlers: dict[str, Serve] = {CONFIRM: _confirm}
         """By kind."""
         self.admit_writer: Callable[[Routed], Awaitable[bool]] | None = None
@@ -108,11 +112,14 @@ class Router:
         self._homes = homes
         self._census = census
         self._recovery = recovery
+        self._placements = placements
         cell.forwarder.handle(_ROUTE, self._route_here)
 
     async def run(self, request: Routed) -> Answer:
-        """Raises ApiError."""
+        """Run a request about a name, or about a chat by its whole ID. Raises ApiError."""
         check_name("ID", request.name)
+        if has_prefix(request.name):
+            request = replace(request, name=name_in(request.name), chat=request.name)
         began = self._cell.now()
         remaining = partial(self._remaining, request, began)
         deadline = began + request.timeout_s + request.wait_s
@@ -138,10 +145,14 @@ class Router:
             await self._service.wait_joined(began + request.timeout_s)
         self._cell.refuse_earlier_data()
         if request.use != Use.AT_HOME:
-            await self._recovery.check(request.name, request.timeout_s)
+            await self._recovery.check(request.chat or request.name, request.timeout_s)
         home = request.home
+        watched = [records.key_of(name) for name in (request.name, request.chat) if name]
         while True:
-            with self._service.watching(records.key_of(request.name)) as changed:
+            with self._service.watching(*watched) as changed:
+                if await records.is_detached(self._service, request.chat):
+                    detached = replace(request, name=request.chat, chat="", home=None, is_whole_name=True)
+                    return await self._route_here(self._remaining(detached, began), peer)
                 answer = await self._attempt(self._remaining(request, began), home, changed)
             if not answer.is_redirect or (request.home is not None and self.is_remote(answer)):
                 return answer
@@ -219,10 +230,20 @@ class Router:
             return home
         wanted = request.cell
         if request.near not in ("", request.name):
-            neighbour = await self.run(Routed(request.near, Use.WATCH, request.timeout_s, CONFIRM, needs_data=False))
-            assert neighbour.home is not None
-            wanted = neighbour.home.cell
+            wanted = await self._cell_of_author(request)
         return await self._homes.claim(request.name, wanted or await self._census.choose(), deadline)
+
+    async def _cell_of_author(self, request: Routed) -> str:
+        """Return the cell in which a new name starts. Empty if a chat can start in any, because its author's is down."""
+        timeout_s = request.timeout_s / 2 if request.is_chat else request.timeout_s
+        try:
+            answer = await self.run(Routed(request.near, Use.WATCH, timeout_s, CONFIRM, needs_data=False))
+        except ApiError:
+            if not request.is_chat or await self._placements.is_noted(request.near):
+                raise
+            return ""
+        assert answer.home is not None
+        return answer.home.cell
 
     async def _send(self, request: Routed, home: Home) -> Answer:
         cell = self._cell
@@ -245,9 +266,9 @@ class Router:
         try:
             result = await (self._wait(request, changed) if request.wait_s else self._handle(request))
         except ApiError:
-            if not await self._has_left(request.name, home, changed):
+            if not await self._has_left(request, home, changed):
                 raise
-        if result is None or await self._has_left(request.name, home, changed):
+        if result is None or await self._has_left(request, home, changed):
             return Answer(home, is_redirect=True)
         return Answer(home, result)
 
@@ -260,10 +281,12 @@ class Router:
             placement.cancel()
         return Answer(None, result or b"", is_redirect=result is None)
 
-    async def _has_left(self, name: str, home: Home, changed: asyncio.Event) -> bool:
+    async def _has_left(self, request: Routed, home: Home, changed: asyncio.Event) -> bool:
         if not changed.is_set():
             return False
-        record = await records.load(self._service, name)
+        if await records.is_detached(self._service, request.chat):
+            return True
+        record = await records.load(self._service, request.name)
         return record is not None and record.home.epoch != home.epoch
 
     async def _wait(self, request: Routed, changed: asyncio.Event) -> bytes | None:

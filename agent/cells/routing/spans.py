@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
-from agent.cells.names import is_memory, name_in, name_of
+from agent.cells.names import is_memory, name_in, narrowest_name
 from agent.chat.personas.model import COLLECTION as PERSONAS
 from agent.documents.interface.service import Rendered
 from agent.documents.keys import DocumentKey
@@ -18,7 +18,7 @@ Counts = Callable[[str], bool]
 
 
 def _conversation(document_id: str) -> str:
-    return name_of(DocumentKey(PERSONAS, document_id))
+    return narrowest_name(DocumentKey(PERSONAS, document_id))
 
 
 def _recent(part: Any, counts: Counts) -> Any:
@@ -46,7 +46,7 @@ def _relationships(part: Any, counts: Counts) -> Any:
 
 
 def _indexed(part: Any, counts: Counts) -> Any:
-    documents = [(place, one) for place, one in part.documents if counts(name_of(DocumentKey(one.collection, one.id)))]
+    documents = [(place, one) for place, one in part.documents if counts(narrowest_name(DocumentKey(one.collection, one.id)))]
     return replace(part, documents=documents)
 
 
@@ -56,7 +56,7 @@ def _exported(part: Any, counts: Counts) -> Any:
     for one in part.documents:
         key = DocumentKey(one.collection, one.id)
         # The export merges the copies of a memory by their ID.
-        is_wanted = is_memory(key) or counts(name_of(key))
+        is_wanted = is_memory(key) or counts(narrowest_name(key))
         documents.append(one if is_wanted else Rendered(*key, None, b"[]"))
     return replace(part, documents=documents)
 

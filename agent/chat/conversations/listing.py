@@ -100,6 +100,9 @@ class ConversationListing:
         if query.prefix:
             persona, _, name_prefix = ids.parse(query.prefix)
             partitions = [ids.home_partition(name_prefix)] if user_in(name_prefix) else None
+            residency = self._requests.service.residency
+            if partitions and residency and await residency.has_chats_elsewhere(user_in(name_prefix), deadline):
+                partitions = None
             parts = await self._requests.layout.gather(persona, partitions, _LIST, share, deadline)
         else:
             parts = await self._requests.scatter(_LIST, share, deadline)

@@ -52,6 +52,23 @@ def test_placed_user_answers_a_greeting_from_another_cell_in_her_own(cells):
     assert texts(us, "9be2") == ["Welcome", "her answer"]
 
 
+def test_placed_users_chat_under_a_shared_prefix_lives_and_moves_with_her(cells):
+    eu = cells.client("eu")
+    mira = eu.persona("mira")
+    eu.place_user("gil", cell="us")
+    mira.add_message("chats/0", "hal", "unplaced words")
+    mira.add_message("chats/1", "narrator", "Welcome")
+    mira.add_message("chats/1", "gil", "prefixed words")
+    assert cells.holders("prefixed words") == {"us"}
+    for target in ("eu", "us"):
+        assert cells.command("move", "gil", "--to", target).returncode == 0
+        assert (cells.holders("prefixed words"), cells.holders("unplaced words")) == ({target}, {"eu"})
+        assert texts(eu, "chats/1") == ["Welcome", "prefixed words"]
+        assert [chat.id for chat in mira.conversations(prefix="chats/")] == ["chats/0", "chats/1"]
+    assert eu.documents.erase("gil", wait_s=30).complete
+    assert cells.holders("prefixed words") == set()
+
+
 def test_graph_items_are_stored_in_their_users_cell(cells):
     eu = cells.client("eu")
     store = PilotfishStore(eu, user_at=1)

@@ -9,6 +9,7 @@ from pilotfish import SidecarError, Update
 from tests.harness.documents.cells import Cells
 from tests.harness.wait import wait_until
 from tests.integration.cells.conftest import texts
+from tests.integration.documents.test_webhooks import receiving
 
 pytestmark = pytest.mark.slow
 
@@ -97,6 +98,33 @@ def test_writes_to_a_restored_source_that_is_cut_off_reach_the_present_cell(tmp_
         assert eu.documents.document("notes", "ann").get().value == {"gold": 111}
         assert us.documents.erasure("erased", wait_s=60).complete
         assert cells.holders("a secret") == set()
+
+
+def test_restored_source_does_not_deliver_a_message_that_was_deleted_since(tmp_path):
+    with receiving() as receiver, Cells(tmp_path, "eu", "us", documents={"webhooks": {"app": receiver.settings}}) as cells:
+        eu = cells.client("eu")
+        say(eu, "ann", "first")
+        wait_until(lambda: "first" in receiver.texts(), "the first event")
+        receiver.status_for = lambda data: 503
+        eu.persona("mira").add_message("ann/1", "ann", "regretted", id="m2")
+        say(eu, "resident", "undelivered")
+        back_up(cells, "eu")
+        cells.move("ann", "us")
+        eu.persona("mira").delete_message("ann/1", "m2")
+        cells.agents["eu"].kill()
+        cells.restart("us")  # no request with the message is in flight now
+        receiver.status_for = lambda data: 200
+
+        cells.cut()
+        restart_from_backups(cells, "eu")
+        eu = cells.client("eu")
+        say(eu, "ann", "late")
+        eu.persona("mira").add_message("ann/2", "ann", "new chat")
+        wait_until(lambda: "new chat" in receiver.texts(), "an event while the cell is cut off")
+        cells.heal()
+        wait_until(lambda: {"late", "undelivered"} <= set(receiver.texts()), "the events that had to wait")
+        wait_until(lambda: "eu" not in cells.holders("regretted"), "the restored copy to go", interval_s=0.2)
+        assert "regretted" not in receiver.texts()
 
 
 def test_restored_target_serves_a_lost_user_once_the_loss_is_accepted(tmp_path):

@@ -3,10 +3,12 @@
 import pytest
 from msgspec.structs import replace
 
-from agent.cells.directory import forgetting
+from agent.cells.directory import forgetting, records
 from agent.cells.directory.records import Home, Record
+from agent.cells.directory.tenancy import Role, Tenancy
 from agent.cells.moves import recovery
-from tests.sim.cells.test_ownership import counts, place
+from agent.documents.replica import Write
+from tests.sim.cells.test_ownership import counts, place, private_names
 
 
 def pass_history(world):
@@ -38,6 +40,19 @@ def test_only_names_without_data_are_forgotten(world, ap, home):
     pass_history(world)
     assert [name for name in ("77c1", "job", "bob", "gone", "kept", "ann") if knowing(world, name)] == ["bob", "kept", "ann"]
     assert counts(ap)[home] == (2, 3)
+
+
+@pytest.mark.parametrize(("name", "chat", "role"), [("f3a9", "f3a9", Role.ITEM), ("ann", "ann/1", Role.PREFIX)])
+def test_concurrent_empty_tenancy_never_forgets_a_name_with_data(world, ap, us, name, chat, role):
+    us.say(chat, "hello")
+    concurrent = Write(lambda editor: editor.add(("tenancy",), Tenancy(role, is_empty=True)))
+    us.commit(name, lambda replica: replica.write(records.key_of(name), concurrent))
+    assert world.run(records.load_tenancy(us.service, name)).is_empty
+    pass_history(world)
+    assert (knowing(world, name), ap.texts(chat)) == ({"eu", "us"}, ["hello"])
+    assert private_names(us, "ann") == ([name] if role == Role.ITEM else [])
+    us.say(chat, "again")
+    assert not world.run(records.load_tenancy(us.service, name)).is_empty
 
 
 def test_name_is_kept_while_a_retry_may_come(world, us):

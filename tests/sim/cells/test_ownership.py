@@ -4,7 +4,7 @@ from unittest.mock import patch
 
 import pytest
 
-from agent.cells.directory import adoption, records
+from agent.cells.directory import adoption, placements, records
 
 
 def place(agent, user, region):
@@ -13,6 +13,10 @@ def place(agent, user, region):
 
 def private_names(agent, user):
     return agent.request("GET", f"users/{user}/names")["names"]
+
+
+def try_to_say(agent, chat, text):
+    return agent.attempt("POST", "personas/mira/messages", {"conversation": chat, "author": "ann", "content": text})
 
 
 def counts(agent):
@@ -189,8 +193,75 @@ def test_placed_followers_write_does_not_move_a_profile(world, us):
 
 def test_emptied_chat_still_moves_with_its_owner(eu):
     eu.say("f3a9", "hello")
-    eu.request("DELETE", "subjects/ann")
+    eu.request("DELETE", "personas/mira/conversations", conversation="f3a9")
     assert private_names(eu, "ann") == ["f3a9"]
     assert eu.move("f3a9", "us")["complete"]
     assert private_names(eu, "ann") == []
     assert eu.request("GET", "users/f3a9/names")["belongs_to"] == "ann"
+
+
+def cells_naming_an_owner(world, chat, user):
+    def names_her(agent, table):
+        select = f"SELECT 1 FROM {table} WHERE document = ? AND instr(data, ?)"
+        return agent.service.database.query(select, records.key_of(chat).id, user.encode())
+
+    tables = ("partition_entries", "partition_changes")
+    return {name for name, agent in world.agents.items() for table in tables if names_her(agent, table)}
+
+
+def test_erasure_removes_the_owner_from_every_cells_record(world, eu):
+    eu.say("f3a9", "hello", "annabel")
+    eu.move("f3a9", "us")
+    assert cells_naming_an_owner(world, "f3a9", "annabel") == {"eu", "us"}
+    assert len(eu.request("GET", "subjects/annabel")["documents"]) == 1
+    eu.request("DELETE", "subjects/annabel")
+    assert cells_naming_an_owner(world, "f3a9", "annabel") == set()
+    assert counts(eu)["us"] == (0, 1)
+    eu.say("f3a9", "back again", "annabel")
+    assert (world.holders("back again"), private_names(eu, "annabel")) == ({"eu"}, ["f3a9"])
+
+
+def test_move_does_not_bring_an_erased_owner_back(world, eu, us):
+    eu.say("f3a9", "hello", "annabel")
+    with us.pausing("cells.move.seal"):
+        eu.move("f3a9", "us", "0.2s")
+        eu.request("DELETE", "subjects/annabel")
+    world.sleep(1)
+    assert (eu.home_of("f3a9"), cells_naming_an_owner(world, "f3a9", "annabel")) == ("us", set())
+
+
+@pytest.mark.parametrize("is_greeted", [False, True])
+def test_unplaced_user_begins_chats_while_her_cell_is_down(world, ap, us, is_greeted):
+    ap.say("ann/1", "hello")
+    world.cut_off.add("ap")
+    for chat in ("continued", "idle"):
+        if is_greeted:
+            us.say(chat, "Welcome", "mira")
+        us.say(chat, f"{chat} secret")
+    world.cut_off.clear()
+    us.say("continued", "more")
+    world.sleep(1)
+    assert world.holders("continued secret") == {"ap"}
+    assert us.request("GET", "users/ann/names", cell="us")["names"] == ["idle"]
+    ap.request("DELETE", "subjects/ann")
+    assert world.holders("secret") == set()
+
+
+def test_unplaced_user_answers_a_greeting_while_her_cell_hangs(world, ap, us):
+    us.say("f3a9", "Welcome", "mira")
+    ap.say("ann/1", "hello")
+    with ap.pausing("cells.route"), ap.pausing("cells.author"), ap.pausing("cells.find"):
+        us.say("f3a9", "secret")
+    assert world.holders("secret") == {"us"}
+
+
+@pytest.mark.parametrize("down", ["ap", "us"])
+def test_cell_that_missed_her_placement_still_refuses_her_first_word(world, eu, us, down):
+    us.say("greeted", "Welcome", "mira")
+    world.cut_off = {"us"}
+    place(eu, "ann", "ap")
+    world.cut_off.clear()
+    if down == "us":  # it then has no other cell to ask
+        world.tick(placements)
+    world.cut_off = {down}
+    assert [try_to_say(us, chat, "secret").status for chat in ("greeted", "new")] == [503, 503]

@@ -200,6 +200,10 @@ def test_the_store_accepts_writes_only_for_names_that_are_at_home_and_not_frozen
         assert not eu.commit(chat, partial(residency.is_away, key=unspread))
 
 
+def residency_of(cell):
+    return CellResidency(cell, gathering=None, ownership=None, recovery=None)
+
+
 @pytest.mark.parametrize(("timeout_s", "waited_s"), [(3.0, 1.5), (9.0, 2.0)])
 def test_a_sessions_unknown_replica_counts_as_another_cells_only_after_a_wait_for_reports(timeout_s, waited_s):
     own, other, foreign = "a" * 12, "b" * 12, "c" * 12
@@ -211,8 +215,8 @@ def test_a_sessions_unknown_replica_counts_as_another_cells_only_after_a_wait_fo
         asyncio.run(residency.classify(session, 1000.0 + timeout_s))
         return residency.foreign_part(session)
 
-    assert foreign_part(CellResidency(cell, None), own) == foreign_part(CellResidency(cell, None), own, other) == {}
-    residency = CellResidency(cell, None)
+    assert foreign_part(residency_of(cell), own) == foreign_part(residency_of(cell), own, other) == {}
+    residency = residency_of(cell)
     assert foreign_part(residency, own, foreign) == foreign_part(residency, foreign) == {f"{foreign}01": 7}
     ((has_reports, until),) = [call.args for call in service.wait_for.call_args_list]
     cell.requests.status.unsynced.return_value = []

@@ -5,6 +5,7 @@ All cells serve the same events. A restore returns the chats of that cell to its
 
 from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
+from urllib.parse import quote
 
 from tests.harness.wait import wait_until
 from tests.integration.cells.model.deployment import SETTLE_S
@@ -46,7 +47,7 @@ class CellScenario(Scenario):
         return self.random.choice([name for name in self.deployment.names if name not in names])
 
     def home_of(self, chat):
-        return self.cells.home_of(chat.partition("/")[0])
+        return self.cells.home_of(quote(chat, safe=""))
 
     def settle(self):
         self.deployment.settle()
@@ -65,10 +66,12 @@ class CellScenario(Scenario):
         self.model.record(name, "write", user, chat, text)
 
     def open_chat(self, name):
-        """Another author opens a placed user's chat with a random ID, in any cell."""
-        chat = self.random.randbytes(8).hex()
-        self.say(name, "narrator", chat)
-        self.say(self.other_than(), self.random.choice(list(self.placed)), chat)
+        """Another author opens placed users' chats in any cell, with a random ID alone and under a shared prefix."""
+        self.say(name, "narrator", "chats/lobby")
+        for prefix in ("", "chats/"):
+            chat = prefix + self.random.randbytes(8).hex()
+            self.say(name, "narrator", chat)
+            self.say(self.other_than(), self.random.choice(list(self.placed)), chat)
 
     def erase(self, name, user=None):
         super().erase(name, user)
@@ -94,6 +97,8 @@ class CellScenario(Scenario):
             moving = pool.submit(self.move_to, name, user, self.other_than(self.home_of(user)))
             for chat in (f"{user}/inn", user.encode().hex()) * 2:
                 self.say(name, user, chat)
+            if user in self.placed:
+                self.say(name, user, f"chats/{user.encode().hex()}")
             moving.result()
 
     def move_to(self, name, user, target):

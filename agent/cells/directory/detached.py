@@ -1,0 +1,110 @@
+"""Gives a chat such as `chats/ID` a home apart from its prefix's, so that it can follow a placed user.
+
+The prefix's home *detaches* the chat: it stores a record under the chat's whole ID, which is then a name like any
+other, in the same partition. A cell without that record sends the chat's requests to the prefix's home. So that home
+must know all its detached chats: a move of the prefix sends their records first, and a restored cell learns them all.
+While a prefix moves, neither cell gains a further one, since the move could overwrite or remove it.
+"""
+
+from functools import partial
+from typing import Final
+
+from agent.cells.cell import Cell, unless_too_old
+from agent.cells.directory import records
+from agent.cells.directory.census import PAGE_S, pages_in
+from agent.cells.directory.records import Home, Record, Stage
+from agent.cells.directory.started import started_cells
+from agent.cells.directory.tenancy import Role, Tenancy
+from agent.cells.names import name_in
+from agent.core.crdt.editor import EditError
+from agent.core.replication.partitions import partition_of
+from agent.documents.interface.jobs import Need, Replica
+from agent.documents.interface.owners import Operation
+
+CALL_S: Final = 2.0
+
+DETACH: Final = Operation("cells.detached.add", str, bool)
+"""Fails with `not_implemented` while any cell has an owner of 0.6, which could not find the chat."""
+_HAS_ANY: Final = Operation("cells.detached.exist", str, bool)
+_LEARN: Final = Operation("cells.detached.learn", tuple[int, dict[str, Home]], bool)
+_CHECK_OWNERS: Final = Operation("cells.detached.check_owners", float, bool)
+_CHECK_OWNER: Final = Operation("cells.detached.check_owner", list[int], bool)
+
+
+async def has_detached_chats(cell: Cell, home: str, prefix: str, deadline: float) -> bool:
+    """Ask a prefix's home whether other cells may store some of its chats."""
+    with unless_too_old():
+        return await cell.call_nearest(home, partition_of(prefix), _HAS_ANY, prefix, deadline)
+    return False
+
+
+async def send_detached_chats(cell: Cell, prefix: str, target: str) -> None:
+    """Send the homes of a prefix's detached chats to its next home."""
+    if not await records.load_has_detached(cell.service, prefix):
+        return
+    partition = partition_of(prefix)
+    start = prefix.removesuffix("/") + "/"
+    async for page in pages_in(cell, cell.name, partition, after=start):
+        homes = {chat: home for chat, home in page.homes.items() if chat.startswith(start)}
+        await cell.call(target, partition, _LEARN, (partition, homes), cell.now() + PAGE_S)
+        if not page.last.startswith(start):
+            return
+
+
+class DetachedChats:
+    """Handles the operations above."""
+
+    def __init__(self, cell: Cell) -> None:
+        self._cell = cell
+        self._upgraded: set[str] = set()
+        """The cells without an owner of 0.6."""
+        cell.forwarder.handle(DETACH, self._detach_here)
+        cell.forwarder.handle(_HAS_ANY, self._has_any_here)
+        cell.forwarder.handle(_LEARN, self._learn_here)
+        cell.forwarder.handle(_CHECK_OWNERS, self._check_owners)
+        cell.forwarder.handle(_CHECK_OWNER, self._check_owner)
+
+    async def _detach_here(self, chat: str, peer: str) -> bool:
+        cell = self._cell
+        cell.require_authority()
+        if not await records.load_has_detached(cell.service, name_in(chat)):
+            for one in sorted(await started_cells(cell) - self._upgraded):
+                await cell.call(one, None, _CHECK_OWNERS, CALL_S, cell.now() + CALL_S)
+                self._upgraded.add(one)
+        await cell.commit(partition_of(chat), partial(self._detach, chat))
+        return True
+
+    def _detach(self, chat: str, replica: Replica) -> None:
+        own = self._cell.name
+        if records.read(replica, records.key_of(chat)) is not None:
+            return
+        prefix = records.read(replica, records.key_of(name_in(chat)))
+        if prefix is None or prefix.home.cell != own or prefix.stage != Stage.SETTLED:
+            raise EditError("moving", f"{name_in(chat)} is moving to another cell")
+        home = Home(prefix.home.epoch + 1, own)  # only the directory decides epoch 0
+        records.store(replica, own, chat, Record(home))
+        records.store_tenancy(replica, own, chat, Tenancy(Role.ITEM))
+
+    async def _has_any_here(self, prefix: str, peer: str) -> bool:
+        return await records.load_has_detached(self._cell.service, prefix)
+
+    async def _learn_here(self, request: tuple[int, dict[str, Home]], peer: str) -> bool:
+        partition, homes = request
+        own = self._cell.name
+
+        def store_missing(replica: Replica) -> None:
+            for chat, home in homes.items():
+                if home.cell != own and records.read(replica, records.key_of(chat)) is None:
+                    records.store(replica, own, chat, Record(home))
+
+        await self._cell.commit(partition, store_missing, [Need(records.key_of(chat)) for chat in homes])
+        return True
+
+    async def _check_owners(self, timeout_s: float, peer: str) -> bool:
+        cell = self._cell
+        await cell.forwarder.scatter(cell.service.partitions, _CHECK_OWNER, list, cell.now() + timeout_s)
+        return True
+
+    async def _check_owner(self, partitions: list[int], peer: str) -> bool:
+        """An owner of 0.6 lacks this operation."""
+        return True

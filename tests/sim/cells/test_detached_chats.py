@@ -1,0 +1,161 @@
+"""A placed user's private chat lives in her cell, also if its ID starts with another name."""
+
+from unittest.mock import patch
+from urllib.parse import quote
+
+import pytest
+from msgspec import json
+
+from agent.cells.directory import census
+from agent.cells.moves import recovery
+from tests.sim.cells.test_forgetting import pass_history
+from tests.sim.cells.test_ownership import counts, place, private_names, try_to_say
+
+
+@pytest.fixture(autouse=True)
+def users(us):
+    """The prefix lives in `us`, and Ann in `ap`."""
+    place(us, "ann", "ap")
+    us.say("chats/0", "unplaced", "cy")
+
+
+def move(agent, name, to):
+    assert agent.move(quote(name, safe=""), to)["complete"]
+
+
+def listed(agent, path="personas/mira/conversations", **query):
+    return sorted(one["id"] for one in agent.request("GET", path, **query)["conversations"])
+
+
+def assert_served_everywhere(world, chat, texts):
+    assert [agent.texts(chat) for agent in world.agents.values()] == [texts] * 3
+
+
+@pytest.mark.parametrize(("chat", "opener"), [("chats/1", "mira"), ("acme/chats/1", "narrator"), ("bob/inbox", "mira"), ("/1", "mira")])
+def test_chat_leaves_its_prefix_before_her_first_word(world, eu, us, chat, opener):
+    for prefix in ("acme", "bob"):
+        place(us, prefix, "us")
+    for opened in (chat, f"{chat}/below", f"{chat}0"):
+        us.say(opened, "Welcome", opener)
+    us.put(chat, "a note")
+    eu.say(chat, "secret")
+    assert "secret" not in str(world.take("cells.move.install"))
+    assert (world.holders("secret"), world.holders("a note")) == ({"ap"}, {"us"})
+    assert_served_everywhere(world, chat, ["Welcome", "secret"])
+    assert eu.texts(f"{chat}/below") == eu.texts(f"{chat}0") == ["Welcome"]
+    assert private_names(eu, "ann") == [chat]
+    assert counts(eu)["ap"] == (1, 2)
+
+
+def test_group_chats_and_other_users_chats_stay_with_their_prefix(world, us):
+    place(us, "bob", "us")
+    us.say("bob/1", "toast", "bob")
+    us.say("bob/1", "toast")
+    us.say("bob/2", "toast", "narrator")
+    assert world.holders("toast") == {"us"}
+    assert counts(us)["us"] == (2, 2)
+    world.sent.clear()
+    us.say("bob/2", "again", "narrator")
+    assert world.sent == []
+
+
+def test_chat_returns_to_the_user_whom_it_is_named_for_when_he_writes(world, us):
+    place(us, "bob", "us")
+    us.say("bob/inbox", "letter")
+    assert listed(us, "users/bob/conversations", within=json.encode({"personas": ["mira"]})) == ["bob/inbox"]
+    us.say("bob/inbox", "answer", "bob")
+    assert (world.holders("answer"), private_names(us, "bob")) == ({"us"}, ["bob/inbox"])
+    us.request("DELETE", "subjects/bob")
+    assert world.holders("letter") == set()
+    assert us.record("bob/inbox").home.cell == "us"
+
+
+def test_listings_searches_and_exports_find_it_once(world, us):
+    us.say("chats/1", "Welcome", "mira")
+    us.say("chats/1", "secret")
+    for agent in world.agents.values():
+        assert listed(agent) == listed(agent, prefix="chats/") == ["chats/0", "chats/1"]
+        assert listed(agent, "users/ann/conversations") == ["chats/1"]
+        assert listed(agent, "users/cy/conversations", within=json.encode({"group_chats": ["mira/chats/1"]})) == ["chats/1"]
+        assert str(agent.request("GET", "subjects/ann")).count("secret") == 1
+        assert len(agent.request("GET", "documents/personas", prefix="mira/conversations/chats/")["documents"]) == 2
+        assert "secret" in str(agent.request("GET", "documents/personas/mira/conversations/chats/1"))
+
+
+@pytest.mark.parametrize("subject", ["ann", "chats"])
+def test_erasure_of_the_owner_or_the_prefix_reaches_it(world, us, subject):
+    us.say("chats/1", "secret")
+    us.request("DELETE", f"subjects/{subject}")
+    assert world.holders("secret") == set()
+    us.say("chats/1", "again")
+    assert world.holders("again") == {"ap"}
+
+
+def test_watch_follows_it(world, eu, us):
+    us.say("chats/1", "Welcome", "mira")
+    changes = ("GET", "personas/mira/changes")
+    cursor = eu.request(*changes, conversation="chats/1")["cursor"]
+    watch = eu.begin(*changes, conversation="chats/1", after=cursor, wait="20s")
+    world.sleep(0.1)
+    us.say("chats/1", "secret")
+    response = world.run(watch)
+    assert response.seconds < 1 and not response.get("deleted")
+
+
+def test_prefix_and_chats_move_apart(world, ap, eu, us):
+    place(us, "bob", "us")
+    us.say("chats/1", "secret")
+    for chat in ("chats/2", "chats/3"):
+        us.say(chat, "his own", "bob")
+    for source, target in ((us, "eu"), (eu, "ap"), (ap, "us")):
+        with patch.object(census, "PAGE_RECORDS", 2):
+            move(source, "chats", target)
+        assert list(map(world.holders, ("unplaced", "secret", "his own"))) == [{target}, {"ap"}, {"us"}]
+        assert_served_everywhere(world, "chats/3", ["his own"])
+    move(ap, "chats/1", "eu")
+    assert_served_everywhere(world, "chats/1", ["secret"])
+    assert us.attempt("POST", "users/chats%2F0/move", {"cell": "eu"}).status == 400
+
+
+def test_her_first_word_is_refused_while_the_prefix_moves_or_her_cell_is_down(world, eu, us):
+    with eu.pausing("cells.move.install"):
+        us.move("chats", "eu", "0.1s")
+        assert try_to_say(us, "chats/1", "secret")["error"] == "moving"
+    world.sleep(1)
+    world.cut_off.add("ap")
+    assert try_to_say(us, "chats/1", "secret")["error"] == "cell_unavailable"
+    assert world.holders("secret") == set()
+
+
+def test_her_cell_serves_it_while_the_prefix_is_down(world, ap):
+    ap.say("chats/1", "secret")
+    world.cut_off.add("us")
+    ap.say("chats/1", "more")
+    assert ap.texts("chats/1") == ["secret", "more"]
+
+
+def test_prefix_without_data_of_its_own_keeps_its_home(world, us):
+    us.say("threads/1", "secret")
+    pass_history(world)
+    assert us.home_of("threads") == "us"
+
+
+def test_chat_from_before_the_upgrade_is_found_for_her_move(world, eu, us):
+    with eu.failing("cells.detached.check_owner", "not_implemented", 501):
+        us.say("chats/1", "earlier")
+    assert world.holders("earlier") == {"us"}
+    assert us.request("GET", "users/ann/names", cell="us")["names"] == ["chats/1"]
+    move(us, "chats/1", "ap")
+    assert world.holders("earlier") == {"ap"}
+
+
+def test_restored_home_of_the_prefix_learns_of_its_chats(world, us):
+    us.say("chats/1", "Welcome", "mira")
+    backup = us.backup()
+    for chat in ("chats/1", "chats/2", "chats/3"):
+        us.say(chat, "secret")
+    us = world.start("us", backup, is_restored=True)
+    assert us.texts("chats/2") == ["secret"]
+    world.tick(recovery, 4)
+    assert (us.texts("chats/1"), us.texts("chats/3")) == (["Welcome", "secret"], ["secret"])
+    assert world.holders("Welcome") == {"ap"}
