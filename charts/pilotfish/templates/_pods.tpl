@@ -36,6 +36,11 @@
     {{- end }}
   {{- end }}
 {{- end }}
+{{- /* The operator's checksum must not replace the chart's, since each restarts the pods. */}}
+{{- with get $pod.podAnnotations "checksum/config" }}
+{{- $_ := set $pod.podAnnotations "checksum/extra-config" . }}
+{{- $_ := unset $pod.podAnnotations "checksum/config" }}
+{{- end }}
 {{- toJson $pod }}
 {{- end }}
 
@@ -46,6 +51,15 @@
 {{- /* The entries of a list or map, to follow the chart's own. Nothing if it is empty. */}}
 {{- define "pilotfish.entries" -}}
 {{- with . }}{{ toYaml . }}{{ end }}
+{{- end }}
+
+{{- /* A pod's `extraEnv` without repeats. Called with the pod's values and the customary names that it sets itself. */}}
+{{- define "pilotfish.extraEnv" -}}
+{{- range (first .).extraEnv }}
+{{- if not (has .name (rest $)) }}
+- {{ toJson . }}
+{{- end }}
+{{- end }}
 {{- end }}
 
 {{- /* Pod placement and priority. */}}

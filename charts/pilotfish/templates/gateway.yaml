@@ -139,7 +139,7 @@ spec:
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
             - name: POD_IP
               valueFrom: { fieldRef: { fieldPath: status.podIP } }
-            {{- include "pilotfish.entries" $pod.extraEnv | nindent 12 }}
+            {{- include "pilotfish.extraEnv" (list $pod "POD_IP") | nindent 12 }}
           {{- if $index }}
           # An upgrade replaces all replicas at once. This one keeps serving until the one before it is back.
           lifecycle:

@@ -4,6 +4,7 @@ import json
 import re
 
 import pytest
+import yaml
 
 from tests.harness.kubernetes.chart import helm, rendered, rendered_once
 from tests.harness.kubernetes.company import COMPONENTS, EXTRAS, SPREAD, company_values, parent_chart
@@ -84,3 +85,24 @@ def test_bindings_and_identities_follow_the_accounts():
 def test_values_that_cannot_take_effect_are_refused(values, message):
     with pytest.raises(helm().HelmError, match=message):
         rendered(values)
+
+
+def test_customary_names_do_not_repeat_those_of_the_chart():
+    fields = {"POD_NAME": "metadata.name", "POD_NAMESPACE": "metadata.namespace", "POD_IP": "status.podIP"}
+    env = [{"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}} for name, path in fields.items()]
+    values = company_values() | {"extraEnv": env, "podAnnotations": {"checksum/config": "mine"}}
+    for (kind, _), pod in pods(rendered(values)).items():
+        annotations = pod["metadata"]["annotations"]
+        assert annotations["checksum/extra-config"] == "mine" != annotations.get("checksum/config")
+        if kind != "DaemonSet":
+            names = [one["name"] for one in pod["spec"]["containers"][0]["env"]]
+            assert [names.count(name) for name in fields] == [1, 1, 1]
+
+
+@pytest.mark.parametrize("share", ["99.99", 99.99])
+def test_objectives_reach_the_coordinator_as_numbers(share):
+    objectives = {"chat": {"availability": share, "latency": "1s", "latencyPercentile": share}}
+    objects = rendered({"coordinator": {"enabled": True}, "monitoring": {"rules": True, "objectives": objectives}})
+    [text] = [one["data"]["coordinator.yaml"] for one in objects if "coordinator.yaml" in one.get("data", {})]
+    objective = yaml.safe_load(text)["coordinator"]["objectives"]["chat"]
+    assert objective == {"availability": 99.99, "latency": "1s", "latency_percentile": 99.99}

@@ -7,7 +7,10 @@
 {{- $pod := include "pilotfish.podValues" (list .root .component .root.Values .owner $b) | fromJson }}
 {{- $arguments := .arguments }}
 {{- $env := .env }}
-{{- range $pod.extraEnv }}{{ $env = append $env . }}{{ end }}
+{{- /* A restore's POD_NAME is that of the replica, and not of the Job's pod. */}}
+{{- $own := list }}
+{{- range $env }}{{ if hasPrefix "POD_" .name }}{{ $own = append $own .name }}{{ end }}{{ end }}
+{{- range $pod.extraEnv }}{{ if not (has .name $own) }}{{ $env = append $env . }}{{ end }}{{ end }}
 {{- $volumes := deepCopy .volumes }}
 {{- if and $b.recipients (eq (first $arguments) "save") }}
 {{- range $b.recipients }}{{ $arguments = append $arguments (print "--recipient=" .) }}{{ end }}

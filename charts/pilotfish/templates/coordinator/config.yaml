@@ -34,8 +34,10 @@
 {{- end }}
 {{- $objectives := dict }}
 {{- range $service, $given := .Values.monitoring.objectives }}
-{{- $objective := pick $given "availability" "latency" }}
-{{- with $given.latencyPercentile }}{{ $_ := set $objective "latency_percentile" . }}{{ end }}
+{{- $objective := pick $given "latency" }}
+{{- /* `--set` passes 99.9 as a string. */}}
+{{- with $given.availability }}{{ $_ := set $objective "availability" (float64 .) }}{{ end }}
+{{- with $given.latencyPercentile }}{{ $_ := set $objective "latency_percentile" (float64 .) }}{{ end }}
 {{- $_ := set $objectives $service $objective }}
 {{- end }}
 {{- with $objectives }}{{ $_ := set $own.coordinator "objectives" . }}{{ end }}

@@ -53,7 +53,7 @@ spec:
             {{- if $c.secretName }}
             - { name: POD_PILOTFISH_SECRETS, value: /etc/pilotfish/secret }
             {{- end }}
-            {{- include "pilotfish.entries" $pod.extraEnv | nindent 12 }}
+            {{- include "pilotfish.extraEnv" (list $pod "POD_NAME") | nindent 12 }}
           ports:
             - { name: api, containerPort: 15040 }
             - { name: agents, containerPort: 7950 }

@@ -66,7 +66,7 @@ spec:
             - name: ROOM_SECRET
               valueFrom: { secretKeyRef: { name: {{ quote . }}, key: secret } }
             {{- end }}
-            {{- include "pilotfish.entries" $pod.extraEnv | nindent 12 }}
+            {{- include "pilotfish.extraEnv" (list $pod "POD_NAME" "POD_NAMESPACE" "POD_IP") | nindent 12 }}
           ports:
             - { name: health, containerPort: 15021 }
             {{- range list "gossip" "consensus" "documents" }}
