@@ -7,6 +7,7 @@ from collections.abc import Collection, Mapping
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from agent.coordinator.console.components import sections
 from agent.coordinator.console.overview import Reading
@@ -36,6 +37,16 @@ class DocumentsReport(Struct):
 
 
 def check_reports(agents: Agents, fleet: Mapping[str, Reading]) -> dict[str, Finding | None]:
+    """Check each component. One whose agents have all gone silent is failing, and not off."""
+    findings = _check_alive(agents, fleet)
+    silent = [replace(record, state="alive") for record in agents if record.state in ("suspect", "dead")]
+    for name, last in _check_alive(silent, fleet).items():
+        if last is not None and findings[name] is None:
+            findings[name] = Finding("no reports", failures=["no agent that runs it is reporting"])
+    return findings
+
+
+def _check_alive(agents: Agents, fleet: Mapping[str, Reading]) -> dict[str, Finding | None]:
     return {
         "consensus": _consensus(agents, fleet["consensus_latency_ms"]),
         "caching": _caching(agents, fleet["cache_hit_rate"]),

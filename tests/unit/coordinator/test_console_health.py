@@ -105,3 +105,12 @@ def test_a_report_decides_only_its_own_component(sections, component, state):
     health = sample(monitor(performance_targets={"max_consensus_latency_ms": 10}), 1, agent(**sections))
     in_use = {one["name"]: one["state"] for one in health["components"] if one["state"] != "off"}
     assert in_use == {"failure_detection": "healthy", component: state}
+
+
+@pytest.mark.parametrize(("agent_state", "state"), [("dead", "failing"), ("left", "off")])
+def test_a_component_whose_agents_have_died_is_not_off(agent_state, state):
+    lost = agent(documents=documents(), commands=commands())
+    lost.state = agent_state
+    health = sample(monitor(), 1, lost, agent("us", commands=commands()))
+    states = {one["name"]: one["state"] for one in health["components"]}
+    assert (states["replication"], states["consensus"], states["caching"]) == (state, "healthy", "off")
