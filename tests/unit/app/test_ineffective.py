@@ -10,7 +10,23 @@ WEB = "services: {web: {hosts: [web], endpoints: ['127.0.0.1:9'], %s}}\n"
 PLUGIN = WEB % "" + "plugins: [{name: %s, config: {%s}}]"
 AUTH = PLUGIN % ("auth", "api_keys: {keys: {ann: key-of-ann-0123456789}}, %s")
 ROUTE = WEB % "routes: [{match: {%s}}]"
+VERSIONS = """
+services:
+  web: {hosts: [web], endpoints: ['127.0.0.1:9'], routes: [%s]}
+  next: {endpoints: ['127.0.0.1:9']}
+plugins:
+  - {name: auth, config: {api_keys: {keys: {ann: key-of-ann-0123456789}}, %s}}
+"""
+REWRITE = VERSIONS % ("{match: {prefix: /v2}, rewrite: {prefix: %s}}", "rules: [{match: {paths: [%s]}}]")
+LOGIN = "exempt: [{services: [%s], paths: [/login]}]"
+SPLIT = VERSIONS % ("{match: {prefix: %s}, split: [{service: next, weight: 1}]}", LOGIN)
+CANARY = VERSIONS % ("", LOGIN) + "  - {name: canary, config: {canaries: [{match: {services: [web]}, to: next}]}}"
 CASES = [
+    (REWRITE % ("/", "%s"), "/admin*", "/admin*, /v2/admin*", "'/v2/admin*'"),
+    (REWRITE % ("%s", "/api/admin/*"), "/api", "/api/admin", "'/v2/admin/*'"),
+    (SPLIT % ("/", "%s"), "web", "web, next", "without 'next'"),
+    (SPLIT % ("%s", "web"), "/", "/api", "without 'next'"),
+    (CANARY, "web", "web, next", "without 'next'"),
     (AUTH % "services: [%s]", "application", "web", "write web"),
     (AUTH % "rules: [{match: {paths: ['%s']}}]", "admin*", "/teams/{id}/billing", "/prefix*"),
     (AUTH % "rules: [{match: {paths: ['%s']}}]", "/admin/.*", "/teams/*/billing", "regex"),
