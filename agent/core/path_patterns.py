@@ -12,6 +12,7 @@ _WILDCARD: Final = re.compile(rf"(/\*\*(?=/)|\*+|{PLACEHOLDER.pattern})")
 _PARAMETERS: Final = re.compile(r";[^/]*+")
 _SLASHES: Final = re.compile(r"//+")
 _UNUSUAL: Final = re.compile(r"[%;\\#\x80-\xff]|/[/.]")
+_PARENT: Final = re.compile(rb"(?:[/\\]|%2f|%5c)(?:\.|%2e){2}(?:[/\\;#]|%2f|%5c|%3b|\Z)", re.IGNORECASE)
 _FORMAT: Final = r"(?:\.(?:json|xml|csv|html))?"
 """Rails and Django REST framework route a path with such a suffix like the bare one."""
 
@@ -35,9 +36,17 @@ def compile_pattern(pattern: str) -> re.Pattern[str]:
 @lru_cache(maxsize=4096)
 def _compile_lenient(pattern: str) -> re.Pattern[str]:
     folded = _SLASHES.sub("/", unquote(pattern).casefold())
+    if folded.endswith(("/*", "/**")):
+        index = compile_pattern(folded.rstrip("*")).pattern.removesuffix("/")
+        return re.compile(index + _FORMAT + "/.*", re.DOTALL)
     if folded.endswith("*"):
         return compile_pattern(folded)
     return re.compile(compile_pattern(folded.rstrip("/")).pattern + _FORMAT + "/", re.DOTALL)
+
+
+def has_dot_segment(path: bytes) -> bool:
+    """Return whether a server may find a ``..`` segment in the raw path."""
+    return _PARENT.search(path) is not None
 
 
 def resolved_path(path: str) -> str:

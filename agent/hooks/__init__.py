@@ -44,6 +44,7 @@ __all__ = [
 _FRAMING = _f.CONTENT_LENGTH | _f.TRANSFER_ENCODING | _f.CONNECTION | _f.HOP | _f.TRAILER
 _REQUEST = _FRAMING | _f.HOST | _f.EXPECT | _f.RANGE | _f.CONDITIONAL | _f.FORWARDED | _f.VIA | _f.DEADLINE | _f.WHY
 _RESPONSE = _FRAMING | _f.VIA | _f.CACHE_STATUS | _f.AGE | _f.DATE
+_METHOD_OVERRIDES = ("x-http-method-override", "x-http-method", "x-method-override")
 
 REQUEST_RESERVED: Final = frozenset(name.decode("ascii") for name, flag in _f.FLAGS.items() if flag & _REQUEST)
 """Lower-case request headers that plugins may not set, because framing, routing, conditional requests or forwarding depend on them."""
@@ -236,9 +237,16 @@ class Scope(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
         """Return whether an application may take the request for one that matches. Use this to restrict.
 
         Frameworks ignore a path's case, escapes or final slash, and answer HEAD with the code for GET.
+        Some let a POST name another method.
         """
-        method = request.method.upper()
-        is_selected = self._selects(request.service, method) or (method == "HEAD" and self._selects(request.service, "GET"))
+        methods = {request.method.upper()}
+        if self.methods and "POST" in methods:
+            overrides = [request.query("_method"), *map(request.header, _METHOD_OVERRIDES)]
+            named = ",".join(filter(None, overrides))
+            methods.update(named.upper().replace(",", " ").split())
+        if "HEAD" in methods:
+            methods.add("GET")
+        is_selected = any(self._selects(request.service, method) for method in methods)
         return is_selected and (not self.paths or covers_path(self.paths, request.path))
 
     def _selects(self, service: str, method: str) -> bool:

@@ -346,7 +346,7 @@ class DataPath:
             self.policies[key] = policy
         return policy
 
-    def joined_route(self, source: RouteTarget, route: RouteTarget, sharing: Sharing) -> RouteTarget:
+    def joined_route(self, source: RouteTarget, route: RouteTarget, sharing: Sharing, *, has_key: bool) -> RouteTarget:
         """Return the route `source` as another service serves it, whose own route is `route`."""
         if route is source:
             return source
@@ -357,7 +357,7 @@ class DataPath:
             self._joined[key] = joined
             config = route.scope.service.model_api
             is_automatic = config is None or config.client_credentials == "auto"
-            if sharing.drops_client and is_automatic and not secret_names(joined):
+            if sharing.drops_client and is_automatic and not has_key and not secret_names(joined):
                 remedy = "if it needs them, set its model_api.client_credentials to pass"
                 self.clusters[route.service].note(self.now, "credentials withheld from another provider", remedy=remedy)
         return joined

@@ -50,6 +50,8 @@ class Destination:
         self.credentials_for: Cluster | None = cluster if has_endpoints else None
         """The service that the client's credentials are for. A router leaves that to the next."""
         self.is_model_call: bool = cluster.service.model_api is not None
+        self.has_key = False
+        """Whether a plugin gives this service a key that the previous one lacked."""
         self.drops_credentials = False
         self.keeps_unknown = False
         """Whether names that do not look like credentials survive `drops_credentials`."""
@@ -82,14 +84,18 @@ class Destination:
         moved._enter(route)
         serves_itself = name in route.destinations
         moved.credentials_for = self.credentials_for or (moved.policy.cluster if serves_itself else None)
+        has_key = moved.has_key
         if moved.refusal is None:
             moved = moved.follow_split()
+            has_key = has_key or moved.has_key
         cluster, target = moved.policy.cluster, moved.policy.target
         if self.is_model_call or cluster.service.model_api is not None:
-            may_receive = credentials.may_receive_credentials(cluster, target, self.credentials_for)
+            may_receive = credentials.may_receive_credentials(cluster, target, self.credentials_for, has_key=has_key)
             moved._address(self, moved.drops_credentials or not may_receive, self.credentials_for is None)
         else:
-            sharing = credentials.sharing_of(self.policy.target, self.policy.cluster, target, cluster, self.credentials_for)
+            sharing = credentials.sharing_of(
+                self.policy.target, self.policy.cluster, target, cluster, self.credentials_for, has_key=has_key
+            )
             moved._address(self, sharing.drops_client, sharing.keeps_unknown)
         return moved
 
@@ -110,7 +116,7 @@ class Destination:
 
     def _split_draw(self, split_on: str) -> int:
         origin = self.origin
-        value = hash_source(split_on, self.decision.head, origin.caller) if split_on else None
+        value = hash_source(split_on, self.decision.unstripped(self.decision.head), origin.caller) if split_on else None
         drawn = hash_of(value) if value else origin.pinned_draw
         # Ring hashing uses the high bits. Sharing them would put a share's callers on few endpoints.
         return drawn & 0xFFFFFFFF if drawn >= 0 else origin.path.random_u32()
@@ -123,8 +129,10 @@ class Destination:
             sent = head.target if source.rewrite is None else source.rewrite.apply(head.target, head.authority)[0]
             moved._ask_plugins(name, sent)
         route = path.table.destination(source, name, moved.decision.head)
-        sharing = credentials.sharing_of(source, self.policy.cluster, route, path.clusters[name], self.credentials_for)
-        joined = path.joined_route(source, route, sharing)
+        sharing = credentials.sharing_of(
+            source, self.policy.cluster, route, path.clusters[name], self.credentials_for, has_key=moved.has_key
+        )
+        joined = path.joined_route(source, route, sharing, has_key=moved.has_key)
         moved.policy = path.policy_for(joined, name, joined if route is source else route)
         if route is not source:
             moved._enter(route)
@@ -132,11 +140,13 @@ class Destination:
         return moved
 
     def _ask_plugins(self, name: str, target: bytes) -> None:
+        before = self.decision
         try:
-            self.decision = self.origin.path.plugins.reroute(self.decision, name, target, self.origin.record)
+            self.decision = self.origin.path.plugins.reroute(before, name, target, self.origin.record)
         except RequiredPluginFault as fault:
             self.refusal = Failure(500, flags.PLUGIN, str(fault))
             return
+        self.has_key = self.decision.has_new_key(before)
         answer = self.decision.answer
         if answer is not None:
             self.answer = answer
@@ -147,9 +157,9 @@ class Destination:
         if route.denies() and self.refusal is None:
             self.answer = route.direct
             self.refusal = Failure(403, flags.DENIED, f"the route {route.route} refuses the request")
-        if self.decision.is_edited and route.request_edits is not None:
+        if self.decision.is_edited:
             keys = credentials.secret_names(route)
-            if keys:
+            if keys or self.has_key:
                 self.decision = self.decision.with_only_keys(keys)
 
     def _address(self, previous: "Destination", drops_credentials: bool, keeps_unknown: bool) -> None:

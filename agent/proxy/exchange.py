@@ -69,6 +69,8 @@ class Exchange(Reply):
         """Index of the next chunk to send from the source's body."""
         self.entry: Entry | None = None
         self.tunnel = False
+        self.handshake_s = 0.0
+        """The time until the tunnel opened, which counts as its latency."""
         self.record: RequestRecord | None = None
         """Records decisions for diagnostics. None if recording is disabled."""
         self.explain_requested = False
@@ -112,12 +114,16 @@ class Exchange(Reply):
         self.destination = destination
         self.head = decision.head
         self.rewritten = destination.rewritten
-        self.cache_suffix = decision.cache_suffix
+        self.cache_suffix = decision.cache_suffix_for(policy.cache.key_headers)
         self.count_for(policy)
         refusal = destination.refusal or self._limit_body(decision.body_bytes_max)
-        if refusal is not None:
+        if refusal is not None or not policy.target.limits:
             return refusal
-        return take_limits(policy.target.limits, self.head, self.connection.client, self.path.now, self.record)
+        return take_limits(policy.target.limits, self.keyed_head(), self.connection.client, self.path.now, self.record)
+
+    def keyed_head(self) -> RequestHead:
+        """Return the head from which limits and hashes take their keys. It is never sent."""
+        return self.head if self.destination is None else self.destination.decision.unstripped(self.head)
 
     def count_for(self, policy: RoutePolicy) -> None:
         """Make this the request's policy, and count the request as in flight there."""
@@ -333,6 +339,7 @@ class Exchange(Reply):
     def open_tunnel(self, raw: bytes) -> None:
         self.answered = True
         self.tunnel = True
+        self.handshake_s = self.path.clock() - self.started
         self.keep = False
         self.connection.transport.write(raw)
         self.connection.start_tunnel()
@@ -471,7 +478,7 @@ class Exchange(Reply):
             books.in_flight -= 1
             path.in_flight -= 1
         status = self.status if self.status else 499
-        books.record(self.outcome, status if status < 600 else 599, elapsed)
+        books.record(self.outcome, status if status < 600 else 599, self.handshake_s if self.tunnel else elapsed)
         if self.flag:
             books.flag(self.flag)
         if path.access_log is not None:

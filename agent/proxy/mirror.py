@@ -123,7 +123,7 @@ def _fork(source: Destination, head: RequestHead) -> Destination:
 def _send(destination: Destination, paid: list[Limiter], body: bytes) -> bool:
     """Start a request if its destination admits it. The original has already passed the limits in `paid`."""
     path, policy, client = destination.origin.path, destination.policy, destination.origin.client
-    head: RequestHead = destination.decision.head
+    head: RequestHead = destination.decision.unstripped(destination.decision.head)
     if path.mirrors_in_flight >= MIRRORS_MAX or path.mirror_bytes + len(body) > MIRROR_BYTES_MAX:
         return False
     if destination.refusal is not None or 0 < destination.decision.body_bytes_max < len(body):

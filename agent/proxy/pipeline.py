@@ -474,5 +474,5 @@ def _priority(head: RequestHead, policy: RoutePolicy) -> int:
 
 
 def _hash_key(exchange: Exchange, hash_on: str) -> int:
-    value = hash_source(hash_on, exchange.head, caller_of(exchange))
+    value = hash_source(hash_on, exchange.keyed_head(), caller_of(exchange))
     return hash_of(value) if value else -1

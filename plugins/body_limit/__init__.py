@@ -4,6 +4,7 @@
 """
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from agent.hooks import Plugin, RequestChanges, RequestView, Scope, Size
 
@@ -47,5 +48,9 @@ class BodyLimit(Plugin):
         return RequestChanges(body_bytes_max=min(sizes)) if sizes else None
 
     def on_reroute(self, request: RequestView, original: RequestView) -> RequestChanges | None:
-        is_named = any(limit.match.services and limit.match.covers(request) for limit in self.config.limits)
-        return self.on_request(request) if is_named else None
+        named = [limit.match for limit in self.config.limits if limit.match.services and limit.match.covers(request)]
+        if not named:
+            return None
+        if all(scope.covers(original) for scope in named):  # limits for both services name the client's path
+            request = replace(original, service=request.service)
+        return self.on_request(request)

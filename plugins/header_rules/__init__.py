@@ -71,7 +71,14 @@ class HeaderRules(Plugin):
         has_run = any(_applies(rule, original) and _applies(rule, unchanged) for rule in rules)
         seen = unchanged if has_run else request
         found = [rule.request for rule in rules if _applies(rule, seen)]
-        return RequestChanges(*_merged(found, seen)) if found else None
+        if not found:
+            return None
+        edited = {name.lower() for edit in found for name in (*edit.set, *edit.remove)}
+        if has_run:  # later rules for every service must override these again
+            found = [rule.request for rule in self.on_requests if _applies(rule, seen)]
+        headers, removed = _merged(found, seen)
+        own = {name: value for name, value in headers.items() if name in edited}
+        return RequestChanges(own, tuple(edited.intersection(removed)))
 
     def on_response(self, request: RequestView, response: ResponseView) -> ResponseChanges | None:
         found = [

@@ -89,20 +89,23 @@ def response_without_cookies(head: ResponseHead) -> ResponseHead:
     return parse_response_head(b"\r\n".join([status_line, *lines, b"", b""]), b"POST", len(lines))
 
 
-def may_receive_credentials(destination: Cluster, route: RouteTarget, intended: Cluster | None) -> bool:
+def may_receive_credentials(destination: Cluster, route: RouteTarget, intended: Cluster | None, *, has_key: bool = False) -> bool:
     """Whether the client's credentials may go to `destination`, which `route` leads to.
 
     `intended` is the service that the client holds them for, or None if the request has only passed services without endpoints.
+    `has_key` means that a plugin gives the destination a key of its own.
     """
     config = destination.service.model_api
     if config is not None and config.client_credentials != "auto":
         return config.client_credentials == "pass"
-    if _has_own_credentials(route):
+    if has_key or _has_own_credentials(route):
         return False
     return intended is None or _provider(intended) == _provider(destination)
 
 
-def sharing_of(source: RouteTarget, owner: Cluster, route: RouteTarget, destination: Cluster, intended: Cluster | None) -> Sharing:
+def sharing_of(
+    source: RouteTarget, owner: Cluster, route: RouteTarget, destination: Cluster, intended: Cluster | None, *, has_key: bool = False
+) -> Sharing:
     """Decide what `destination`, whose own route is `route`, gets when it serves `owner`'s route `source`.
 
     Two versions of an application share everything, unless the second has other keys. Its users
@@ -110,10 +113,10 @@ def sharing_of(source: RouteTarget, owner: Cluster, route: RouteTarget, destinat
     """
     config = destination.service.model_api
     is_model = config is not None or owner.service.model_api is not None
-    if route is source or (not is_model and route.request_edits is None):
+    if route is source or (not is_model and not has_key and route.request_edits is None):
         return _EVERYTHING
     own = _secrets(route)
-    has_other_keys = bool(own) and own != _secrets(source)
+    has_other_keys = has_key or (bool(own) and own != _secrets(source))
     if not is_model:
         is_elsewhere = intended is not None and _provider(intended) != _provider(destination)
         return Sharing(has_other_keys, has_other_keys and is_elsewhere)

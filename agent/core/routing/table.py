@@ -14,6 +14,7 @@ from agent.core.cache.config import CachePolicy
 from agent.core.http.edits import HeaderEdits
 from agent.core.http.errors import BadMessage
 from agent.core.http.head import RequestHead
+from agent.core.path_patterns import has_dot_segment
 from agent.core.routing.config import HeaderRules, RateLimit, Redirect, Rewrite, Route, RouteMirror, Service, Split
 from agent.core.routing.effective import EffectiveSettings, Scope
 from agent.core.routing.fault import FaultRule
@@ -224,19 +225,26 @@ class ServiceRoutes:
         return self._restricted(found, head, sent) if self._restricts and found is not None else found
 
     def _restricted(self, found: RouteTarget, head: RequestHead, path: bytes) -> RouteTarget:
-        """Apply the limits or refusal of an earlier route that the request misses only by its spelling."""
+        """Apply the limits or refusal of an earlier route that the request misses only by its spelling.
+
+        Servers resolve dot segments in different ways, so with those, later routes apply too.
+        """
+        is_ambiguous = has_dot_segment(path)
+        limited = found
         for matcher, target in self.routes:
-            if target is found:
+            if target is found and not is_ambiguous:
                 break
             restricts = target.denies() or len(target.limits) > len(self.default.limits)
             if not restricts or not matcher.covers(head, path) or matcher.is_respelled_by(found.scope.route.match):
                 continue
             if target.denies():
                 return target
-            if (found, target) not in self._limited:
-                self._limited[found, target] = found.with_limits(target.limits)
-            return self._limited[found, target]
-        return found
+            if (limited, target) not in self._limited:
+                self._limited[limited, target] = limited.with_limits(target.limits)
+            limited = self._limited[limited, target]
+            if not is_ambiguous:
+                break
+        return limited
 
 
 class RouteTable:

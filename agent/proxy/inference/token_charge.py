@@ -28,7 +28,7 @@ class TokenCharge:
         self.limiter = limiter
         self._exchange = exchange
         self._path = exchange.path
-        self._key = limiter.key_of(exchange.head, exchange.connection.client)
+        self._key = limiter.key_of(exchange.keyed_head(), exchange.connection.client)
         self._prepaid = 0 if exchange.tunnel else 1
         """What the pipeline took from the agent's own bucket when the request's head arrived."""
         self._spent = self._prepaid

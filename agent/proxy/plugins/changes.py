@@ -1,6 +1,7 @@
 """Validates and merges the changes that plugins make to a request."""
 
 from collections.abc import Iterable, Mapping
+from hashlib import sha256
 from typing import Final
 
 from agent.core.http.fields import Field, make_field
@@ -89,6 +90,8 @@ class Decision:
         """The headers that plugins have set for the service that the request last moved to."""
         self.is_edited = False
         self.client_head = head
+        self.stripped: frozenset[bytes] = frozenset()
+        """The client's headers from which a plugin has removed credentials."""
 
     def copy(self) -> "Decision":
         other = Decision.__new__(Decision)
@@ -102,7 +105,33 @@ class Decision:
         other.owned = self.owned
         other.fields = [field for field in self.fields if head.get(field.name) == field.value]
         other.is_edited = self.is_edited
+        other.client_head = self.client_head
+        other.stripped = self.stripped
         return other
+
+    def has_new_key(self, before: "Decision") -> bool:
+        """Return whether plugins have set a key since that earlier decision."""
+        known = {(field.name, field.value) for field in before.fields}
+        added = {field.name for field in self.fields if (field.name, field.value) not in known}
+        return any(is_secret(name) for name in added - self.owned)
+
+    def unstripped(self, head: RequestHead) -> RequestHead:
+        """Return the head with the client's credentials, by which limits and hashes tell callers apart."""
+        if not self.stripped:
+            return head
+        fields = [field for field in self.client_head.fields if field.name in self.stripped]
+        return changed_head(head, fields, frozenset())
+
+    def cache_suffix_for(self, key_headers: tuple[str, ...]) -> bytes:
+        """Return the cache key's suffix, which includes the key headers that plugins have removed."""
+        if not key_headers:
+            return self.cache_suffix
+        hidden = names(key_headers) & (self.stripped | self.removed)
+        if not hidden:
+            return self.cache_suffix
+        values = [self.client_head.get(name) or b"" for name in sorted(hidden)]
+        digest = sha256(b"\n".join(values)).hexdigest()
+        return self.cache_suffix + b"\x00" + digest.encode()
 
     def with_only_keys(self, own: frozenset[bytes]) -> "Decision":
         """Return a copy for a service that sets these keys, without those that plugins set for another."""
@@ -161,6 +190,7 @@ class Decision:
             return False
         self.is_edited = True
         self.guarded |= client_names
+        self.stripped |= client_names
         self.head = changed_head(self.head, client_fields + fields, removed | client_names)
         replaced = removed | client_names | {field.name for field in fields}
         self.fields = [field for field in self.fields if field.name not in replaced] + fields

@@ -133,3 +133,22 @@ def test_grpc_gets_reasons_and_a_limit_for_each_message():
             list(chat(iter([b"a", bytes(70_000)]), metadata=key, timeout=60))
         with pytest.raises(grpc.RpcError, match=r"(?s)UNAUTHENTICATED.*credentials are needed"):
             list(chat(iter([b"a"]), timeout=60))
+
+
+def test_dot_segments_do_not_hide_a_path_behind_an_earlier_route(upstream):
+    limited = {"match": {"prefix": "/api"}, "rate_limits": [{"requests": 99, "per": "1h"}]}
+    routes = [limited, {"match": {"prefix": "/static"}}, {"match": {"prefix": "/admin"}, "respond": {"status": 403}}]
+    with AgentProcess({"services": {"web": service(upstream, "test", routes=routes)}}) as agent, RawClient(agent.egress) as client:
+        for path in ("/admin/../static/a", "/static/..;/admin", "/static/%2e%2e%2fadmin", "/api/../Admin"):
+            assert client.get(path).status == 403, path
+        assert {client.get(path).status for path in ("/static/a/../b", "/static/admin", "/api/a..b")} == {200}
+
+
+def test_a_rule_covers_an_index_with_a_format_and_an_overridden_method(upstream):
+    rules = [{"match": match, "identities": ["ann"]} for match in ({"paths": ["/users/*"]}, {"methods": ["DELETE"]})]
+    config = {"services": {"web": service(upstream, "test")}, "plugins": [plugin("auth", api_keys=KEYS, rules=rules)]}
+    with AgentProcess(config) as agent, RawClient(agent.egress) as client:
+        assert [client.get(path, "test", BO).status for path in ("/users.json", "/users.js")] == [403, 200]
+        for method, status in (("delete", 403), ("PATCH", 200)):
+            assert client.get("/a", "test", BO, f"X-HTTP-Method-Override: {method}", method="POST").status == status
+            assert client.get(f"/a?_method={method}", "test", BO, method="POST").status == status

@@ -239,3 +239,14 @@ def test_server_traffic_keeps_a_tunnel_open():
         with AgentProcess(config) as agent, socket.create_connection(agent.egress, 60) as client, client.makefile("rb") as reader:
             client.sendall(b"CONNECT far.test:443 HTTP/1.1\r\nHost: far.test:443\r\n\r\n")
             assert reader.read().count(b"#") == 50
+
+
+def test_the_life_of_a_tunnel_is_not_latency() -> None:
+    with Server(upgraded) as server, AgentProcess({"services": {"far": {"hosts": ["*"], "endpoints": [server.address]}}}) as agent:
+        started = time.monotonic()
+        with RawClient(agent.egress) as client:
+            client.send(UPGRADE).until(b"first ")
+            handshake_s = time.monotonic() - started
+            time.sleep(handshake_s + 0.1)  # the tunnel outlives its handshake
+        wait_until(lambda: agent.metric("pilotfish_request_duration_seconds_count", service="far"), "the tunnel's end")
+        assert agent.metric("pilotfish_request_duration_seconds_sum", service="far") <= handshake_s + 0.05
