@@ -1,5 +1,6 @@
 """Reads the reply in a model's response, which the client receives unchanged. It does no I/O, and skips what it cannot read."""
 
+import json
 import re
 from typing import Any, Final
 
@@ -7,6 +8,7 @@ from msgspec import MsgspecError, Struct
 from msgspec.json import Decoder, encode
 
 from agent.core.inference.text_events import TextParser
+from agent.runtime.api.typed import well_formed
 
 _EVENT_END: Final = re.compile(rb"\n\r?\n|\r\r")
 _DONE: Final = b"[DONE]"
@@ -88,6 +90,7 @@ class ModelOutput:
         self.is_done = False
         """The response has reached its proper end."""
         self._has_failed = False
+        self._high_surrogate = ""
         self._latest = _Completion()
         self.unfinished_event = bytearray()
         self._deferred = bytearray()
@@ -167,9 +170,28 @@ class ModelOutput:
         elif data:
             self._read_completion(data)
 
+    def _decode(self, data: bytes) -> _Completion:
+        """Also accept what clients do: invalid UTF-8, `-Infinity`, and an emoji cut between events."""
+        try:
+            return _decode_completion(data)
+        except (MsgspecError, ValueError):
+            text = data.decode(errors="replace")
+        document = json.loads(text, parse_constant=lambda _: None, object_hook=self._join_surrogates)
+        return _decode_completion(well_formed(json.dumps(document).encode()))
+
+    def _join_surrogates(self, delta: dict[str, Any]) -> dict[str, Any]:
+        """Move the first half of a surrogate pair to the text that starts with the second."""
+        text = delta.get("content")
+        if not isinstance(text, str):
+            return delta
+        if "\udc00" <= text[:1] <= "\udfff":
+            text = self._high_surrogate + text
+        self._high_surrogate = text[-1] if "\ud800" <= text[-1:] <= "\udbff" else ""
+        return {**delta, "content": text.removesuffix(self._high_surrogate)}
+
     def _read_completion(self, data: bytes) -> None:
         try:
-            completion = self._latest = _decode_completion(data)
+            completion = self._latest = self._decode(data)
         except (MsgspecError, ValueError, RecursionError):
             return
         self._has_failed |= completion.error is not None

@@ -74,3 +74,22 @@ def test_a_tool_call_keeps_its_id_whichever_piece_has_it():
 def test_a_comment_does_not_end_a_stream():
     output = ModelOutput()
     assert output.read_events(b": ping\n\n") == (b": ping\n\n", b"")
+
+
+@pytest.mark.parametrize("is_deferred", [False, True])
+@pytest.mark.parametrize(
+    ("contents", "text"),
+    [
+        ([rb'"a\ud83d"', rb'"\ude00b"'], "a😀b"),
+        ([rb'"a\ud83d b"'], "a\ufffd b"),
+        ([b'"a\xff"'], "a\ufffd"),
+        ([b'"a", "logprob": -Infinity'], "a"),
+    ],
+)
+def test_json_that_only_clients_accept_costs_no_text(contents, text, is_deferred):
+    output = read({"content": "<"})
+    for content in [*contents, b'">"']:
+        data = b'data: {"choices": [{"delta": {"content": %b}}]}\n\n' % content
+        assert output.defer(data) if is_deferred else output.read_events(data)
+    output.read_deferred()
+    assert "".join(output.new_text) == f"<{text}>"
