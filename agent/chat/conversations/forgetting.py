@@ -14,7 +14,7 @@ from msgspec import ValidationError, convert
 from agent.chat.conversations import quoting
 from agent.chat.conversations.payloads import text_of
 from agent.chat.conversations.stored_message import Alternative, StoredMessage
-from agent.chat.personas.model import MessageEdit, Metadata
+from agent.chat.personas.model import MessageEdit, Metadata, Payload
 from agent.chat.scoring.fingerprints import fingerprint, without_reasoning
 
 FORGOTTEN: Final = "forgotten"
@@ -48,12 +48,15 @@ def read(metadata: Metadata, key: str) -> list[Trace]:
         return []
 
 
+def hidden_text(payload: Payload) -> str:
+    """Return the text of a message whose content has been emptied."""
+    return str(payload.get(DELETED_TEXT) or text_of(payload))
+
+
 def left_by(version: Alternative) -> list[Trace]:
     """Return the traces that stay when this version's text is removed."""
     content = version.content if isinstance(version.content, str) else ""
-    payload = version.payload or {}
-    hidden = str(payload.get(DELETED_TEXT) or text_of(payload))
-    text = quoting.speech_of(content, version.metadata) or content or hidden
+    text = quoting.speech_of(content, version.metadata) or content or hidden_text(version.payload or {})
     return [trace_of(text)] if text else read(version.metadata, FORGOTTEN)
 
 

@@ -1,6 +1,7 @@
 """A message's payload: the whole message in a model provider's format, with its role, parts, tool calls and references to files."""
 
 from typing import Final
+from zlib import crc32
 
 from msgspec.json import encode
 
@@ -9,6 +10,7 @@ from agent.core.crdt.editor import EditError, encode_value
 from agent.runtime.api.errors import bad
 
 PAYLOAD_BYTES_MAX: Final = 1024 * 1024
+_ATTACHMENTS: Final = "attachments_crc32"
 _TEXT_TYPES: Final = ("text", "input_text", "output_text")
 
 
@@ -34,7 +36,26 @@ def storable_payload(payload: Payload, text: str) -> Payload | None:
     if len(encode(payload)) <= PAYLOAD_BYTES_MAX:
         return payload
     kept = {name: value for name, value in payload.items() if name in ("role", "name", "tool_call_id", "tool_calls")}
+    if checksum := _attachments_checksum(payload):
+        kept[_ATTACHMENTS] = checksum
     return {**kept, "truncated": True}
+
+
+def _attachments_checksum(payload: Payload) -> object:
+    """Identify a message's photos, recordings and files. Returns None if it has none."""
+    content = payload.get("content")
+    parts = [part for part in content if isinstance(part, dict)] if isinstance(content, list) else []
+    attached = [part for part in parts if part.get("type", "text") not in _TEXT_TYPES]
+    return crc32(encode(attached, order="sorted")) if attached else payload.get(_ATTACHMENTS)
+
+
+def is_other_message(sent: Payload, stored: Payload) -> bool:
+    """Tell whether a user's message with a stored one's text has another speaker or attachment."""
+    if sent.get("role") != "user":
+        return False
+    if "name" in sent and "name" in stored and sent["name"] != stored["name"]:
+        return True
+    return _attachments_checksum(sent) not in (None, _attachments_checksum(stored))
 
 
 def text_of(payload: Payload) -> str:

@@ -8,7 +8,7 @@
 """
 
 from functools import partial
-from itertools import takewhile
+from itertools import dropwhile, takewhile
 from typing import Final
 
 from msgspec.structs import replace
@@ -66,15 +66,14 @@ class Alignment:
         """For the reply to this request."""
         unconfirmed = self._differences.unconfirmed
         omitted = self._differences.omitted
-        resends = bool(self.place.anchors) or self._latest.resends
         older = older_part.summarize(self.place.messages)
-        if older and self._transcript.compared > ALIGNED_MESSAGES and (self._differences.unconfirmed or any(omitted.values())):
+        if older and self._transcript.compared > ALIGNED_MESSAGES and (unconfirmed or any(omitted.values())):
             older = older_part.UNSETTLED
         return ClientNotes(
             scaffolding=self.scaffolding[-SCAFFOLDING_LINES_MAX:],
             unconfirmed=unconfirmed,
             omitted=omitted,
-            resends=resends,
+            resends=bool(self.place.anchors) or self._latest.resends,
             speaker=self._transcript.speaker,
             older=older,
             closing=self._closing_keys(),
@@ -137,18 +136,18 @@ class Alignment:
         return has_moved and bool(self.place.anchors) and self._latest.closing[-1] in leading
 
     def _place_in(self, history: list[KeptMessage]) -> Continuation:
-        has_nudge = closings.has_nudge(self._transcript.closing)
+        has_nudge = any(map(closings.NUDGE.match, self._transcript.closing))
         messages = scaffolding.strip(self._messages, self.scaffolding, history, has_nudge=has_nudge)
         return self._continue(messages, history)
 
     def _known_scaffolding(self, history: list[KeptMessage], inherited: tuple[int, ...]) -> list[int]:
         """Return the suspected lines, without those that have stayed beside a reply after all."""
-        latest = self._latest
-        released = [key for key in latest.removed if latest.resends and key in latest.closing]
-        known = list(dict.fromkeys([*inherited, *released, *latest.scaffolding]))
+        released = [key for key in self._latest.removed if self._latest.resends and key in self._latest.closing]
+        known = list(dict.fromkeys([*inherited, *released, *self._latest.scaffolding]))
         resent = self._messages[: newest_start(self._messages)] if known else []
         spoken: set[int] = set()
-        for sent, kept in zip(reversed(resent), reversed(history[1:]), strict=False):  # a deep note waits at the start
+        stored = dropwhile(lambda sent: history and not history[-1].shows(sent), reversed(resent))
+        for sent, kept in zip(stored, reversed(history[1:]), strict=False):  # a deep note waits at the start
             if sent.content != kept.content:
                 break
             spoken |= sent.line_keys

@@ -17,7 +17,7 @@ LINES_MAX: Final = 8
 """How many of a closing's last lines are remembered and compared."""
 _NEXT_SPEAKER: Final = re.compile(r"write the next reply only as ", re.IGNORECASE)
 _CONTINUE: Final = re.compile(r"continue (?:your|the) (?:last|following) (?:message|response)", re.IGNORECASE)
-_NUDGE: Final = re.compile(rf"^(?:{SYSTEM_LABEL})?\[(?:{_NEXT_SPEAKER.pattern}|{_CONTINUE.pattern})", re.IGNORECASE | re.MULTILINE)
+NUDGE: Final = re.compile(rf"^(?:{SYSTEM_LABEL})?\[(?:{_NEXT_SPEAKER.pattern}|{_CONTINUE.pattern})", re.IGNORECASE | re.MULTILINE)
 
 
 class Purpose(Enum):
@@ -47,7 +47,7 @@ def split(parts: list[Part]) -> tuple[list[Part], list[str]]:
 
 def _closing_nudge(text: str) -> re.Match[str] | None:
     """In a prompt that is one message, a nudge before further turns of both sides is part of the chat."""
-    nudges = list(_NUDGE.finditer(text))
+    nudges = list(NUDGE.finditer(text))
     if not nudges:
         return None
     later_paragraphs = text[nudges[-1].end() :].split("\n\n")
@@ -60,11 +60,7 @@ def _closing_nudge(text: str) -> re.Match[str] | None:
 def purpose_of(closing: list[str], usual: Collection[int]) -> Purpose:
     """`usual` has the keys of the lines that the chat's ordinary turns have had. Clients put a task after all else."""
     unusual = [line for line in closing[-LINES_MAX:] if line_key(line) not in usual and line_key(without_label(line)) not in usual]
-    if any(_NUDGE.match(line) and _CONTINUE.search(line) for line in closing):
+    if any(NUDGE.match(line) and _CONTINUE.search(line) for line in closing):
         is_last = not unusual or unusual[-1].endswith("]")  # the nudge may quote several lines of the reply
         return Purpose.EXTENSION if is_last else Purpose.TASK
     return Purpose.REPLY if not unusual or _NEXT_SPEAKER.search(unusual[-1]) else Purpose.TASK
-
-
-def has_nudge(closing: Collection[str]) -> bool:
-    return any(map(_NUDGE.match, closing))

@@ -38,6 +38,7 @@ class Continuation:
     def __init__(
         self, messages: list[SentMessage], history: list[KeptMessage], compared: int, *, is_whole: bool, is_named: bool, keeps_history: bool
     ) -> None:
+        messages = joined_messages.rejoin(messages, history)
         messages = joined_messages.separate(messages, max(len(messages) - compared, 0), history)
         messages = self.messages = roles.with_stored_roles(messages, max(len(messages) - compared, 0), history)
         self.newest = newest_start(messages)
@@ -49,6 +50,10 @@ class Continuation:
         """The notes of the chat's last reply."""
         self.start = max(self.newest - compared, 0)
         self.matches = matching.match(messages, self.start, self.newest, self.history)
+        has_question = any(sent.role == USER for sent in messages[: self.newest])
+        if is_named and self.latest.appended and not has_question:  # a bot may say an old reply again
+            old_replies = {place for place, kept in enumerate(history[:-1]) if kept.is_generated}
+            self.matches = [match for match in self.matches if match.kept not in old_replies]
         self.anchors = [match for match in self.matches if self.history[match.kept].is_generated]
         self.previous = self.history[self.anchors[-1].kept].notes if self.anchors else ClientNotes()
         """The notes of the reply that the request follows."""
@@ -135,7 +140,8 @@ class Continuation:
         goes_back = any(kept.role == USER for kept in self.abandoned)
         if self.is_expected() or long_replies > 1 or (long_replies and self.has_last_reply and not goes_back):
             return True
-        if is_current and replies and self._starts_with_whole_chat():
+        unchanged = sum(match.share == 1 and match.sent == match.kept for match in self.matches)
+        if is_current and replies and self.is_whole and unchanged == len(self.history):
             return True  # the turns after it were not stored, as during an outage
         if goes_back and not replies:
             return len(self.matches) > SHARED_OPENING_MAX and self._abandons_adopted_turn()
@@ -167,11 +173,6 @@ class Continuation:
             stored = sum(not kept.is_set_aside for kept in self.history[before.kept + 1 : after.kept])
             conflicts += max(min(after.sent - before.sent - 1, stored), 0)
         return conflicts
-
-    def _starts_with_whole_chat(self) -> bool:
-        """Tell whether the transcript begins with every stored message, unchanged."""
-        unchanged = sum(match.share == 1 and match.sent == match.kept for match in self.matches)
-        return self.is_whole and not self.abandoned and unchanged == len(self.history)
 
     def _has_usual_start(self) -> bool:
         """Tell whether the transcript starts with the chat, or is as long as the client's window."""

@@ -1,6 +1,6 @@
-"""Separates the messages that a client has joined because its model needs alternating roles, as after a deletion between them."""
+"""Restores the messages that a client has joined to make roles alternate, or split for display."""
 
-from itertools import pairwise
+from itertools import groupby, pairwise
 from typing import Final
 
 from msgspec.structs import replace
@@ -30,6 +30,18 @@ def possible_parts(text: str) -> list[str]:
     return parts
 
 
+def rejoin(transcript: list[SentMessage], history: list[KeptMessage]) -> list[SentMessage]:
+    """Join the pieces of each reply that the client shows as several messages."""
+    replies = {kept.identity.text: kept for kept in history if kept.is_generated and kept.text}
+    joined = []
+    for role, run in groupby(transcript, key=lambda sent: sent.role):
+        pieces = list(run)
+        is_split = role == ASSISTANT and pieces[0].identity.text not in replies and all(sent.text for sent in pieces)
+        reply = replies.get("".join(sent.identity.text for sent in pieces)) if is_split else None
+        joined += [replace(pieces[0], text=reply.text, original="")] if reply else pieces
+    return joined
+
+
 def separate(transcript: list[SentMessage], start: int, history: list[KeptMessage]) -> list[SentMessage]:
     """A message from `start` on is cut before each paragraph that begins a stored message, if an earlier paragraph begins another."""
     stored = {text for kept in history for text in (kept.identity.text, kept.content)}
@@ -57,7 +69,7 @@ def _parts(
         begun = starts.get((sent.role, start)) if start else None
         if begun is None and current in next_replies and _begins_like(paragraph, next_replies[current]):
             begun = next_replies[current]
-        if begun is not None and current is not None and not current.wording.has_sentence(start) and _is_whole(parts[-1], current):
+        if begun is not None and current is not None and start not in current.wording.sentence_set and _is_whole(parts[-1], current):
             parts.append([])
             current = begun
         current = current or begun

@@ -64,11 +64,13 @@ def closest_version(sent: SentMessage, kept: KeptMessage) -> str | None:
 
 
 def match(transcript: list[SentMessage], start: int, end: int, history: list[KeptMessage]) -> list[Match]:
-    """Pairs the messages between `start` and `end`. An exact copy of the chat's end needs no search."""
-    offset = len(history) - end
-    if offset + start >= 0 and all(history[offset + index].shows(transcript[index]) for index in range(start, end)):
-        return [exact(transcript, index, offset + index) for index in range(start, end)]
-    return heaviest_chain(candidates(transcript, start, end, history), history)
+    """Pairs the messages between `start` and `end`. An exact copy of the chat's end wins unless a chain is longer."""
+    stop = min(end, start + len(history))
+    while not all(history[index - stop].shows(transcript[index]) for index in range(start, stop)):
+        stop -= 1
+    copied = [exact(transcript, index, len(history) - stop + index) for index in range(start, stop)]
+    chain = [] if stop == end else heaviest_chain(candidates(transcript, start, end, history), history)
+    return max(copied, chain, key=len)
 
 
 def candidates(transcript: list[SentMessage], start: int, end: int, history: list[KeptMessage]) -> list[Match]:
@@ -116,7 +118,7 @@ def _similar_places(
     for index in indexes:
         sent = transcript[index]
         shared: Counter[int] = Counter()
-        for sentence in set(sent.wording.sentences):
+        for sentence in sent.wording.sentence_set:
             having = places.get((sent.role, sentence), ())
             if len(having) <= COMMON_SENTENCE_PLACES:
                 shared.update(dict.fromkeys(sorted(having, reverse=True), len(sentence)))

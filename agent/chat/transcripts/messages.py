@@ -6,7 +6,7 @@ from typing import Any, Final, NamedTuple
 from msgspec import UNSET, Struct, ValidationError, convert, field
 
 from agent.chat.conversations import forgetting, quoting
-from agent.chat.conversations.payloads import text_of
+from agent.chat.conversations.payloads import is_other_message
 from agent.chat.conversations.stored_message import Alternative, StoredMessage
 from agent.chat.scoring.fingerprints import without_reasoning
 from agent.chat.transcripts.wording import Wording, key_of, letters_of, line_key, lines_of
@@ -84,11 +84,6 @@ class SentMessage(Struct, frozen=True, array_like=True, dict=True):
         """The text as the client sent it, which is what gets stored."""
         return self.original or self.text
 
-    @property
-    def speech(self) -> str:
-        """The part that recall may quote."""
-        return self.text if self.is_quoted else ""
-
     @cached_property
     def line_keys(self) -> set[int]:
         return {*map(line_key, self.lines), *map(key_of, self.lines)}
@@ -127,7 +122,7 @@ class KeptMessage:
         self.metadata = message.metadata or {}
         self.content = message.content if isinstance(message.content, str) else ""
         self.speech = quoting.speech_of(self.content, self.metadata) if speech is None else speech
-        self.text = self.speech or self.content or resent or self._hidden_text()
+        self.text = self.speech or self.content or resent or forgetting.hidden_text(self.payload or {"content": message.content})
         self.traces = forgetting.held_by(message, forgetting.FORGOTTEN)
         self.is_set_aside = bool(self.text or self.traces) and not self.speech
         self.is_deleted = self.is_set_aside and DELETED in self.payload
@@ -137,12 +132,6 @@ class KeptMessage:
         """The IDs of those that are not selected."""
         self.is_generated = any(GENERATED_BY in one.metadata for one in message.versions())
         self._user = user
-
-    def _hidden_text(self) -> str:
-        deleted = self.payload.get(DELETED)
-        if isinstance(deleted, str):
-            return deleted
-        return text_of(self.payload or {"content": self.message.content})
 
     def _identity_of(self, version: Alternative) -> Identity:
         text = version.content if isinstance(version.content, str) else ""
@@ -192,7 +181,8 @@ class KeptMessage:
         return self.identity.text.startswith(sent.identity.text) and sent.identity.tool_calls in ((), self.identity.tool_calls)
 
     def has(self, sent: SentMessage) -> bool:
-        return sent.identity in self.versions or self.shows(sent)
+        has_text = sent.identity in self.versions or self.shows(sent)
+        return has_text and (bool(self.traces) or not is_other_message(sent.payload or {}, self.payload))
 
 
 def newest_start(transcript: list[SentMessage]) -> int:

@@ -5,7 +5,7 @@ from enum import Enum, auto
 from typing import Final
 
 from agent.chat.transcripts.messages import ASSISTANT, KeptMessage, SentMessage
-from agent.chat.transcripts.wording import Wording, without_label
+from agent.chat.transcripts.wording import LABEL, Wording, without_label
 
 SUMMARY_SHARE: Final = 0.6
 """An older reply that is rewritten to less than this share of its length may be the client's summary."""
@@ -37,6 +37,9 @@ def classify(sent: SentMessage, kept: KeptMessage, *, is_recent: bool) -> Revisi
     core = _without_added_paragraphs(sent.wording, kept.wording)
     has_addition = core is not sent.wording
     if core.letters == kept.wording.letters:
+        labels = {label[1] for label in map(LABEL.match, (core.text, kept.text)) if label}
+        if len(labels) > 1:  # such as "Monday: " and "Friday: "
+            return Revision.EDIT
         is_wrapped = without_label(kept.text) in sent.text
         unchanged = Revision.NONE if is_wrapped or sent.role == ASSISTANT else Revision.EDIT
         return Revision.ADDITION if has_addition else unchanged
@@ -54,7 +57,7 @@ def classify(sent: SentMessage, kept: KeptMessage, *, is_recent: bool) -> Revisi
 def _lacks_last_sentence(sent: Wording, kept: Wording) -> bool:
     """Whether the copy ends with a whole sentence before the last finished one. A client's length limit cuts anywhere."""
     finished = _LAST_SENTENCE_END.match(kept.text)
-    if finished is None or not sent.sentences or not kept.has_sentence(sent.sentences[-1]):
+    if finished is None or not sent.sentences or sent.sentences[-1] not in kept.sentence_set:
         return False
     end = kept.letters.rindex(sent.letters) + len(sent.letters)
     return end < len(Wording(finished[0]).letters)

@@ -103,8 +103,11 @@ def _with_likely_roles(parts: list[Part]) -> list[Part]:
 
 
 def with_stored_roles(messages: list[SentMessage], start: int, history: list[KeptMessage]) -> list[SentMessage]:
-    """Corrects the roles from `start` on. A message in other tags than the known marks may also be a reply in the user's role."""
-    doubtful = [index for index in range(start, len(messages)) if _is_doubtful(messages[index])]
+    """Corrects the roles from `start` on. Unless replies come in their own role, any tags may hold one."""
+    replies = {kept.identity for kept in history if kept.is_generated}
+    has_roles = len(messages) == 1 or any(sent.identity in replies for sent in messages[start:])
+    compared = enumerate(messages[start:], start)
+    doubtful = [index for index, sent in compared if sent.is_role_guessed or (_is_tagged(sent) and not has_roles)]
     if not doubtful:
         return messages
     corrected = list(messages)
@@ -126,8 +129,8 @@ def with_stored_roles(messages: list[SentMessage], start: int, history: list[Kep
     return corrected
 
 
-def _is_doubtful(sent: SentMessage) -> bool:
-    return sent.is_role_guessed or (sent.role == USER and sent.text.startswith("<") and "</" in sent.text)
+def _is_tagged(sent: SentMessage) -> bool:
+    return sent.role == USER and sent.text.startswith("<") and "</" in sent.text
 
 
 def _stored_places(messages: list[SentMessage], start: int, history: list[KeptMessage]) -> dict[int, int]:

@@ -17,10 +17,7 @@ class SinglePrompt:
         self._paragraphs = text.split("\n\n")
         self._labels = [label[1] if (label := LABEL.match(paragraph)) else "" for paragraph in self._paragraphs]
         self._counts = Counter(filter(None, self._labels))
-
-    @property
-    def has_speakers(self) -> bool:
-        return len(self._counts) > 1
+        self.has_speakers = len(self._counts) > 1
 
     def likely_turns(self) -> list[str]:
         """The texts of the turns, before it is known who speaks. They are enough to find the chat."""

@@ -68,18 +68,15 @@ class Wording:
         return set(_WORD.findall(without_label(self.text).casefold()))
 
     @cached_property
-    def _sentence_set(self) -> set[str]:
+    def sentence_set(self) -> set[str]:
         return set(self.sentences)
-
-    def has_sentence(self, sentence: str) -> bool:
-        return sentence in self._sentence_set
 
     def letters_in(self, other: "Wording") -> int:
         """The length of those of its sentences that the other text has too."""
         found = 0
         searches = 0
         for sentence in self.sentences:
-            if other.has_sentence(sentence):
+            if sentence in other.sentence_set:
                 found += len(sentence)
             elif len(sentence) >= SEARCHED_LETTERS_MIN and searches < SEARCHES_MAX:
                 searches += 1

@@ -4,6 +4,7 @@ import asyncio
 import time
 from collections.abc import Callable
 from functools import partial
+from itertools import pairwise
 from typing import Final, NamedTuple, TypeVar
 
 from agent.chat.conversations import forgetting, hidden_branches
@@ -15,9 +16,9 @@ from agent.chat.personas.stories import story_of
 from agent.chat.scoring.fingerprints import fingerprint
 from agent.chat.transcripts import matching, scaffolding, side_calls
 from agent.chat.transcripts.alignment import Alignment
-from agent.chat.transcripts.continuation import STRONG_SHARE, is_from_other_device
+from agent.chat.transcripts.continuation import STRONG_SHARE, Continuation, is_from_other_device
 from agent.chat.transcripts.differences import Rewrite
-from agent.chat.transcripts.messages import NOTES, KeptMessage, latest_notes, newest_start
+from agent.chat.transcripts.messages import NOTES, USER, KeptMessage, latest_notes, newest_start
 from agent.chat.transcripts.prompts import Prompt
 from agent.chat.transcripts.wording import DISTINCTIVE_LETTERS, line_key
 from agent.chat.turns.calls import PersonaCalls
@@ -55,6 +56,14 @@ class Chat(NamedTuple):
         return is_fork or passage.id not in self.branch_ids
 
 
+def _resends_whole(place: Continuation) -> bool:
+    """Tell an imported chat, which has no generated reply to show, from another chat's examples."""
+    resent = (place.history[match.kept] for match in place.matches if match.sent < place.newest)
+    if not any(kept.role == USER and kept.speech for kept in resent):
+        return False
+    return all(kept.role != USER for kept in place.history[place.matches[-1].kept + 1 :])
+
+
 class Recognition:
     """One request's view of a user's chats. Methods raise ApiError."""
 
@@ -71,6 +80,7 @@ class Recognition:
         self._calls = calls
         self._request = request
         self._single = prompt.single
+        self._sent = prompt.messages
         self._histories: dict[str, list[KeptMessage]] = {}
 
     async def find(self, candidates: list[SimilarChat]) -> Chat:
@@ -83,7 +93,7 @@ class Recognition:
         for other in candidates:
             if other not in own and other.depth:
                 place = (await self._compare(other)).alignment.place
-                if place.anchors and place.is_same_chat(is_current=False):
+                if (place.anchors or _resends_whole(place)) and place.is_same_chat(is_current=False):
                     self.transcript = self.transcript._replace(messages=newest, opening=[])
                     self._single = None
                     return await self._find_among(own)
@@ -98,6 +108,19 @@ class Recognition:
             if left and (conversation == chat.conversation or self._copies(history, left)):
                 traces += left
         return traces
+
+    def regenerates_forgotten(self, text: str) -> bool:
+        """Tell whether a new message was forgotten after the same reply, as in a fork's original."""
+        newest = newest_start(self._sent)
+        if not newest:
+            return False
+        reply = fingerprint(self._sent[newest - 1].text)
+        for history in self._histories.values():
+            for before, kept in pairwise(history):
+                is_forgotten = not kept.is_deleted and forgetting.is_copy(text, kept.traces, exactly=True)
+                if is_forgotten and before.is_generated and forgetting.fingerprint_of(before.message) == reply:
+                    return True
+        return False
 
     def _copies(self, history: list[KeptMessage], traces: list[forgetting.Trace]) -> bool:
         """Tell whether the transcript has a distinctive message of another chat, as a fork does."""

@@ -2,6 +2,7 @@
 
 import time
 from hashlib import blake2b
+from itertools import groupby
 from typing import Any, Final
 
 from msgspec import UNSET, to_builtins
@@ -14,7 +15,7 @@ from agent.chat.conversations.stored_message import StoredMessage
 from agent.chat.personas.model import IMPORT_MESSAGES_MAX, ConversationEdit, ImportedMessage, MessageEdit, MessageImport, NewMessage
 from agent.chat.transcripts.closings import Purpose
 from agent.chat.transcripts.differences import Rewrite, Switch
-from agent.chat.transcripts.messages import ASSISTANT, DELETED, GENERATED_BY, NOTES, USER, KeptMessage, SentMessage
+from agent.chat.transcripts.messages import ASSISTANT, DELETED, GENERATED_BY, NOTES, USER, Identity, KeptMessage, SentMessage
 from agent.chat.transcripts.wording import DISTINCTIVE_LETTERS
 from agent.chat.turns.calls import PersonaCalls
 from agent.chat.turns.model import OpenReply, TurnRequest
@@ -35,6 +36,17 @@ def _can_change(kept: KeptMessage) -> bool:
 def _is_erasable(kept: KeptMessage) -> bool:
     """Tell speech from tool calls and results, which clients leave out by themselves."""
     return kept.role in (USER, ASSISTANT) and not kept.identity.tool_calls
+
+
+def _removed_pieces(messages: list[SentMessage], traces: list[forgetting.Trace]) -> set[Identity]:
+    """Find the pieces of forgotten or deleted replies that the client shows as several messages."""
+    removed: set[Identity] = set()
+    for role, run in groupby(messages if traces else (), key=lambda sent: sent.role):
+        pieces = [sent.identity for sent in run]
+        text = "".join(piece.text for piece in pieces)
+        if role == ASSISTANT and forgetting.is_copy(text, traces, exactly=True):
+            removed.update(pieces)
+    return removed
 
 
 def _derived_id(*origin: object) -> str:
@@ -98,6 +110,7 @@ class ChatWriter:
         self._recognition = recognition
         self._chat = chat
         self._traces = recognition.traces(chat)
+        self._removed_pieces = _removed_pieces(chat.alignment.place.messages, self._traces)
 
     def _may_keep_original(self) -> bool:
         return self._chat.alignment.place.may_keep_original(self._recognition.device)
@@ -132,9 +145,10 @@ class ChatWriter:
         finished = [one for one in reply.versions() if one.content and not one.is_unfinished]
         if len(finished) < 2 or not 0 < len(questions[0].content) < DISTINCTIVE_LETTERS:
             return
+        asked = SentMessage(USER, questions[0].content, questions[0].payload or None)
         turns = []
         for one in finished[1:]:
-            turns.append(ImportedMessage(_derived_id(one.id, USER), self._request.user, one.time, questions[0].content))
+            turns.append(replace(self._message(asked, one.id), time=one.time))
             turns.append(ImportedMessage(_derived_id(one.id), reply.author, one.time, one.content, metadata=one.metadata))
         conversation = self._chat.conversation
         await self._edit(conversation, reply.id, MessageEdit(selected=finished[0].id))
@@ -240,13 +254,21 @@ class ChatWriter:
         await self._calls.add_turn(last, reply)
         return opened(reply, "" if forgetting.is_copy(prefill, self._traces) else prefill)
 
+    def _is_retry(self) -> bool:
+        """Tell whether a client that sends only new messages repeats those that got no reply."""
+        place = self._chat.alignment.place
+        if not place.is_appended or len(place.added) > len(place.history):
+            return False
+        unanswered = place.history[-len(place.added) :]
+        return unanswered[-1].role != ASSISTANT and all(map(KeptMessage.has, unanswered, place.added))
+
     def _new_messages(self) -> list[ImportedMessage]:
         """If the client has abandoned messages, the first new one starts a branch, or else a copy of the last common one does.
 
         The copy also starts a branch far back, which the client may keep beside the other. Only a message's selected version is indexed.
         """
         alignment = self._chat.alignment
-        added = alignment.place.added
+        added = [] if self._is_retry() else alignment.place.added
         messages = []
         if alignment.place.abandoned:
             replaced = alignment.place.abandoned[0]
@@ -269,7 +291,7 @@ class ChatWriter:
         message = ImportedMessage(_derived_id(origin, sent.identity), author, time.time(), "", author_name=name or None)
         if self._is_resent_after_removal(sent):
             return replace(message, metadata={forgetting.FORGOTTEN: [forgetting.trace_of(sent.text)]})
-        metadata = quoting.marked({}, sent.content, sent.speech)
+        metadata = quoting.marked({}, sent.content, sent.text if sent.is_quoted else "")
         place = self._chat.alignment.place
         if place.follows_lone_message and sent is place.messages[place.anchors[0].sent]:
             generated = place.history[place.anchors[0].kept]  # it moves to the new branch
@@ -280,10 +302,12 @@ class ChatWriter:
         """Tell a removed message from one that the user has just typed again."""
         place = self._chat.alignment.place
         if self._traces and any(sent is newest for newest in place.messages[place.newest :]):
+            if not place.history and self._recognition.regenerates_forgotten(sent.text):
+                return True
             follows_deletion = place.last is not None and forgetting.DELETED in place.last.metadata
             is_swipe = (follows_deletion and not place.is_named) or any(kept.role == ASSISTANT for kept in place.abandoned[:1])
             return is_swipe and forgetting.is_copy(sent.text, self._traces, exactly=True)
-        return forgetting.is_copy(sent.text, self._traces)
+        return sent.identity in self._removed_pieces or forgetting.is_copy(sent.text, self._traces)
 
     def _alternative(self, stored: StoredMessage, sent: SentMessage, *, branch: bool) -> ImportedMessage:
         return replace(self._message(sent, _state_of(stored)), author=stored.author, alternative_to=stored.id, branch=branch)

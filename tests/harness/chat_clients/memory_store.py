@@ -14,7 +14,7 @@ from agent.chat.conversations.conversation_model import MESSAGES
 from agent.chat.conversations.stored_message import merge_versions
 from agent.chat.indexes.speech import passage_of
 from agent.chat.personas.context_model import Context, ContextQuery, SimilarChat
-from agent.chat.personas.model import ConversationEdit, MessageEdit, MessageImport, NewMessage
+from agent.chat.personas.model import ConversationEdit, ImportedMessage, MessageEdit, MessageImport, NewMessage
 from agent.chat.turns.begin import begin
 from agent.chat.turns.calls import PersonaCalls
 from agent.chat.turns.model import TurnRequest
@@ -55,6 +55,15 @@ class MemoryStore:
         """As Open WebUI."""
         is_lone = sum(one["role"] != "system" for one in messages) == 1
         return self.complete(messages, steps, chat, keeps_history=True, may_be_task=is_lone)
+
+    def add(self, chat, payloads):
+        """Import messages, as a backend does."""
+        authors = {"user": self.user, "assistant": PERSONA}
+        for one in payloads:
+            message = ImportedMessage(f"m{self._sequence}", authors[one["role"]], time.time(), one["content"])
+            body = encode(MessageImport([message], self.user))
+            parameters = {"conversation": f"{self.user}/{chat}".encode()}
+            asyncio.run(self._route("conversations.import_messages", PERSONA, parameters, body, 60.0))
 
     def forget(self, name, place):
         """As the memory page does."""

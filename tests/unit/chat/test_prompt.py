@@ -93,7 +93,9 @@ def test_a_message_with_a_large_photo_keeps_only_its_role_and_name():
     small = {"role": "user", "name": "Ann", "content": [{"type": "image_url", "image_url": "x"}]}
     large = {**small, "content": [{"type": "image_url", "image_url": "x" * 2**20}]}
     assert storable_payload(small, "") == small
-    assert storable_payload(large, "") == {"role": "user", "name": "Ann", "truncated": True}
+    stored = storable_payload(large, "")
+    assert stored.pop("attachments_crc32")
+    assert stored == {"role": "user", "name": "Ann", "truncated": True}
 
 
 @pytest.mark.parametrize(("questions", "found"), [(0, 4), (7, 1), (8, 0)])

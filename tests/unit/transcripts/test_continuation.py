@@ -35,8 +35,8 @@ def test_the_newest_messages_are_compared_only_with_those_that_were_stored_next(
 @pytest.mark.parametrize("before", ["", "u7 " * 8])
 @pytest.mark.parametrize("compared", [2, 3])
 def test_only_the_compared_messages_are_repaired(message, repaired, before, compared):
-    place = continuation(f"{before}{message} g2 u3", turns(2), compared=compared)
-    assert place.messages == sent(f"{before}{repaired if compared == 3 else message} g2 u3")
+    place = continuation(f"{before}{message} a9 u3", turns(2), compared=compared)
+    assert place.messages == sent(f"{before}{repaired if compared == 3 else message} a9 u3")
 
 
 @pytest.mark.parametrize(

@@ -116,7 +116,8 @@ def test_the_newest_messages_follow_the_last_reply(script, start):
         ("u1", "a({u1})", []),
         ("a1", "u({a1})", []),
         ("u1", "u1 " * 120, [(0, 119)]),
-        ("u1 u1", "u1", [(1, 0)]),
+        ("u1 u1", "u1", [(0, 0)]),
+        ("u1 u1", "u1 u2", [(1, 0)]),
         ("g1 u1", "u1 g1", [(0, 1)]),
         ("u1 g1", "u1 g1 u1 u2 g1", [(0, 0), (1, 1)]),
         ("u({u1} {u2}) u3", "u({u1} {u4}) u3", [(0, 0), (1, 1)]),
@@ -161,7 +162,9 @@ def test_no_other_chain_is_heavier(seed):
         equal = [(index, place) for index in range(5) for place in range(9) if transcript[index] == chat[place]]
         subsets = (subset for size in range(6) for subset in combinations(equal, size))
         chains = [one for one in subsets if all(a[0] < b[0] and a[1] < b[1] for a, b in pairwise(one))]
-        found = tuple(pairs(" ".join(transcript), kept(" ".join(chat))))
+        history = kept(" ".join(chat))
+        candidates = matching.candidates(sent(" ".join(transcript)), 0, 5, history)
+        found = tuple((one.sent, one.kept) for one in matching.heaviest_chain(candidates, history))
         assert found in chains and weight_of(found) == pytest.approx(max(map(weight_of, chains)))
 
 
