@@ -55,7 +55,8 @@ def test_a_character_is_created_changed_deleted_and_created_again(agent, sidecar
     finn.delete_character()
     with pytest.raises(openai.NotFoundError):
         ann.say([], "Hello", model="finn")
-    wait_until(lambda: "finn" not in listed(ann), "the list to change")
+    # Each poll has its own user, or polling would use up the rate limit.
+    wait_until(lambda: "finn" not in listed(user_of_any_character(agent, sidecar)), "the list to change")
     finn.set_character(prompt="You are Finn.")
     ann.say([], "Who is my sister?", model="finn")
     assert model.request["messages"][0]["content"] == "You are Finn." and "Liv" in model.recalled
