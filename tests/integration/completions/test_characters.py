@@ -152,7 +152,7 @@ def test_a_character_is_served_in_another_region(model, tmp_path):
     with DocumentRegions(tmp_path, "eu", "us", "us-client", **model.sections() | {"api": {"timeout": "60s"}}) as regions:
         regions.client("eu").persona("tove").set_character(prompt="You are Tove.")
         away = user_of_any_character(regions.agents["us-client"], regions.client("us-client"))
-        wait_until(lambda: "tove" in listed(away), "the character to arrive")
+        wait_until(lambda: "tove" in listed(away), "the character to arrive", interval_s=0.5)  # within the rate limit
         away.say([], "Hello", model="tove")
         assert model.request["messages"][0]["content"] == "You are Tove."
 
