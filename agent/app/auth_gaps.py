@@ -8,7 +8,8 @@ from typing import Any
 from urllib.parse import quote
 
 from agent.core.path_patterns import covers_path
-from agent.core.routing.config import Service
+from agent.core.routing.config import Match, Route, Service
+from agent.core.routing.match import shadows
 from agent.framework.config import Settings
 from agent.hooks import Plugin, Scope, any_path
 
@@ -30,7 +31,7 @@ def auth_gaps(settings: Settings, plugins: Sequence[Plugin]) -> Iterator[tuple[s
         for name, service in services.items():
             for message in _unguarded_rewrites(config, name, service):
                 yield f"plugins[{index}].config.rules", message
-            for message in _lost_exemptions(config, name, _moves(name, service, canaries)):
+            for message in _lost_exemptions(config, name, service, canaries):
                 yield f"plugins[{index}].config.exempt", message
 
 
@@ -40,39 +41,64 @@ def _unguarded_rewrites(auth: Any, name: str, service: Service) -> Iterator[str]
     prefixes = [route.match.prefix.rstrip("/") for route in service.routes if route.rewrite is not None]
     rewritten = tuple(prefix + "/" for prefix in prefixes if prefix)  # rules for these name the client's path
     for route in service.routes:
-        is_moved = route.split and all(part.service != name for part in route.split)
-        if route.rewrite is None or not route.rewrite.prefix or is_moved:
+        if route.rewrite is None or not route.rewrite.prefix or _leaves(route, name):
             continue
         base = route.rewrite.prefix.rstrip("/")
-        for path in guarded:
+        for path, methods in [(path, scope.methods) for scope in scopes for path in scope.paths]:
             rest = path.removeprefix(base)
             # A route that leads only to guarded paths opens them on purpose.
             is_below = path.startswith(base + "/") and rest.strip("/*") != ""
             alias = route.match.prefix.rstrip("/") + rest
-            if is_below and not path.startswith(rewritten) and not covers_path(guarded, quote(alias, safe="/*%")):
-                yield f"found no rule for {alias!r}, which {name} rewrites to {path!r}; add it to that rule's `paths`"
+            if not is_below or path.startswith(rewritten) or covers_path(guarded, quote(alias, safe="/*%")):
+                continue
+            direct = _routes_of(service, path, methods)
+            is_for_another = all(_leaves(one, name) for one in direct)
+            if route in _routes_of(service, alias, methods) and not is_for_another:
+                remedy = "add it to that rule's `paths`, or limit the rule to other `services`"
+                yield f"found no rule for {alias!r}, which {name} rewrites to {path!r}; {remedy}"
 
 
-def _moves(name: str, service: Service, canaries: list[Any]) -> Iterator[tuple[str, str]]:
-    """Yield each service that takes over some of this one's requests, with their path prefix."""
-    for route in service.routes:
-        if not route.match.regex:
-            prefix = route.match.path or route.match.prefix
-            yield from ((part.service, prefix) for part in route.split)
-    for canary in canaries:
-        if name in canary.match.services:
-            yield from ((canary.to, path.rstrip("*")) for path in canary.match.paths or ["/"])
+def _leaves(route: Route, name: str) -> bool:
+    return bool(route.split) and all(part.service != name for part in route.split)
 
 
-def _lost_exemptions(auth: Any, name: str, moves: Iterator[tuple[str, str]]) -> Iterator[str]:
-    for to, prefix in dict.fromkeys(moves):
-        is_protected = not auth.services or to in auth.services
-        is_reserved = any(to in rule.match.services and not rule.match.paths for rule in auth.rules)
-        exempt = {service for scope in auth.exempt if _overlaps(scope, prefix) for service in scope.services}
-        if is_protected and not is_reserved and name in exempt and to not in exempt:
-            remedy = "add it to the exemption's `services`, or reserve it with a rule"
-            yield f"found {name!r} without {to!r}, which refuses the exempt requests that it takes over; {remedy}"
+def _routes_of(service: Service, pattern: str, methods: tuple[str, ...]) -> list[Route]:
+    """Return the routes that may get these requests, including the default but no regex routes."""
+    stem = pattern.rstrip("*")
+    wanted = Match(path=stem, methods=methods) if stem == pattern else Match(prefix=stem, methods=methods)
+    found = []
+    for route in (*service.routes, Route()):
+        match = route.match
+        paths = (match.path,) if match.path else (match.prefix or "/", match.prefix.rstrip("/") + "/*")
+        if not match.regex and _overlaps(Scope(paths=paths, methods=match.methods), pattern, methods):
+            found.append(route)
+        if shadows(match, wanted):
+            break
+    return found
 
 
-def _overlaps(scope: Scope, prefix: str) -> bool:
-    return not scope.paths or any_path(scope.paths, prefix) or any(path.startswith(prefix) for path in scope.paths)
+def _lost_exemptions(auth: Any, name: str, service: Service, canaries: list[Any]) -> Iterator[str]:
+    exempt = [(path, scope.methods) for scope in auth.exempt if name in scope.services for path in scope.paths or ["/*"]]
+    own_canaries = [canary for canary in canaries if name in canary.match.services]
+    lost = set()
+    for path, methods in exempt:
+        takers = [part.service for route in _routes_of(service, path, methods) for part in route.split]
+        takers += [canary.to for canary in own_canaries if _overlaps(canary.match, path, methods)]
+        lost |= {to for to in takers if not _is_provided_for(auth, to, path, methods)}
+    for to in sorted(lost):
+        remedy = "add it to the exemption's `services`, or reserve it with a rule"
+        yield f"found {name!r} without {to!r}, which refuses the exempt requests that it takes over; {remedy}"
+
+
+def _is_provided_for(auth: Any, name: str, path: str, methods: tuple[str, ...]) -> bool:
+    """Return whether a service admits such anonymous requests, or is reserved on purpose."""
+    is_open = auth.optional or name not in (auth.services or [name])
+    is_reserved = any(name in rule.match.services and not rule.match.paths for rule in auth.rules)
+    is_exempt = any(name in scope.services and _overlaps(scope, path, methods) for scope in auth.exempt)
+    return bool(is_open or is_reserved or is_exempt)
+
+
+def _overlaps(scope: Scope, pattern: str, methods: tuple[str, ...]) -> bool:
+    if scope.methods and methods and set(map(str.upper, methods)).isdisjoint(map(str.upper, scope.methods)):
+        return False
+    return not scope.paths or any_path(scope.paths, pattern) or any(any_path((pattern,), path) for path in scope.paths)

@@ -15,7 +15,7 @@ from agent.app.config_env import redact_substitutions
 from agent.core.identity.policy import ANONYMOUS, pattern_problem
 from agent.core.path_patterns import PLACEHOLDER
 from agent.core.routing.config import Match, Route, Service
-from agent.core.routing.match import host_matches, host_of
+from agent.core.routing.match import host_matches, host_of, shadows
 from agent.framework.access_config import AccessConfig
 from agent.framework.config import Settings
 from agent.hooks import Plugin, Scope
@@ -119,7 +119,7 @@ def _of_service(service: Service, hosts: list[str], at: str) -> Findings:
         yield from _of_limits_and_cache(route, where)
         yield from _of_match(route.match, hosts, f"{where}.match")
         for number, earlier in enumerate(service.routes[:index]):
-            if _shadows(earlier.match, route.match):
+            if shadows(earlier.match, route.match):
                 yield where, f"is never reached, because routes[{number}] matches its requests first; move it above that route"
                 break
 
@@ -149,17 +149,6 @@ def _of_match(match: Match, hosts: list[str], at: str) -> Findings:
         is_claimed = any(host_matches(host_of(pattern), name, host_of(host.lower())) for pattern in hosts)
         if hosts and "*" not in host and not is_claimed:
             yield f"{at}.hosts", f"found {host!r}, which no service receives; add it to the service's `hosts`"
-
-
-def _shadows(earlier: Match, later: Match) -> bool:
-    if earlier == later:
-        return True
-    if earlier.path or earlier.regex or earlier.hosts or earlier.headers or earlier.query:
-        return False
-    if earlier.methods and not (later.methods and set(later.methods) <= set(earlier.methods)):
-        return False
-    path = later.path or later.prefix or "/"
-    return path == earlier.prefix or path.startswith(earlier.prefix.removesuffix("/") + "/")
 
 
 def _of_grants(access: AccessConfig) -> Findings:

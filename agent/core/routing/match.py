@@ -25,6 +25,20 @@ def host_of(authority: str) -> str:
     return authority.partition(":")[0].removesuffix(".")
 
 
+def shadows(earlier: Match, later: Match) -> bool:
+    """Return whether the earlier match is sure to take every request of the later one."""
+    if earlier == later:
+        return True
+    if earlier.regex or earlier.hosts or earlier.headers or earlier.query:
+        return False
+    if earlier.methods and not (later.methods and set(later.methods) <= set(earlier.methods)):
+        return False
+    if earlier.path:
+        return earlier.path == later.path
+    path = later.path or later.prefix or "/"
+    return path == earlier.prefix or path.startswith(earlier.prefix.removesuffix("/") + "/")
+
+
 _ENCODED: Final = re.compile(rb"%([0-9A-Fa-f]{2})")
 _UNRESERVED: Final = frozenset(b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-._~")
 
