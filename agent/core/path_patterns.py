@@ -61,19 +61,24 @@ def resolved_path(path: str) -> str:
     return resolved + "/" if plain.endswith("/") and resolved != "/" else resolved
 
 
-def spellings(path: str) -> set[str]:
-    """Return the paths that a server may take this one for, in lower case and with a final slash."""
+def readings(path: str) -> list[str]:
+    """Return the results of the ways in which servers decode and resolve a raw path."""
     forms = [path]
     if _UNUSUAL.search(path) is not None:
         text = path.partition("#")[0].encode("latin-1").decode(errors="replace")
         for written in (text, _PARAMETERS.sub("", text)):
-            with_encoded_slashes = unquote(written.lower().replace("%2f", "%252f"))
+            with_encoded_slashes = unquote(written.replace("%2f", "%252f").replace("%2F", "%252F"))
             for decoded in (written, with_encoded_slashes, unquote(written)):
                 merged = _SLASHES.sub("/", decoded.replace("\\", "/"))
                 forms += [decoded, merged, posixpath.normpath(merged)]
             forms.append(resolved_path(written))
+    return forms
+
+
+def spellings(path: str) -> set[str]:
+    """Return the paths that a server may take this one for, in lower case and with a final slash."""
     # Starlette's and Django's regular expressions end in `$`, which allows a final line break.
-    return {form.casefold().rstrip("/\n") + "/" for form in forms}
+    return {form.casefold().rstrip("/\n") + "/" for form in readings(path)}
 
 
 def covers_path(patterns: tuple[str, ...], path: str) -> bool:

@@ -81,7 +81,8 @@ class Destination:
         moved._ask_plugins(name, moved.decision.head.target)
         route = routes.match(moved.decision.head) or routes.default
         moved.policy = path.policy_for(route, name)
-        moved._enter(route)
+        # A fallback starts from the client's request again, so the keys of the last attempt do not count.
+        moved._enter(route, None if self.is_model_call else self.policy.target)
         serves_itself = name in route.destinations
         moved.credentials_for = self.credentials_for or (moved.policy.cluster if serves_itself else None)
         has_key = moved.has_key
@@ -135,7 +136,7 @@ class Destination:
         joined = path.joined_route(source, route, sharing, has_key=moved.has_key)
         moved.policy = path.policy_for(joined, name, joined if route is source else route)
         if route is not source:
-            moved._enter(route)
+            moved._enter(route, source)
         moved._address(self, sharing.drops_client, sharing.keeps_unknown)
         return moved
 
@@ -152,14 +153,15 @@ class Destination:
             self.answer = answer
             self.refusal = Failure(answer[0], flags.PLUGIN, self.decision.reason)
 
-    def _enter(self, route: RouteTarget) -> None:
+    def _enter(self, route: RouteTarget, source: RouteTarget | None) -> None:
         """Apply the refusal of the new service's own route, and keep earlier plugins' changes off its keys."""
         if route.denies() and self.refusal is None:
             self.answer = route.direct
             self.refusal = Failure(403, flags.DENIED, f"the route {route.route} refuses the request")
         if self.decision.is_edited:
             keys = credentials.secret_names(route)
-            if keys or self.has_key:
+            has_other_keys = bool(keys) if source is None else credentials.sets_other_keys(route, source)
+            if has_other_keys or self.has_key:
                 self.decision = self.decision.with_only_keys(keys)
 
     def _address(self, previous: "Destination", drops_credentials: bool, keeps_unknown: bool) -> None:

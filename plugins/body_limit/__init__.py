@@ -37,20 +37,20 @@ class BodyLimit(Plugin):
                 raise ValueError(f"limits[{index}].bytes: found {limit.bytes}, expected at least 1")
 
     def on_request(self, request: RequestView) -> RequestChanges | None:
-        if request.content_length == 0:
+        return self._limit_of(request)
+
+    def on_reroute(self, request: RequestView, original: RequestView) -> RequestChanges | None:
+        is_named = any(limit.match.services and limit.match.covers(request) for limit in self.config.limits)
+        return self._limit_of(request, replace(original, service=request.service)) if is_named else None
+
+    def _limit_of(self, *views: RequestView) -> RequestChanges | None:
+        """Find the first limit for any view of a request, such as before and after a rewrite."""
+        if views[0].content_length == 0:
             return None
         sizes = []  # another spelling of a path neither escapes a low limit nor gains a high one
         for limit in self.config.limits:
-            if limit.match.covers(request):
+            if any(map(limit.match.covers, views)):
                 sizes.append(limit.bytes)
-                if limit.match.matches(request):
+                if any(map(limit.match.matches, views)):
                     break
         return RequestChanges(body_bytes_max=min(sizes)) if sizes else None
-
-    def on_reroute(self, request: RequestView, original: RequestView) -> RequestChanges | None:
-        named = [limit.match for limit in self.config.limits if limit.match.services and limit.match.covers(request)]
-        if not named:
-            return None
-        if all(scope.covers(original) for scope in named):  # limits for both services name the client's path
-            request = replace(original, service=request.service)
-        return self.on_request(request)

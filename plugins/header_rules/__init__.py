@@ -61,8 +61,8 @@ class HeaderRules(Plugin):
         self.on_responses = tuple(rule for rule in config.rules if rule.response.set or rule.response.remove)
 
     def on_request(self, request: RequestView) -> RequestChanges | None:
-        found = [rule.request for rule in self.on_requests if _applies(rule, request)]
-        return RequestChanges(*_merged(found, request)) if found else None
+        found = [(rule.request, request) for rule in self.on_requests if _applies(rule, request)]
+        return RequestChanges(*_merged(found)) if found else None
 
     def on_reroute(self, request: RequestView, original: RequestView) -> RequestChanges | None:
         # A rule for both services has run already, and must not read its own result.
@@ -70,23 +70,25 @@ class HeaderRules(Plugin):
         rules = [rule for rule in self.on_requests if rule.match.services]
         has_run = any(_applies(rule, original) and _applies(rule, unchanged) for rule in rules)
         seen = unchanged if has_run else request
-        found = [rule.request for rule in rules if _applies(rule, seen)]
-        if not found:
-            return None
-        edited = {name.lower() for edit in found for name in (*edit.set, *edit.remove)}
-        if has_run:  # later rules for every service must override these again
-            found = [rule.request for rule in self.on_requests if _applies(rule, seen)]
-        headers, removed = _merged(found, seen)
+        named = [rule.request for rule in rules if _applies(rule, seen)]
+        edited = {name.lower() for edit in named for name in (*edit.set, *edit.remove)}
+        # Rules for every service keep their place in the order, and what they removed stays removed.
+        views = [(rule, seen if rule.match.services else unchanged) for rule in self.on_requests]
+        headers, removed = _merged([(rule.request, view) for rule, view in views if _applies(rule, view)])
         own = {name: value for name, value in headers.items() if name in edited}
-        return RequestChanges(own, tuple(edited.intersection(removed)))
+        if not has_run:  # their key may be another provider's, so it never replaces this service's
+            values, _ = _merged([(edit, seen) for edit in named])
+            own = {name: value for name, value in values.items() if name in own}
+        absent = tuple(name for name in removed if name in edited or request.header(name) is None)
+        return RequestChanges(own, absent) if own or absent else None
 
     def on_response(self, request: RequestView, response: ResponseView) -> ResponseChanges | None:
         found = [
-            rule.response
+            (rule.response, request)
             for rule in self.on_responses
             if (not rule.statuses or response.status in rule.statuses) and _applies(rule, request)
         ]
-        return ResponseChanges(*_merged(found, request)) if found else None
+        return ResponseChanges(*_merged(found)) if found else None
 
 
 def _applies(rule: Rule, request: RequestView) -> bool:
@@ -99,10 +101,10 @@ def _applies(rule: Rule, request: RequestView) -> bool:
     return True
 
 
-def _merged(edits: list[Edit], request: RequestView) -> tuple[dict[str, str], tuple[str, ...]]:
+def _merged(edits: list[tuple[Edit, RequestView]]) -> tuple[dict[str, str], tuple[str, ...]]:
     headers: dict[str, str] = {}
     removed: set[str] = set()
-    for edit in edits:
+    for edit, request in edits:
         for name in edit.remove:
             headers.pop(name.lower(), None)
             removed.add(name.lower())

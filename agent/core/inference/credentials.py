@@ -33,7 +33,7 @@ _CREDENTIAL: Final = re.compile(
     rb"|\A(?:x-amz-|x-goog-|cf-access-|sig\Z|code\Z)"
 )
 _SECRET: Final = re.compile(
-    rb"auth(?!or\b)|(?<!cache-)(?<!idempotency-)(?<!routing-)key|token|secret|cookie|credential|passw|signature|jwt"
+    rb"auth(?!or\b|ority\b)|(?<!cache-)(?<!idempotency-)(?<!routing-)key|token|secret|cookie|credential|passw|signature|jwt"
 )
 """The credentials that prove something. The others, such as a tenant, only select an account."""
 
@@ -115,8 +115,7 @@ def sharing_of(
     is_model = config is not None or owner.service.model_api is not None
     if route is source or (not is_model and not has_key and route.request_edits is None):
         return _EVERYTHING
-    own = _secrets(route)
-    has_other_keys = has_key or (bool(own) and own != _secrets(source))
+    has_other_keys = has_key or sets_other_keys(route, source)
     if not is_model:
         is_elsewhere = intended is not None and _provider(intended) != _provider(destination)
         return Sharing(has_other_keys, has_other_keys and is_elsewhere)
@@ -149,6 +148,14 @@ def is_secret(name: bytes) -> bool:
 def _secrets(route: RouteTarget) -> dict[bytes, bytes]:
     fields = route.request_edits.written() if route.request_edits is not None else []
     return {field.name: field.value for field in fields if is_secret(field.name)}
+
+
+def sets_other_keys(route: RouteTarget, source: RouteTarget) -> bool:
+    """Return whether a route has keys that do not just repeat those of `source`, or of its service."""
+    own, inherited = _secrets(route), _secrets(source)
+    if route.scope.service.request_headers == source.scope.service.request_headers:
+        return any(inherited.get(name) != value for name, value in own.items())
+    return bool(own) and own != inherited
 
 
 def secret_names(route: RouteTarget) -> frozenset[bytes]:

@@ -14,7 +14,7 @@ from agent.core.cache.config import CachePolicy
 from agent.core.http.edits import HeaderEdits
 from agent.core.http.errors import BadMessage
 from agent.core.http.head import RequestHead
-from agent.core.path_patterns import has_dot_segment
+from agent.core.path_patterns import has_dot_segment, readings
 from agent.core.routing.config import HeaderRules, RateLimit, Redirect, Rewrite, Route, RouteMirror, Service, Split
 from agent.core.routing.effective import EffectiveSettings, Scope
 from agent.core.routing.fault import FaultRule
@@ -227,12 +227,18 @@ class ServiceRoutes:
     def _restricted(self, found: RouteTarget, head: RequestHead, path: bytes) -> RouteTarget:
         """Apply the limits or refusal of an earlier route that the request misses only by its spelling.
 
-        Servers resolve dot segments in different ways, so with those, later routes apply too.
+        Servers resolve dot segments in different ways, so later routes apply too, until each
+        reading of such a path has a route.
         """
         is_ambiguous = has_dot_segment(path)
+        unrouted = readings(path.decode("latin-1")) if is_ambiguous else []
+        is_reached = False
         limited = found
         for matcher, target in self.routes:
-            if target is found and not is_ambiguous:
+            is_reached = is_reached or target is found
+            if unrouted:
+                unrouted = [form for form in unrouted if matcher.failure(head, form.encode())]
+            elif is_reached:
                 break
             restricts = target.denies() or len(target.limits) > len(self.default.limits)
             if not restricts or not matcher.covers(head, path) or matcher.is_respelled_by(found.scope.route.match):

@@ -87,7 +87,7 @@ class Decision:
         self.guarded: frozenset[bytes] = frozenset()
         """Further names that a trailer must not supply."""
         self.set_for_service: frozenset[bytes] = frozenset()
-        """The headers that plugins have set for the service that the request last moved to."""
+        """The headers that plugins have set or removed for the service that the request last moved to."""
         self.is_edited = False
         self.client_head = head
         self.stripped: frozenset[bytes] = frozenset()
@@ -123,13 +123,19 @@ class Decision:
         return changed_head(head, fields, frozenset())
 
     def cache_suffix_for(self, key_headers: tuple[str, ...]) -> bytes:
-        """Return the cache key's suffix, which includes the key headers that plugins have removed."""
+        """Return the cache key's suffix, which stands in for the key headers that plugins have removed.
+
+        Stripped credentials count as the client sent them. Any other removed header can reach the
+        upstream only through those that plugins have set, so these count instead.
+        """
         if not key_headers:
             return self.cache_suffix
-        hidden = names(key_headers) & (self.stripped | self.removed)
-        if not hidden:
+        keyed = names(key_headers)
+        values = [self.client_head.get(name) or b"" for name in sorted(keyed & self.stripped)]
+        if any(self.client_head.get(name) is not None for name in keyed & self.removed):
+            values += [field.line for field in self.fields]
+        if not values:
             return self.cache_suffix
-        values = [self.client_head.get(name) or b"" for name in sorted(hidden)]
         digest = sha256(b"\n".join(values)).hexdigest()
         return self.cache_suffix + b"\x00" + digest.encode()
 
@@ -139,7 +145,7 @@ class Decision:
         foreign = frozenset([field.name for field in self.fields if is_secret(field.name)]) - kept
         other = self.copy()
         other.fields = [field for field in self.fields if field.name not in foreign]
-        other.removed = (self.removed | foreign) - own
+        other.removed = (self.removed | foreign) - (own - self.set_for_service)
         return other
 
     def routed_head(self) -> RequestHead:

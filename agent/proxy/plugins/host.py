@@ -245,7 +245,7 @@ class PluginHost:
             result = self.call(entry, entry.plugin.on_reroute, view, original)
             is_edited = result is not None and self._merge(decision, entry, "on_reroute", result, record)
             if is_edited and isinstance(result, RequestChanges):
-                decision.set_for_service |= names(result.set_headers)
+                decision.set_for_service |= names(result.set_headers) | names(result.remove_headers)
             if decision.answer is not None:
                 break
         return decision

@@ -92,3 +92,46 @@ def test_stripped_credentials_still_key_the_cache_and_limits(upstream):
         for host in ("requests", "tokens"):
             assert [post(agent, "/v1/chat/completions", host, key) for key in (ANN, BO, ANN)] == [200, 200, 429]
     assert {seen.header("x-api-key") for seen in upstream.requests} == {None}
+
+
+def test_a_version_that_repeats_the_first_ones_key_loses_no_header(upstream):
+    key = {"set": {"X-Api-Key": "shared"}}
+    route = {"request_headers": {"set": {"X-Route-Token": "route"}}, **SPLIT}
+    web = service(upstream, "test", routes=[route], request_headers=key)
+    services = {"web": web, "next": service(upstream, request_headers=key)}
+    rules = [setting([], "X-Mesh-Token", "mesh"), setting(["next"], "X-Authority", "{authority}")]
+    with AgentProcess({"services": services, "plugins": [plugin("header_rules", rules=rules)]}) as agent:
+        assert post(agent, "/", "test") == 200
+    expected = {"x-api-key": "shared", "x-route-token": "route", "x-mesh-token": "mesh", "x-authority": "test"}
+    assert {name: upstream.requests[0].header(name) for name in expected} == expected
+
+
+@pytest.mark.parametrize("named", [[], ["next"]])
+def test_a_key_that_a_rule_removes_stays_removed_after_a_split(upstream, named):
+    second = service(upstream, "next", request_headers={"set": {"X-Api-Key": "staff"}})
+    services = {"web": service(upstream, "web", routes=[SPLIT]), "next": second}
+    guests = {"match": {"services": named}, "when": {"X-Guest": "*"}, "request": {"remove": ["X-Api-Key", "X-Token"]}}
+    plugins = [plugin("header_rules", rules=[setting(["next"], "X-Token", "staff"), guests])]
+    with AgentProcess({"services": services, "plugins": plugins}) as agent:
+        for host in services:
+            assert {post(agent, "/", host, header) for header in ("X-Guest: 1", "X-Other: 1")} == {200}
+    keys = [(seen.header("x-api-key"), seen.header("x-token")) for seen in upstream.requests]
+    assert keys == [(None, None), ("staff", "staff")] * 2
+
+
+def test_a_removed_key_header_splits_the_cache_only_by_what_replaces_it(upstream):
+    web = service(upstream, "test", cache={"enabled": True, "key_headers": ["Cookie"]})
+    rules = [{"request": {"remove": ["Cookie"], "set": {"X-Tenant": "{cookie:tenant}", "X-Edge": "1"}}}]
+    config = {"services": {"web": web}, "plugins": [plugin("header_rules", rules=rules)]}
+    with AgentProcess(config) as agent, RawClient(agent.egress) as client:
+        for cookie in ("id=1", "id=2", "tenant=a; id=3", "tenant=b", "tenant=a; id=4"):
+            client.get("/", "test", f"Cookie: {cookie}")
+    assert [seen.header("x-tenant") for seen in upstream.requests] == [None, "a", "b"]
+
+
+def test_an_upload_path_keeps_its_body_limit_through_a_rewrite(upstream):
+    route = {"match": {"prefix": "/api"}, "rewrite": {"prefix": "/"}, **SPLIT}
+    services = {"web": service(upstream, "web", routes=[route]), "next": service(upstream)}
+    limits = [{"match": {"paths": ["/api/upload"]}, "bytes": 999}, {"match": {"services": ["next"]}, "bytes": 9}]
+    with AgentProcess({"services": services, "plugins": [plugin("body_limit", limits=limits)]}) as agent:
+        assert [post(agent, path, "web") for path in ("/api/upload", "/api/other")] == [200, 413]

@@ -152,3 +152,14 @@ def test_a_rule_covers_an_index_with_a_format_and_an_overridden_method(upstream)
         for method, status in (("delete", 403), ("PATCH", 200)):
             assert client.get("/a", "test", BO, f"X-HTTP-Method-Override: {method}", method="POST").status == status
             assert client.get(f"/a?_method={method}", "test", BO, method="POST").status == status
+
+
+@pytest.mark.parametrize("rest", [{"respond": {"status": 403}}, {"rate_limits": [{"requests": 1, "per": "1000h"}]}])
+def test_dot_segments_that_stay_within_open_routes_miss_the_last_one(upstream, rest):
+    routes = [{"match": {"prefix": "/Api"}}, {"match": {"prefix": "/static"}}, rest]
+    with AgentProcess({"services": {"web": service(upstream, "test", routes=routes)}}) as agent, RawClient(agent.egress) as client:
+        client.get("/other")
+        for path in ("/Api/a/../b", "/Api/a%2F..%2Fb", "/static/../Api/b"):
+            assert client.get(path).status == 200, path
+        for path in ("/Api/..%2Fadmin", "/admin/../Api/b", "/Api/..;/api/b"):
+            assert client.get(path).status == (403 if "respond" in rest else 429), path
