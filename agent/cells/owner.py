@@ -54,7 +54,7 @@ class CellOwner:
         self._subscriptions = broadcasts.subscriptions
         homes = Homes(cell)
         placements = Placements(cell, homes)
-        DetachedChats(cell)
+        detached = DetachedChats(cell)
         recent = RecentMoves(cell)
         recovery = Recovery(cell, homes)
         moves = MoveSource(cell, homes, recent, recovery)
@@ -64,7 +64,8 @@ class CellOwner:
         router = self._router = Router(cell, homes, census, recovery, placements)
         LateWrites(cell, router)
         gathering = Gathering(cell, homes, router, recent)
-        ownership = Ownership(cell, homes, router, placements)
+        ownership = Ownership(cell, homes, router, placements, detached)
+        moves.keep_private_chats = ownership.keep_private_chats
         forgetting = Forgetting(cell, homes, ownership)
         revocations = Revocations(cell)
         self.api = CellsApi(cell, router, census, ownership)
@@ -77,7 +78,7 @@ class CellOwner:
         cell.service.change_listeners.insert(0, self._on_changes)
         work = [cell.spreading.run(), moves.resume_all(), recovery.run(), LogScrubber(cell).run(), self._keep_report()]
         work += [MetCells(cell).run(), adopt_all(cell, ownership), revocations.run(), placements.run()]
-        work += [forgetting.follow_changes(), forgetting.sweep(), remove_abandoned_copies(cell)]
+        work += [forgetting.follow_changes(), forgetting.sweep(), remove_abandoned_copies(cell), detached.run()]
         work.append(shared.run() if cell.is_directory else mark_as_cell(cell))
         self._tasks = list(map(asyncio.create_task, work))
 

@@ -16,6 +16,7 @@ class SubjectPrefix:
     EPHEMERAL: Final = "\x04"
     DELETING: Final = "\x05"
     MOVING: Final = "\x06"
+    UNSENT_NOTE: Final = "\x07"
 
 
 FORMER_EPHEMERAL_PREFIX: Final = SubjectPrefix.CHAT_OWNER

@@ -3,9 +3,10 @@
 The prefix's home *detaches* the chat: it stores a record under the chat's whole ID, which is then a name like any
 other, in the same partition. A cell without that record sends the chat's requests to the prefix's home. So that home
 must know all its detached chats: a move of the prefix sends their records first, and a restored cell learns them all.
-While a prefix moves, neither cell gains a further one, since the move could overwrite or remove it.
+Once a prefix's copy has begun, neither cell gains a further one, since the move could overwrite or remove it.
 """
 
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -20,8 +21,11 @@ from agent.core.crdt.editor import EditError
 from agent.core.replication.partitions import partition_of
 from agent.documents.interface.jobs import Need, Replica
 from agent.documents.interface.owners import Operation
+from agent.runtime.api.errors import ApiError
+from agent.runtime.ticks import next_tick
 
 CALL_S: Final = 2.0
+INTERVAL_S: Final = 10.0
 
 DETACH: Final = Operation("cells.detached.add", str, bool)
 """Fails with `not_implemented` while any cell has an owner of 0.6, which could not find the chat."""
@@ -64,22 +68,42 @@ class DetachedChats:
         cell.forwarder.handle(_CHECK_OWNERS, self._check_owners)
         cell.forwarder.handle(_CHECK_OWNER, self._check_owner)
 
+    async def run(self) -> None:
+        """Check the other cells' releases while they respond. Runs until cancelled."""
+        while True:
+            await next_tick(INTERVAL_S)
+            for other in filter(self._cell.is_connected, self._cell.others):
+                with suppress(ApiError):
+                    await self._require_upgraded(other)
+
+    async def _require_upgraded(self, name: str) -> None:
+        try:
+            await self._cell.call(name, None, _CHECK_OWNERS, CALL_S, self._cell.now() + CALL_S)
+        except ApiError as error:
+            if error.code == "not_implemented":
+                self._upgraded.discard(name)
+            raise
+        self._upgraded.add(name)
+
     async def _detach_here(self, chat: str, peer: str) -> bool:
+        await self.detach(chat, Stage.SETTLED)
+        return True
+
+    async def detach(self, chat: str, stage: Stage) -> None:
+        """Detach a chat whose prefix is in this stage. Only its move may pass another than SETTLED."""
         cell = self._cell
         cell.require_authority()
         if not await records.load_has_detached(cell.service, name_in(chat)):
             for one in sorted(await started_cells(cell) - self._upgraded):
-                await cell.call(one, None, _CHECK_OWNERS, CALL_S, cell.now() + CALL_S)
-                self._upgraded.add(one)
-        await cell.commit(partition_of(chat), partial(self._detach, chat))
-        return True
+                await self._require_upgraded(one)
+        await cell.commit(partition_of(chat), partial(self._detach, chat, stage))
 
-    def _detach(self, chat: str, replica: Replica) -> None:
+    def _detach(self, chat: str, stage: Stage, replica: Replica) -> None:
         own = self._cell.name
         if records.read(replica, records.key_of(chat)) is not None:
             return
         prefix = records.read(replica, records.key_of(name_in(chat)))
-        if prefix is None or prefix.home.cell != own or prefix.stage != Stage.SETTLED:
+        if prefix is None or prefix.home.cell != own or prefix.stage != stage:
             raise EditError("moving", f"{name_in(chat)} is moving to another cell")
         home = Home(prefix.home.epoch + 1, own)  # only the directory decides epoch 0
         records.store(replica, own, chat, Record(home))

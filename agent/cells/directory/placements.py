@@ -10,37 +10,57 @@ from agent.cells.directory import records
 from agent.cells.directory.homes import SEARCH_S, Homes
 from agent.cells.directory.records import Home
 from agent.cells.directory.second_homes import DESCRIBE
+from agent.core.crdt.editor import Editor
 from agent.core.replication.partitions import partition_of
+from agent.core.stored_names import SubjectPrefix
+from agent.documents.interface.jobs import Replica, Write
 from agent.documents.interface.owners import Operation
+from agent.documents.interface.scans import id_scans
+from agent.documents.interface.service import NotOwnerError
+from agent.documents.keys import public
 from agent.runtime.api.errors import ApiError
 from agent.runtime.ticks import next_tick
 
 INTERVAL_S: Final = 1.0
+_UNSENT: Final = "unsent"
 
 _NOTE: Final = Operation("cells.note_placed", tuple[str, Home], bool)
+
+
+def _mark_unsent(user: str, other: str, replica: Replica) -> None:
+    edit = partial(Editor.add, path=(_UNSENT, other), value=True)
+    replica.write(records.key_of(user), Write(edit, SubjectPrefix.UNSENT_NOTE + other))
+
+
+def _mark_sent(user: str, other: str, replica: Replica) -> None:
+    replica.write(records.key_of(user), Write(partial(Editor.remove, path=(_UNSENT, other))))
 
 
 class Placements:
     def __init__(self, cell: Cell, homes: Homes) -> None:
         self._cell = cell
         self._homes = homes
-        self._unsent: dict[str, dict[str, Home]] = {}
-        """By cell, the users whose notes it has missed."""
+        self._complete: dict[str, set[int]] = {}
+        """By cell, the owned partitions of which it has every note."""
         cell.forwarder.handle(_NOTE, self._note_here)
 
     async def announce(self, user: str, home: Home) -> None:
-        """Send a note to the connected cells now, and to the others later."""
-        cell = self._cell
-        for other in cell.others:
-            self._unsent.setdefault(other, {})[user] = home
-        await asyncio.gather(*(self._send(other, {user: home}) for other in filter(cell.is_connected, cell.others)))
+        """Send a note to the connected cells, and store it for the others. Raises ApiError."""
+        await asyncio.gather(*(self._send_or_store(other, user, home) for other in self._cell.others))
 
     async def run(self) -> None:
-        """Send the missed notes. Runs until cancelled."""
+        """Send the stored notes. Runs until cancelled."""
+        cell = self._cell
         while True:
             await next_tick(INTERVAL_S)
-            for other in filter(self._cell.is_connected, list(self._unsent)):
-                await self._send(other, dict(self._unsent[other]))
+            for other in cell.others:
+                owned = set(cell.service.state.owned if cell.is_connected(other) else ())
+                due = owned - self._complete.get(other, set())
+                self._complete[other] = owned
+                try:
+                    await self._send_stored(other, sorted(due))
+                except (ApiError, NotOwnerError):  # the next tick tries again
+                    self._complete[other] -= due
 
     async def is_noted(self, user: str) -> bool:
         """Return whether this cell, or another that responds, knows the user to be placed. Raises ApiError."""
@@ -54,11 +74,27 @@ class Placements:
                     return True
         return False
 
-    async def _send(self, other: str, homes: dict[str, Home]) -> None:
-        with suppress(ApiError):  # the next tick tries again
-            for user, home in homes.items():
-                await self._cell.call(other, partition_of(user), _NOTE, (user, home), self._cell.now() + SEARCH_S)
-                self._unsent[other].pop(user, None)
+    async def _send(self, other: str, user: str, home: Home) -> None:
+        await self._cell.call(other, partition_of(user), _NOTE, (user, home), self._cell.now() + SEARCH_S)
+
+    async def _send_or_store(self, other: str, user: str, home: Home) -> None:
+        if self._cell.is_connected(other):
+            with suppress(ApiError):
+                await self._send(other, user, home)
+                return
+        await self._cell.commit(partition_of(user), partial(_mark_unsent, user, other))
+        self._complete.get(other, set()).discard(partition_of(user))
+
+    async def _send_stored(self, other: str, partitions: list[int]) -> None:
+        if not partitions:
+            return
+        cell = self._cell
+        scan = partial(id_scans.with_marker, subject=SubjectPrefix.UNSENT_NOTE + other)
+        for found in await cell.scanner.run(partitions, scan):
+            for user in map(public, found):
+                if record := await records.load(cell.service, user):
+                    await self._send(other, user, record.home)
+                await cell.commit(partition_of(user), partial(_mark_sent, user, other))
 
     async def _note_here(self, request: tuple[str, Home], peer: str) -> bool:
         user, home = request

@@ -1,12 +1,10 @@
 """Records the role and the owner of each name before it is written, by the rule in `directory.tenancy`.
 
 Before a placed user's first write to her private name, its home moves it to her cell. A chat below another
-name is detached first.
+name is detached first. A *namesake* is a chat whose whole ID is also a prefix, as of its attachments. They move together.
 """
 
 import asyncio
-from collections import OrderedDict
-from collections.abc import Iterable
 from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
@@ -17,13 +15,15 @@ from msgspec.structs import replace
 from agent.cells import names
 from agent.cells.cell import Cell, unless_too_old
 from agent.cells.directory import records
-from agent.cells.directory.detached import DETACH
+from agent.cells.directory.detached import DETACH, DetachedChats
+from agent.cells.directory.guests import Guests
 from agent.cells.directory.homes import Homes
 from agent.cells.directory.placements import Placements
 from agent.cells.directory.records import Stage
 from agent.cells.directory.second_homes import DESCRIBE
 from agent.cells.directory.tenancy import AUTHORS_MAX, Author, Role, Tenancy, role_of_write
 from agent.cells.moves.late_writes import MERGE_ROLE
+from agent.cells.moves.removal import in_steps
 from agent.cells.moves.source import MOVE, MoveQuery
 from agent.cells.routing.router import CONFIRM, Routed, Router, Use
 from agent.chat.personas import ids
@@ -38,7 +38,6 @@ from agent.runtime.api.errors import NO, ApiError
 from agent.scenes.records import COLLECTION as SCENES
 
 LOOKUP_S: Final = 3.0
-GUESTS_MAX: Final = 50_000
 _SUBJECTS: Final = "SELECT DISTINCT subject || '' FROM $entries WHERE {scope} AND collection = ? AND document = ?"
 
 
@@ -78,6 +77,10 @@ def _users_in(keys: list[DocumentKey], reader: Reader) -> set[str]:
     return {names.name_in(user) for user in users if user >= FIRST_PUBLIC}
 
 
+def _users_in_each(keys: list[DocumentKey], reader: Reader) -> list[set[str]]:
+    return [_users_in([key], reader) for key in keys]
+
+
 def _is_part_of_item(key: DocumentKey) -> bool:
     """Return whether a document is a whole name, or an event or a saved version of one."""
     separator = "/@" if key.collection == SCENES else VERSIONS_SUFFIX
@@ -99,14 +102,15 @@ def _with_contents(tenancy: Tenancy, contents: _Contents) -> Tenancy:
 class Ownership:
     """Places users, and keeps their private names with them. Methods raise ApiError."""
 
-    def __init__(self, cell: Cell, homes: Homes, router: Router, placements: Placements) -> None:
+    def __init__(self, cell: Cell, homes: Homes, router: Router, placements: Placements, detached: DetachedChats) -> None:
         self._cell = cell
         self._homes = homes
         self._router = router
         self._placements = placements
-        self._guests: OrderedDict[tuple[str, str], None] = OrderedDict()
-        """The latest chats and authors that were found to need no detaching."""
+        self._detached = detached
+        self.guests = Guests(cell.service)
         router.admit_writer = self._admit
+        router.on_refusal = self._on_refusal
         cell.forwarder.handle(DESCRIBE, self._describe_here)
         cell.forwarder.handle(MERGE_ROLE, self._merge_role_here)
         cell.forwarder.handle(_PLACE, self._place_here)
@@ -141,7 +145,7 @@ class Ownership:
         if record is not None and not record.has_copy_in(self._cell.name):
             return False
         if record is None and names.has_prefix(name) and await self._is_resident(names.name_in(name)):
-            owner = await self._placed_owner(name, (await self._contents(name)).authors, LOOKUP_S)
+            owner, _ = await self._placed_owner(name, await self._authors_of(name), LOOKUP_S)
             if owner is not None:  # she wrote it before her placement was stored
                 await self._detach(name, LOOKUP_S)
         return await self._user_here(name, "") == user
@@ -151,6 +155,8 @@ class Ownership:
         if names.has_prefix(name) and not await records.is_detached(self._cell.service, name):
             return ""
         stored = await records.load_tenancy(self._cell.service, name)
+        if stored.role == Role.PREFIX:
+            return await self._owner_of_namesake(name)
         if stored.role > Role.ITEM or (stored.is_shared and not stored.is_inferred):
             return ""
         contents = await self._contents(name)
@@ -261,38 +267,82 @@ class Ownership:
 
     # -- chats below another name
 
-    def new_guests(self, chat: str, authors: Iterable[str]) -> set[str]:
-        """Return the authors who may have the chat detached. The storage thread calls this too."""
-        return {author for author in authors if author != names.name_in(chat) and (chat, author) not in self._guests}
+    async def keep_private_chats(self, prefix: str) -> bool:
+        """Detach the chats of users who are placed in this region, before a move copies their prefix.
+
+        Such a chat is older than its user's placement, or could not be detached when she wrote it.
+        """
+        cell = self._cell
+        keys = [key for key in await cell.documents_of(prefix) if names.narrowest_name(key) not in ("", prefix)]
+        chats_of: dict[str, set[str]] = {}
+        for step in in_steps(keys):
+            (found,) = await cell.scanner.run([partition_of(prefix)], partial(_users_in_each, step), slow=True)
+            for key, authors in zip(step, found, strict=True):
+                for author in authors - {prefix}:
+                    chats_of.setdefault(author, set()).add(names.narrowest_name(key))
+        kept: list[bool] = []
+        with unless_too_old():
+            for author, chats in chats_of.items():
+                noted = await cell.call_here(partition_of(author), DESCRIBE, author, cell.now() + LOOKUP_S)
+                if noted.is_placed:
+                    for chat in chats:
+                        kept.append(await self._keep_if_private(chat))
+        return any(kept)
+
+    async def _keep_if_private(self, chat: str) -> bool:
+        owner, _ = await self._placed_owner(chat, await self._authors_of(chat), LOOKUP_S)
+        if owner is None or self._is_abroad(owner.cell):
+            return False
+        await self._detached.detach(chat, Stage.COPYING)
+        return True
+
+    async def _owner_of_namesake(self, name: str) -> str:
+        if name not in map(ids.conversation_name, await self._cell.documents_of(name)):
+            return ""
+        owner, _ = await self._placed_owner(name, await self._authors_of(name), LOOKUP_S)
+        return owner.name if owner else ""
+
+    async def _authors_of(self, name: str) -> set[str]:
+        scan = partial(_users_in, await self._cell.documents_of(name))
+        (authors,) = await self._cell.scanner.run([partition_of(name)], scan, slow=True)
+        return authors
 
     async def _admit_guests(self, write: Routed) -> bool:
-        """Detach a chat that the write makes a placed user's. Returns False if it has."""
-        chat = write.chat
-        guests = self.new_guests(chat, write.authors)
-        if not guests:
+        """Detach a chat that the write makes a placed user's, or move a namesake. Returns False if it has."""
+        chat = write.chat or write.name
+        if not self.guests.unknown(chat, write.authors):
             return True
         timeout_s = min(write.timeout_s / 2, LOOKUP_S)
-        earlier = (await self._contents(chat)).authors
-        owner = await self._placed_owner(chat, earlier | write.authors, timeout_s)
-        if owner is None:
-            self._guests.update({(chat, guest): None for guest in guests})
-            while len(self._guests) > GUESTS_MAX:
-                self._guests.popitem(last=False)
+        earlier = await self._authors_of(chat)
+        owner, failures = await self._placed_owner(chat, earlier | write.authors, timeout_s)
+        may_stay = owner is not None and (owner.name in earlier or owner.cell == self._cell.name)
+        if owner is None or (may_stay and not write.chat):
+            if not failures:
+                self.guests.add(chat, write.authors)
             return True
         try:
-            return not await self._detach(chat, timeout_s)
+            if write.chat:
+                return not await self._detach(chat, timeout_s)
+            if owner.name in failures:
+                raise failures[owner.name]
+            await self._follow(write, owner.cell, timeout_s)
+            return False
         except ApiError as error:
             stays_in_her_cell = owner.cell == self._cell.name and error.code != "moving"
             if owner.name in earlier or stays_in_her_cell:
                 return True  # her next write tries again
             raise
 
-    async def _placed_owner(self, chat: str, authors: set[str], timeout_s: float) -> Author | None:
+    async def _placed_owner(self, chat: str, authors: set[str], timeout_s: float) -> tuple[Author | None, dict[str, ApiError]]:
+        """Return a chat's owner if she is placed, and the errors that leave this in doubt."""
         if names.name_in(chat) in authors:
-            return None
-        candidates, _ = await self._describe_candidates(chat, Tenancy(), authors, timeout_s)
-        owner = Tenancy().with_authors(chat, authors, candidates).owner
-        return next((one for one in candidates if one.name == owner and one.is_placed), None)
+            return None, {}
+        candidates, failures = await self._describe_candidates(chat, Tenancy(), authors, timeout_s)
+        tenancy = Tenancy().with_authors(chat, authors, candidates)
+        if tenancy.is_shared:
+            return None, {}
+        owners = (one for one in candidates if one.name == tenancy.owner and one.is_placed)
+        return next(owners, None), failures
 
     async def _detach(self, chat: str, timeout_s: float) -> bool:
         """Returns False during an upgrade from 0.6."""
@@ -307,7 +357,35 @@ class Ownership:
 
     async def _admit(self, write: Routed) -> bool:
         """Record what a request shows about its name. Returns False if it must be routed again."""
-        return await self._admit_name(write) and (not write.chat or await self._admit_guests(write))
+        if not await self._admit_name(write):
+            return False
+        if write.deletes_chat:
+            await self._reconsider(write)
+        if write.chat or await self._is_to_namesake(write):
+            return await self._admit_guests(write)
+        return True
+
+    async def _is_to_namesake(self, write: Routed) -> bool:
+        if not (write.is_chat and write.is_whole_name and write.authors - {write.name}):
+            return False
+        return (await records.load_tenancy(self._cell.service, write.name)).role == Role.PREFIX
+
+    async def _on_refusal(self, write: Routed) -> None:
+        """Keep an author who has stored nothing from making a chat shared."""
+        with suppress(ApiError):
+            is_shared = (await records.load_tenancy(self._cell.service, write.name)).is_shared
+            if is_shared and write.authors and write.authors - await self._authors_of(write.name):
+                await self._reconsider(write)
+
+    async def _reconsider(self, write: Routed) -> None:
+        """Have the next write or move apply the rule again to a chat without an owner."""
+        chat = write.chat or write.name
+        stored = await records.load_tenancy(self._cell.service, write.name)
+        if stored.role > Role.ITEM:
+            self.guests.discard(chat, await self._authors_of(chat))
+        elif not stored.owner:
+            reopened = replace(stored, authors=frozenset(), is_shared=False)
+            await self._store_for_write(write.name, stored, reopened)
 
     async def _admit_name(self, write: Routed) -> bool:
         name = write.name
@@ -335,9 +413,10 @@ class Ownership:
         # Only a chat follows its owner. A document may be another's, such as a profile.
         writes_abroad = write.is_chat and owner.name in write.authors and owner.cell != self._cell.name
         is_first_word = owner.name not in contents.authors
-        if failures and not tenancy.is_shared:
-            if writes_abroad and owner.is_placed and is_first_word:
-                raise next(iter(failures.values()))
+        must_follow = writes_abroad and owner.is_placed and is_first_word
+        if must_follow and owner.name in failures:
+            raise failures[owner.name]
+        if failures and not tenancy.is_shared and not must_follow:
             # The chat goes on, and a later write or a move records its authors.
             is_astray = before.is_astray or not contents.authors
             return await self._store_for_write(name, stored, replace(before, is_astray=is_astray))

@@ -8,6 +8,7 @@ it is erased, or an operator accepts the loss.
 """
 
 import asyncio
+import shlex
 import time
 from contextlib import suppress
 from functools import partial
@@ -42,7 +43,7 @@ def data_lost(name: str, cell: str) -> ApiError:
     """Return the error for a request about a lost name."""
     detail = (
         f"cell {cell} was restored without the data of {name}, who had moved in; restore the former cell's backup, "
-        f"or give the data up with `pilotfish cells move USER --to {cell} --accept-loss`"
+        f"or give the data up with `pilotfish cells move {shlex.quote(name)} --to {cell} --accept-loss`"
     )
     return ApiError(409, DATA_LOST, detail, NO)
 

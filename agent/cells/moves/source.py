@@ -9,6 +9,7 @@ A failure before step 3 returns to step 1, so a target that is down does not kee
 
 import asyncio
 import time
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -79,6 +80,8 @@ async def change_record(cell: Cell, name: str, record: Record, changed: Record) 
 class MoveSource:
     def __init__(self, cell: Cell, homes: Homes, recent: RecentMoves, recovery: Recovery) -> None:
         self.running: dict[str, tuple[asyncio.Task[None], Progress]] = {}
+        self.keep_private_chats: Callable[[str], Awaitable[bool]] | None = None
+        """Detaches the chats that must not move with a prefix, and returns whether there were any."""
         self._cell = cell
         self._service = cell.service
         self._homes = homes
@@ -213,6 +216,8 @@ class MoveSource:
         self._cell.require_authority()
         record, copy = await self._new_attempt(name, record, progress)
         await copy.begin()
+        if self.keep_private_chats and await self.keep_private_chats(name):
+            await send_detached_chats(self._cell, name, record.target)
         await meet(self._cell, record.target)
         await asyncio.gather(self._sync(name), copy.tell(target.SYNC))  # a region that is down must not keep the name frozen
         keys = await self._cell.documents_of(name)

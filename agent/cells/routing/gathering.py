@@ -168,6 +168,8 @@ class Gathering:
         followed: set[tuple[str, Home]] = set()
         while True:
             located = named & homes.keys()
+            if any(homes[name].cell not in self._cell.config.members for name in located):
+                cells = await started_cells(self._cell)  # the name has left a removed cell for one of them
             missing = cells.union(homes[name].cell for name in located) - by_cell.keys()
             if not missing:
                 return by_cell, homes

@@ -198,6 +198,7 @@ class RequestRouter:
         routed_by = identifier if may_be_detached else name
         request = Routed(routed_by, _use_of(endpoint, call), call.plan.timeout_s, _KIND, payload, wait_time(call))
         request = replace(request, near=names.name_in(near), further_authors=tuple(map(names.name_in, further)))
+        request = replace(request, deletes_chat=endpoint.handler == "conversations.delete")
         return await self._run(replace(request, is_whole_name=name == identifier, is_chat=endpoint.path.startswith("personas/")))
 
     async def _run(self, request: Routed) -> Reply:

@@ -9,7 +9,7 @@ from agent.cells.directory import records
 from agent.cells.directory.detached import has_detached_chats
 from agent.cells.directory.records import Record, Stage
 from agent.cells.directory.started import started_cells
-from agent.cells.directory.tenancy import role_of_write
+from agent.cells.directory.tenancy import Role, role_of_write
 from agent.cells.moves.ownership import Ownership
 from agent.cells.moves.recovery import LOOKUP_S, Recovery
 from agent.cells.routing.gathering import Gathering
@@ -72,10 +72,12 @@ class CellResidency:
         is_persona = key.collection == PERSONAS and subject == ids.parse(key.id).persona
         authors = [names.name_in(subject)] if subject and not is_persona else []
         chat = names.narrowest_name(key)
-        if chat not in ("", name) and self._ownership.new_guests(chat, authors):
+        tenancy = records.read_tenancy(replica, name)
+        is_namesake = tenancy.role == Role.PREFIX and ids.conversation_name(key) == name
+        if (is_namesake or chat not in ("", name)) and self._ownership.guests.unknown(chat, authors):
             return True
         role = role_of_write(name, authors, is_whole_name=names.has_prefix(name) or names.is_whole_name(key))
-        return not records.read_tenancy(replica, name).covers(name, role, authors)
+        return not tenancy.covers(name, role, authors)
 
     def is_away(self, replica: Replica, key: DocumentKey) -> bool:
         record = _record_of(replica, key)

@@ -71,6 +71,7 @@ class Routed(Struct, frozen=True, array_like=True):
     is_chat: bool = False
     chat: str = ""
     """The whole ID of a chat below `name`, which may have been detached."""
+    deletes_chat: bool = False
 
     @property
     def authors(self) -> set[str]:
@@ -107,6 +108,8 @@ class Router:
         """By kind."""
         self.admit_writer: Callable[[Routed], Awaitable[bool]] | None = None
         """Runs at the home before a write or a placement. If it returns False, the write is routed again."""
+        self.on_refusal: Callable[[Routed], Awaitable[None]] | None = None
+        """Runs at the home after an admitted write has been refused."""
         self._cell = cell
         self._service = cell.service
         self._homes = homes
@@ -195,7 +198,7 @@ class Router:
         if request.use == Use.WRITE:
             if self.admit_writer and not await self.admit_writer(request):
                 return Answer(home, is_redirect=True)
-            return Answer(home, await self._handle(request))  # its transaction checks the record again
+            return Answer(home, await self._write(request))  # its transaction checks the record again
         if request.use == Use.WATCH and request.kind == CONFIRM and self.admit_writer:
             await self.admit_writer(request)
         return await self._read(request, home, changed)
@@ -217,6 +220,14 @@ class Router:
 
     async def _handle(self, request: Routed) -> bytes:
         return await self.handlers[request.kind](request.payload, request.wait_s) if request.kind else b""
+
+    async def _write(self, request: Routed) -> bytes:
+        try:
+            return await self._handle(request)
+        except ApiError as error:
+            if self.on_refusal and error.status < 500:
+                await self.on_refusal(request)
+            raise
 
     async def _first_home(self, request: Routed) -> Home | None:
         cell = self._cell

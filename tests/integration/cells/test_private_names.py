@@ -69,6 +69,16 @@ def test_placed_users_chat_under_a_shared_prefix_lives_and_moves_with_her(cells)
     assert cells.holders("prefixed words") == set()
 
 
+def test_prefix_moves_without_the_chat_of_a_user_who_was_placed_later(cells):
+    eu = cells.client("eu")
+    for user in ("ida", "jon"):
+        eu.persona("mira").add_message(f"threads/{user}", user, f"{user} was early")
+    eu.place_user("ida", cell="eu")
+    assert cells.command("move", "threads", "--to", "us").returncode == 0
+    assert (cells.holders("ida was early"), cells.holders("jon was early")) == ({"eu"}, {"us"})
+    assert texts(cells.client("us"), "threads/ida") == ["ida was early"]
+
+
 def test_graph_items_are_stored_in_their_users_cell(cells):
     eu = cells.client("eu")
     store = PilotfishStore(eu, user_at=1)

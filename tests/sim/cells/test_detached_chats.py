@@ -6,7 +6,7 @@ from urllib.parse import quote
 import pytest
 from msgspec import json
 
-from agent.cells.directory import census
+from agent.cells.directory import census, detached, placements
 from agent.cells.moves import recovery
 from tests.sim.cells.test_forgetting import pass_history
 from tests.sim.cells.test_ownership import counts, place, private_names, try_to_say
@@ -159,3 +159,78 @@ def test_restored_home_of_the_prefix_learns_of_its_chats(world, us):
     world.tick(recovery, 4)
     assert (us.texts("chats/1"), us.texts("chats/3")) == (["Welcome", "secret"], ["secret"])
     assert world.holders("Welcome") == {"ap"}
+
+
+def test_user_who_signs_up_again_with_a_placement_reuses_her_chat(world, us):
+    us.request("DELETE", "subjects/cy")
+    place(us, "cy", "ap")
+    us.say("chats/0", "secret", "cy")
+    assert world.holders("secret") == {"ap"}
+
+
+def test_chat_joins_her_once_a_cut_off_cell_is_back(world, eu, us):
+    world.cut_off.add("us")
+    place(eu, "di", "ap")
+    us.say("chats/1", "secret", "di")
+    world.cut_off.clear()
+    us.say("chats/1", "more", "di")
+    world.sleep(1)
+    assert world.holders("secret") == {"ap"}
+
+
+def test_missed_note_survives_a_restart_and_is_sent_once(world, eu, us):
+    world.cut_off.add("us")
+    place(eu, "di", "ap")
+    world.cut_off.clear()
+    world.sent.clear()
+    for _ in range(2):
+        world.start("ap", world["ap"].backup())
+        with us.failing("cells.note_placed"):
+            world.tick(placements)
+        world.tick(placements)
+    assert len(world.take("cells.note_placed")) == 2  # one has failed
+    world.cut_off.add("us")
+    message = {"conversation": "chats/1", "author": "di", "content": "secret"}
+    assert us.attempt("POST", "personas/mira/messages", message).status == 503
+
+
+@pytest.mark.parametrize("opener", ["mira", "narrator"])
+def test_her_first_word_does_not_need_a_third_cell(world, us, opener):
+    us.say("chats/1", "Welcome", opener)
+    world.tick(detached)
+    world.cut_off.add("eu")
+    us.say("chats/1", "secret")
+    assert world.holders("secret") == {"ap"}
+
+
+def test_cell_that_was_rolled_back_stops_a_prefixs_first_detachment(world, eu, us):
+    world.tick(detached)
+    with eu.failing("cells.detached.check_owner", "not_implemented", 501):
+        world.tick(detached)
+        us.say("chats/1", "hello")
+    assert world.holders("hello") == {"us"}
+
+
+def test_retried_move_of_the_prefix_leaves_a_placed_users_earlier_chat(world, eu, us):
+    us.put("di/profile")
+    us.say("chats/1", "his own", "bob")
+    for author in ("bob", "di"):
+        us.say("chats/2", "toast", author)
+    with eu.failing("cells.move.seal"):
+        us.move("chats", "eu", "0.1s")
+        place(us, "bob", "us")
+    move(us, "chats", "eu")
+    assert list(map(world.holders, ("his own", "toast", "unplaced"))) == [{"us"}, {"eu"}, {"eu"}]
+    assert_served_everywhere(world, "chats/1", ["his own"])
+    assert private_names(eu, "bob") == ["chats/1"]
+
+
+def test_token_finds_a_chat_that_has_left_a_removed_cell(ap, eu, us):
+    us.put("bob/profile")
+    us.say("chats/1", "hello")
+    move(ap, "chats/1", "eu")
+    for agent in (eu, us):
+        agent.reload(["eu", "us"])
+    within = json.encode({"group_chats": ["mira/chats/1"]})
+    response = us.request("GET", "users/bob/conversations", within=within)
+    assert (len(response["conversations"]), response["degraded"]) == (1, False)

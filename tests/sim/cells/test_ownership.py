@@ -265,3 +265,44 @@ def test_cell_that_missed_her_placement_still_refuses_her_first_word(world, eu, 
         world.tick(placements)
     world.cut_off = {down}
     assert [try_to_say(us, chat, "secret").status for chat in ("greeted", "new")] == [503, 503]
+
+
+@pytest.mark.parametrize("chat", ["f3a9", "chats/1"])
+def test_id_of_a_deleted_group_chat_can_become_private(world, us, chat):
+    place(us, "ann", "ap")
+    us.put("bob/profile")
+    for author in ("bob", "ann"):
+        us.say(chat, "toast", author)
+    us.request("DELETE", "personas/mira/conversations", conversation=chat)
+    us.say(chat, "secret")
+    assert world.holders("secret") == {"ap"}
+
+
+@pytest.mark.parametrize("chat", ["f3a9", "chats/1"])
+def test_only_a_stored_message_makes_a_group_chat(us, chat):
+    place(us, "ann", "ap")
+    place(us, "bob", "us")
+    for author, private in (("ann", [chat]), ("bob", [])):
+        us.say(chat, "hello", author)
+        refused = us.attempt("POST", "personas/mira/messages", {"conversation": chat, "author": "bob"})
+        assert (refused.status, private_names(us, "ann")) == (400, private)
+
+
+@pytest.mark.parametrize("is_attached_first", [False, True])
+def test_chat_with_an_attachment_stays_hers(world, us, is_attached_first):
+    place(us, "ann", "ap")
+    if is_attached_first:
+        us.put("f3a9/photo")
+    us.say("f3a9", "secret")
+    us.put("f3a9/photo")
+    assert (world.holders("secret"), private_names(us, "ann")) == ({"ap"}, ["f3a9"])
+
+
+@pytest.mark.parametrize("subject", ["bob", "cy"])
+def test_her_message_does_not_move_a_prefix_with_another_users_data(us, subject):
+    place(us, "ann", "ap")
+    us.put("cy/profile")
+    us.put("bob/photo", subject=subject)
+    us.say("bob", "hello")
+    assert us.home_of("bob") == "us"
+    assert us.request("GET", "users/bob/names")["belongs_to"] == ""
