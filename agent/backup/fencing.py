@@ -13,13 +13,13 @@ from agent.core.machine.commands import Delete, Put
 from agent.core.machine.machine import Machine
 from agent.core.placement import document
 from agent.scenes.documents import HOME_KEY
-from agent.scenes.subjects import mark_restored
+from agent.scenes.subjects import CHECKPOINT, mark_restored
 from agent.state import retired_regions
 
 SHARD_MAPS: Final = f"data/{MAPS}".encode()
 """Follows the coordinator's configurable key prefix."""
 DOCUMENT_VERSIONS: Final = b"pilotfish/documents/"
-KEPT: Final = (HOME_KEY, retired_regions.PREFIX)
+KEPT: Final = (HOME_KEY, CHECKPOINT, retired_regions.PREFIX)
 """These share the prefix of the documents' versions, but stay valid."""
 
 

@@ -34,7 +34,17 @@ CHECKPOINT: Final = b"pilotfish/documents/_scenes/checkpoint"
 def mark_restored(machine: Machine, saved_at: float) -> None:
     """Have the keeper repeat the erasures that followed a backup. A full store is restored without the mark."""
     if any(key.startswith(PREFIX) and b"/events/" in key for key in machine.kv.records):
-        machine.kv.on_put(c.Put(CHECKPOINT, encode(Checkpoint(time.time(), saved_at, machine.revision))))
+        record = machine.kv.records.get(CHECKPOINT)
+        earlier = _decode_checkpoint(record.value).restores() if record else []
+        checkpoint = Checkpoint(time.time(), saved_at, machine.revision, earlier)
+        machine.kv.on_put(c.Put(CHECKPOINT, encode(checkpoint)))
+
+
+def _decode_checkpoint(value: bytes) -> Checkpoint:
+    try:
+        return decode(value, type=Checkpoint)
+    except MsgspecError:
+        return Checkpoint()
 
 
 class InlineSubjects:
@@ -97,8 +107,11 @@ class InlineSubjects:
             if error.code != "compare_failed":  # otherwise the event is gone, or another agent has erased it
                 raise
 
-    async def keep(self, external: ExternalStores, is_keeper: Callable[[], bool]) -> None:
-        """Until cancelled, register the group while it has such scenes, and carry out the erasures that any region has received."""
+    async def keep(self, external: ExternalStores, is_keeper: Callable[[], bool], *, starts_inline: bool) -> None:
+        """Until cancelled, register the group while it has such scenes, and carry out the erasures that any region has received.
+
+        With `starts_inline`, it also registers an empty group. A late registration would erase returned users again.
+        """
         now, holds_data, scan_at = self._store.now, False, 0.0
         erased: list[Due] = []
         while True:
@@ -108,21 +121,32 @@ class InlineSubjects:
             with suppress(ApiError):
                 done, erased, scans = erased, [], now() >= scan_at
                 if scans:
-                    holds_data = await self.holds_data(now() + ROUND_S)
-                checkpoint = await self._checkpoint(done, now() + ROUND_S)
+                    holds_data = starts_inline or await self.holds_data(now() + ROUND_S)
+                latest = max((due.time for due in done), default=0.0)
+                checkpoint = await self._checkpoint(latest, now() + ROUND_S)
+                reported_at = time.time()
                 owed = await external.report(Report(self.identity, holds_data, done, checkpoint), now() + ROUND_S)
                 scan_at = now() + SCAN_S if scans else scan_at
+                if scans and holds_data and not owed and not checkpoint.erased_until:
+                    await self._checkpoint(reported_at, now() + ROUND_S)  # version 0.6 kept none
+                present = await self._first_segments(now() + ROUND_S) if owed else set()
                 for due in owed:
-                    await self.erase(due.subject, now() + ROUND_S, due.last_revision)
+                    if due.subject.partition("/")[0] in present:
+                        await self.erase(due.subject, now() + ROUND_S, due.last_revision)
                     erased.append(due)
 
-    async def _checkpoint(self, erased: list[Due], deadline: float) -> Checkpoint:
-        """Read the group's checkpoint, and move it past these erasures."""
+    async def _first_segments(self, deadline: float) -> set[str]:
+        """Return how the scenes' and authors' names begin, which saves a scan for any other subject."""
+        names: set[str] = set()
+        async for scene, event, _ in self._events(deadline):
+            names.update((scene, str(event.author)))
+        return {name.partition("/")[0] for name in names}
+
+    async def _checkpoint(self, latest: float, deadline: float) -> Checkpoint:
+        """Read the group's checkpoint, and move it up to the time of the latest erasure."""
         checkpoint = Checkpoint()
         for item in (await self._store.page(CHECKPOINT, CHECKPOINT + b"\0", deadline)).items:
-            with suppress(MsgspecError):
-                checkpoint = decode(item.value, type=Checkpoint)
-        latest = max((due.time for due in erased), default=0.0)
+            checkpoint = _decode_checkpoint(item.value)
         if latest > checkpoint.erased_until:
             checkpoint = replace(checkpoint, erased_until=latest)
             with suppress(ApiError):  # a full store must still acknowledge erasures

@@ -2,17 +2,25 @@
 
 import pytest
 
+from agent.scenes.subjects import CHECKPOINT
 from pilotfish import Sidecar, SidecarError
 from tests.compat.builds import CURRENT, Agent, each_release
+from tests.harness.access import sdk
 from tests.harness.documents.networks import BesideRelease
 from tests.harness.documents.regions import DocumentRegions
+from tests.harness.wait import BOUND_S, wait_until
 from tests.integration.backup.test_privacy import PRIVATE, backup, restore, said, say
+from tests.integration.backup.test_scenes import in_consensus, is_registered, post, texts
 
 pytestmark = pytest.mark.slow
 
 
 def on(data):
     return {"api": {"listen": "127.0.0.1:0"}, "documents": {"data": str(data)}}
+
+
+def has_checkpoint(state):
+    return any(CHECKPOINT in file.read_bytes() for file in state.rglob("*") if file.is_file())
 
 
 @each_release(since="0.3.0")
@@ -38,3 +46,29 @@ def test_user_only_is_refused_while_a_replica_would_ignore_it(release, tmp_path)
         with pytest.raises(SidecarError, match="first upgrade us/us"):
             documents.erase("mira", user_only=True)
         assert documents.erase("ann", wait_s=30).complete
+
+
+@each_release(since="0.6.0")
+def test_restored_documents_spare_the_scenes_of_a_user_who_returned_before_the_upgrade(release, tmp_path):
+    config, file, settings = in_consensus(tmp_path)
+    with Agent(release, config) as agent, sdk(agent) as sidecar:
+        sidecar.scene("other").post("bob", "stays")
+    with Agent(release, config) as agent, sdk(agent) as sidecar:  # it looks for scenes when it starts
+        wait_until(lambda: is_registered(tmp_path / "documents"), "the registration of the scenes")
+        assert backup("save", file, "--admin", agent.addresses["admin"]) == 0
+        assert sidecar.documents.erase("ann", wait_s=BOUND_S).complete
+        post(sidecar, "returned")
+    with Agent(CURRENT, config):
+        wait_until(lambda: has_checkpoint(tmp_path / "member-0"), "the checkpoint")
+    assert backup("restore", file, "--config", settings, "--force", "--only", "documents") == 0
+    with Agent(CURRENT, config) as agent, sdk(agent) as sidecar:
+        assert sidecar.documents.erase("nobody", wait_s=BOUND_S).complete
+        assert texts(sidecar) == ["returned", "returned"]
+
+
+@each_release(since="0.6.0")
+def test_a_releases_replica_confirms_a_repeated_erasure(release, tmp_path):
+    with DocumentRegions(tmp_path, "eu", "us", relayed=False, over=BesideRelease(release, {"us"})) as regions:
+        say(regions.client("us"), "ann")
+        assert regions.client("eu").documents.erase("ann", wait_s=BOUND_S, repeat_after_s=1).complete
+        assert said(regions.client("us"), "ann") == []

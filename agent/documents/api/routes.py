@@ -228,7 +228,9 @@ class Routes:
         subject = check_name("subject", path_name(call))
         timeout_s = call.plan.timeout_s / 2
         if endpoint.handler == "subjects.erase":
+            report = await self._body_of(endpoint, call)  # a refused request must erase nothing
             await self.external.erase_local(subject, timeout_s)
+            return Reply(report)
         is_first_page = endpoint.handler == "subjects.export" and not call.plan.text("after")
         if is_first_page:
             return Reply(await self.external.extend_export(subject, self._body_of(endpoint, call), timeout_s))

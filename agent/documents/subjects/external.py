@@ -60,6 +60,15 @@ class Checkpoint(Struct, frozen=True, array_like=True):
     """When the backup was taken from which it was last restored."""
     restored_revision: int = 0
     """Its data up to this revision came from that backup. 0 if it was never restored."""
+    earlier: list[tuple[float, int]] = []
+    """The same two values of earlier restores. That backup may predate their repeated erasures."""
+
+    def restores(self) -> list[tuple[float, int]]:
+        return [*self.earlier, (self.saved_at, self.restored_revision)]
+
+    def revision_before(self, time: float) -> int:
+        """Return the last revision that came from a backup older than this time, or 0."""
+        return max((revision for saved_at, revision in self.restores() if saved_at < time), default=0)
 
 
 class Due(Struct, frozen=True, array_like=True):
@@ -111,10 +120,9 @@ def _owed(subject: str, record: Document, store: ExternalStore, since: float, ch
     requests = erasure.requests_of(record)
     times = {entry.id: request.time for entry, request in requests if request.time >= since - EARLIER_S}
     owed = list(times)
-    last_revision = 0
-    if checkpoint.restored_revision and any(request.time > checkpoint.saved_at for _, request in requests):
-        last_revision = checkpoint.restored_revision
-        owed.append(("restore", last_revision, 0))  # no acknowledgement from before the restore has this
+    requested_at = max((request.time for _, request in requests), default=0.0)
+    if last_revision := checkpoint.revision_before(requested_at):
+        owed.append(("restore", checkpoint.restored_revision, 0))  # no earlier acknowledgement has this
     if done.issuperset(owed):
         return None
     replays = {entry.id for entry, _ in requests if erasure.is_replay(entry)}

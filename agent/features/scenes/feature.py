@@ -73,7 +73,10 @@ class ScenesFeature(Feature):
             return self._is_keeper() and exists(group)
 
         external.local = LocalInlineSubjects(lambda: list(filter(exists, subjects)))
-        self._tasks += [asyncio.create_task(group.keep(external, partial(is_keeper_of, group))) for group in subjects]
+        starts_inline = self.agent.settings.scenes.storage == "consensus"
+        for group in subjects:
+            keeper = group.keep(external, partial(is_keeper_of, group), starts_inline=starts_inline)
+            self._tasks.append(asyncio.create_task(keeper))
 
     def _is_keeper(self) -> bool:
         """The leader of consensus or of a document replica, so that few agents scan."""

@@ -3,6 +3,7 @@
 import pytest
 import yaml
 
+from pilotfish import SidecarError
 from tests.compat.builds import group_configs
 from tests.harness.access import sdk
 from tests.harness.agent import AgentProcess
@@ -21,6 +22,15 @@ def texts(sidecar):
     return [event.data for name in SCENES for event in sidecar.scene(name).history() if event.data]
 
 
+def in_consensus(folder):
+    """Return an agent's configuration, a path for its backup, and its configuration file."""
+    (config,) = group_configs(folder, 1)
+    config |= {"documents": {"data": str(folder / "documents")}, "scenes": {"storage": "consensus"}}
+    settings = folder / "restore.yaml"
+    settings.write_text(yaml.safe_dump(config))
+    return config, folder / "monday.backup", settings
+
+
 def is_registered(data):
     return any(b"scenes in consensus" in file.read_bytes() for file in data.glob("documents.sqlite*"))
 
@@ -28,14 +38,10 @@ def is_registered(data):
 @pytest.mark.slow
 @pytest.mark.parametrize(("section", "expected"), [("state", ["later"]), ("documents", ["returned", "later"])])
 def test_a_restore_erases_only_what_preceded_the_erasure(tmp_path, section, expected):
-    (config,) = group_configs(tmp_path, 1)
-    config |= {"documents": {"data": str(tmp_path / "documents")}, "scenes": {"storage": "consensus"}}
-    file, settings = tmp_path / "monday.backup", tmp_path / "restore.yaml"
-    settings.write_text(yaml.safe_dump(config))
+    config, file, settings = in_consensus(tmp_path)
     with AgentProcess(config) as agent, sdk(agent) as sidecar:
         sidecar.scene("other").post("bob", "stays")
         post(sidecar, "private")
-    with AgentProcess(config) as agent, sdk(agent) as sidecar:  # the keeper looks for scenes when it starts
         wait_until(lambda: is_registered(tmp_path / "documents"), "the registration of the scenes")
         assert backup("save", file, "--admin", agent.addresses["admin"]) == 0
         assert sidecar.documents.erase("ann", wait_s=BOUND_S).complete
@@ -64,3 +70,35 @@ def test_scenes_are_found_in_whichever_region_serves_them_first(tmp_path, region
     with AgentProcess(config) as agent, sdk(agent) as sidecar:
         post(sidecar, "later")
         assert texts(sidecar) == ["saved", "later"] * len(SCENES)
+
+
+@pytest.mark.slow
+def test_a_backup_from_before_the_erasures_were_repeated_revives_nothing(tmp_path):
+    config, file, settings = in_consensus(tmp_path)
+    with AgentProcess(config) as agent, sdk(agent) as sidecar:
+        post(sidecar, "private")
+        wait_until(lambda: is_registered(tmp_path / "documents"), "the registration of the scenes")
+        assert backup("save", file, "--admin", agent.addresses["admin"]) == 0
+        assert sidecar.documents.erase("ann", wait_s=BOUND_S).complete
+    assert backup("restore", file, "--config", settings, "--force", "--only", "state") == 0
+    without_documents = {name: section for name, section in config.items() if name != "documents"}
+    with AgentProcess(without_documents) as agent, sdk(agent) as sidecar:
+        post(sidecar, "returned")
+        assert backup("save", file, "--admin", agent.addresses["admin"]) == 0
+    assert backup("restore", file, "--config", settings, "--force") == 0
+    with AgentProcess(config) as agent, sdk(agent) as sidecar:
+        assert sidecar.documents.erase("nobody", wait_s=BOUND_S).complete
+        assert texts(sidecar) == ["returned"] * len(SCENES)
+
+
+@pytest.mark.slow
+def test_the_first_scenes_survive_an_earlier_erasure_and_a_refused_one(tmp_path):
+    config, _, _ = in_consensus(tmp_path)
+    with AgentProcess(config) as agent, sdk(agent) as sidecar:
+        wait_until(lambda: is_registered(tmp_path / "documents"), "the empty group's registration")
+        assert sidecar.documents.erase("ann", wait_s=BOUND_S).complete
+        post(sidecar, "returned")
+        with pytest.raises(SidecarError, match="repeat_after"):
+            sidecar.documents.erase("ann", repeat_after_s=90_000)
+        assert sidecar.documents.erase("nobody", wait_s=BOUND_S).complete
+        assert texts(sidecar) == ["returned"] * len(SCENES)
