@@ -30,7 +30,7 @@ class Erased(NamedTuple):
 
 
 class Line(Struct, omit_defaults=True):
-    """An erasure, a revocation, or an installation's header. The last two have the time 0, which 0.6 ignores."""
+    """An erasure, a repeat, a revocation, or a header. The last three have the time 0, which 0.6 ignores."""
 
     subject: str
     time: float
@@ -38,6 +38,7 @@ class Line(Struct, omit_defaults=True):
     keys_revoked_at: float = 0.0
     installation: str = UNNAMED
     replicas: list[str] = []
+    repeat_at: float = 0.0
 
 
 @dataclass
@@ -49,12 +50,16 @@ class Installation:
     revocations: dict[str, float] = field(default_factory=dict)
     replayed: set[str] = field(default_factory=set)
     """The subjects that a restore has erased in the store. Those lines may have been another installation's."""
+    repeats: dict[Erased, float] = field(default_factory=dict)
+    """When the erasures that `repeat_after` has scheduled are due."""
 
     def add(self, line: Line) -> None:
         self.replicas.update(line.replicas)
         erased = Erased(line.subject, line.user_only)
         if line.time > self.erasures.get(erased, 0.0):
             self.erasures[erased] = line.time
+        if line.repeat_at > self.repeats.get(erased, 0.0):
+            self.repeats[erased] = line.repeat_at
         if line.keys_revoked_at > self.revocations.get(line.subject, 0.0):
             self.revocations[line.subject] = line.keys_revoked_at
 
@@ -70,6 +75,9 @@ class Installation:
             yield Line("", 0, installation=name, replicas=sorted(self.replicas))
         for erased, time in self.erasures.items():
             yield Line(erased.subject, time, erased.user_only, installation=name)
+        for erased, time in self.repeats.items():
+            if time > self.erasures.get(erased, 0.0):
+                yield Line(erased.subject, 0, erased.user_only, installation=name, repeat_at=time)
         for user, time in self.revocations.items():
             yield Line(user, 0, keys_revoked_at=time, installation=name)
 

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from agent.backup import store_reader
 from agent.backup.archive import BackupError
-from agent.backup.erasures import Erased, Installation
+from agent.backup.erasures import Erased, Installation, Line
 from agent.chat.turns import api_keys
 from agent.core.clocks.hybrid import make
 from agent.core.crdt.editor import Editor
@@ -22,7 +22,7 @@ from agent.core.stored_names import FlagPrefix
 from agent.documents import damage
 from agent.documents.config import DocumentsConfig
 from agent.documents.engine.jobs import Engine
-from agent.documents.erasure import removal
+from agent.documents.erasure import intents, removal
 from agent.documents.erasure.records import Extent, replay_erasure
 from agent.documents.hooks import StorageHooks
 from agent.documents.keys import DocumentKey
@@ -54,6 +54,12 @@ def replay(
     stored = reader.installation()
     wanted = listed_for(stored)
     wanted.merge(stored)  # the backup may have caught an erasure halfway
+    scheduled = []
+    for erased, at in wanted.repeats.items():
+        if at <= time.time():
+            wanted.add(Line(erased.subject, at, erased.user_only))
+        else:
+            scheduled.append(intents.Intent(erased.subject, repr(at), at, erased.user_only).repeated())
     erasures = reader.lacking(wanted.erasures)
     revocations = _lacking_revocations(stored, wanted)
     if reader.has_partitions and _has_owners(databases[0]):
@@ -67,6 +73,7 @@ def replay(
     engine.open()
     store = engine.store
     store.set_flag(FlagPrefix.RESTORED, repr(time.time()))
+    intents.record(store, scheduled)
     if (erasures or revocations) and JOINING not in store.flags:
         store.set_flag(JOINING, FAILOVER)  # a reverted volume looks like a restart
     store.commit()

@@ -53,6 +53,11 @@ def _extents_in(data: bytes) -> list[Extent]:
     return request.extents() if request else []
 
 
+def _repeats_in(data: bytes) -> list[Extent]:
+    request = request_in(decode_entry(data))
+    return list(request.repeats.values()) if request else []
+
+
 def _revocation_in(data: bytes) -> float:
     entry = decode_entry(data)
     return json.decode(entry.value, type=float) if entry.path == REVOKED_AT else 0.0
@@ -95,10 +100,14 @@ class StoreReader:
                 found.add(Line(subject, extent.time, extent.user_only))
                 if is_replay(decode_entry(data)):
                     found.replayed.add(subject)
+                for repeat in _repeats_in(data):
+                    found.add(Line(subject, 0, repeat.user_only, repeat_at=repeat.time))
         for flag, value in self._flags.items():
             intent = intents.from_flag(flag, value) if flag.startswith(FlagPrefix.ERASURE) else None
             if intent is not None and intent.due_at <= time.time():
                 found.add(Line(intent.subject, intent.due_at, intent.user_only))
+            elif intent is not None:
+                found.add(Line(intent.subject, 0, intent.user_only, repeat_at=intent.due_at))
         for partition in self._partitions:
             for user, data in self._entries(api_keys.COLLECTION, partition):
                 if revoked_at := self._decoded(_revocation_in, api_keys.COLLECTION, user, data):

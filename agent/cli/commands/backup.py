@@ -277,7 +277,7 @@ def _save_erasures(args: argparse.Namespace) -> int:
             body = json.load(response)  # version 0.6 sends only the erasures
         found = erasures.Installation(set(body.get("replicas", ())), revocations=body.get("revocations", {}))
         found.replayed.update(body.get("replayed", ()))
-        for line in body["erasures"]:
+        for line in body["erasures"] + body.get("repeats", []):
             found.add(erasures.Line(**line))
         damaged, is_catching_up = body.get("damaged", []), body.get("joining", False)
     erasures.extend_list(args.directory, found)

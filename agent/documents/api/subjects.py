@@ -67,6 +67,8 @@ class SubjectQuery(Struct, frozen=True, array_like=True):
     """The erasure's time in all partitions and cells."""
     user_only: bool = False
     """Leave out a persona with the subject's name."""
+    repeats: dict[str, erasure.Extent] = {}
+    """The subject's scheduled repeats, which may include this erasure."""
 
 
 class WrittenQuery(Struct, frozen=True, array_like=True):
@@ -223,7 +225,7 @@ class SubjectApi:
             raise ApiError(409, "conflict", f"{detail}; first upgrade {', '.join(older)}", NO)
         accepted = [intent]
         if repeat_after_s := call.plan.seconds("repeat_after", 0.0, REPEAT_AFTER_MAX_S):
-            accepted.append(Intent(subject, f"{intent.request} again", intent.due_at + repeat_after_s, intent.user_only))
+            accepted.append(intent.repeated(repeat_after_s))
         await self._worker.submit(lambda: intents.record(self._engine.store, accepted), Phase.WRITE)
         try:
             await self._distribute(intent, self._requests.deadline(call))
@@ -233,8 +235,11 @@ class SubjectApi:
         return await self.erasure_status(call, removal_deadline)
 
     async def _distribute(self, intent: Intent, deadline: float, since: float | None = None) -> None:
+        accepted = await self._intents(intent.subject)
+        repeats = {one.request: erasure.Extent(one.due_at, one.user_only) for one in accepted if one.is_repeat}
+
         def query_for(share: list[int]) -> SubjectQuery:
-            return SubjectQuery(share, intent.subject, intent.request, since, intent.due_at, intent.user_only)
+            return SubjectQuery(share, intent.subject, intent.request, since, intent.due_at, intent.user_only, repeats)
 
         await self._requests.scatter(_ERASE, query_for, deadline)
         await self._worker.submit(lambda: self._engine.store.clear_flag(intent.flag), Phase.WRITE)
@@ -250,8 +255,8 @@ class SubjectApi:
                     for intent in await self._intents():
                         await self._resume(intent)
 
-    async def _intents(self) -> list[Intent]:
-        return await self._worker.submit(lambda: intents.read(self._engine.store))
+    async def _intents(self, subject: str = "") -> list[Intent]:
+        return await self._worker.submit(lambda: intents.read(self._engine.store, subject))
 
     async def _resume(self, intent: Intent) -> None:
         if time.time() > intent.due_at + RESUME_AFTER_S:
@@ -266,7 +271,15 @@ class SubjectApi:
                 replica.check_merged()  # before anything changes, so that only this job waits
             for replica in replicas:
                 if not _has_request(replica, query, has_cells=self._service.residency is not None):
-                    erasure.request_erasure(replica, query.subject, others, query.argument, query.time, user_only=query.user_only)
+                    erasure.request_erasure(
+                        replica,
+                        query.subject,
+                        others,
+                        query.argument,
+                        query.time,
+                        user_only=query.user_only,
+                        repeats=query.repeats,
+                    )
 
         await self._in_steps(query, request, Phase.WRITE)
         return True
@@ -281,7 +294,7 @@ class SubjectApi:
         while True:
             labels = [known.label() for known in service.replicas]
             undiscovered = self._status.undiscovered(ERASURES)
-            undistributed = await self._worker.submit(lambda: intents.read(self._engine.store, subject))
+            undistributed = await self._intents(subject)
             parts = await self._scatter(call, _CHECK, subject)
             if not undistributed and not any(part.is_known for part in parts):
                 raise ApiError(404, "not_found", f"this replica knows no erasure of {subject}")
@@ -326,6 +339,7 @@ class SubjectApi:
             else:
                 is_known = True
                 is_done = is_done and erasure.has_received(replica, subject, confirmed)
+                is_done = is_done and not erasure.pending_repeats(replica, subject)
             pending.update(known.label() for known in waiting)
             pending.update(pending_stores(replica, subject, regions))
         user_only = any(erasure.erasure_state(replica, subject).user_only for replica in replicas)

@@ -1,11 +1,13 @@
 """Remembers an erasure until every partition has its request, which takes several transactions. All calls block."""
 
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from msgspec.json import decode, encode
 
 from agent.core.stored_names import FlagPrefix, RequestPrefix
 from agent.documents.store import Store
+
+_REPEAT_SUFFIX: Final = " again"
 
 
 class Intent(NamedTuple):
@@ -20,6 +22,13 @@ class Intent(NamedTuple):
     def flag(self) -> str:
         mark = RequestPrefix.USER_ONLY if self.user_only else ""  # version 0.5 expects two items
         return FlagPrefix.ERASURE + encode((self.subject, mark + self.request)).decode()
+
+    @property
+    def is_repeat(self) -> bool:
+        return self.request.endswith(_REPEAT_SUFFIX)
+
+    def repeated(self, after_s: float = 0.0) -> "Intent":
+        return self._replace(request=self.request + _REPEAT_SUFFIX, due_at=self.due_at + after_s)
 
 
 def record(store: Store, intents: list[Intent]) -> None:

@@ -28,6 +28,7 @@ from agent.documents.replica import ERASURES, Replica, Write
 
 REQUEST: Final = "request"
 REPLAY: Final = "replay"
+OVERDUE_S: Final = 10.0
 
 
 class Extent(NamedTuple):
@@ -53,6 +54,10 @@ class ErasureRequest(Struct, frozen=True, omit_defaults=True):
     """It spares a persona with the subject's name. Version 0.5 ignores this."""
     whole_at: float = 0.0
     """With `user_only`, the time of an earlier request without it, which this one has replaced."""
+    repeats: dict[str, Extent] = {}
+    """By idempotency key, the erasures that `repeat_after` has scheduled. Only the accepting replica starts them."""
+    is_overdue: bool = False
+    """It is a repeat that an outage has delayed, so it spares what was written after its time."""
 
     @property
     def extent(self) -> Extent:
@@ -96,6 +101,15 @@ def extents_of(replica: Replica, subject: str) -> list[Extent]:
     return [extent for _, request in requests for extent in request.extents()]
 
 
+def pending_repeats(replica: Replica, subject: str) -> dict[str, Extent]:
+    """Return the scheduled repeats that no erasure has followed yet."""
+    record = replica.document(DocumentKey(ERASURES, subject))
+    requests = [request for _, request in requests_of(record)]
+    latest = max((request.time for request in requests), default=0.0)
+    scheduled = (item for request in requests for item in request.repeats.items())
+    return {key: repeat for key, repeat in scheduled if repeat.time > latest}
+
+
 class ErasureState(NamedTuple):
     """What one partition knows of a subject's erasures. Times are Unix times, and 0 if there was none."""
 
@@ -129,6 +143,7 @@ def request_erasure(
     time: float | None = None,
     *,
     user_only: bool = False,
+    repeats: dict[str, Extent] | None = None,
 ) -> None:
     """Erase the subject. All partitions get one `time`, by which a move or a restore recognizes the erasure."""
     store = replica.store
@@ -138,7 +153,11 @@ def request_erasure(
     else:
         time = max(time, erasure_state(replica, subject).requested_at)
     lineages = [store.lineage, *(known.progress.lineage for known in others)]
-    _store_request(replica, subject, ErasureRequest(time, lineages, user_only), idempotency_key)
+    scheduled = pending_repeats(replica, subject) | (repeats or {})
+    later = {key: repeat for key, repeat in scheduled.items() if repeat.time > time}
+    is_overdue = idempotency_key in scheduled and store.environment.wall_time() > time + OVERDUE_S
+    request = ErasureRequest(time, lineages, user_only, repeats=later, is_overdue=is_overdue)
+    _store_request(replica, subject, request, idempotency_key)
 
 
 def repeat_erasure(replica: Replica, subject: str, time: float) -> None:

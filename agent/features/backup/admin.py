@@ -65,6 +65,7 @@ class BackupApi(AdminApi):
             return msgspec.json.encode(
                 {
                     "erasures": [line for line in found.lines() if line.time],
+                    "repeats": [line for line in found.lines() if line.repeat_at],
                     "revocations": found.revocations,
                     "replicas": sorted(found.replicas),
                     "replayed": sorted(found.replayed),

@@ -18,10 +18,13 @@ class ErasedSubject(TypedDict):
     time: float
     """The Unix time of the latest erasure."""
     user_only: NotRequired[bool]
+    repeat_at: NotRequired[float]
 
 
 class ErasureList(TypedDict):
     erasures: list[ErasedSubject]
+    repeats: list[ErasedSubject]
+    """Scheduled by `repeat_after`. Each is due at the Unix time `repeat_at`, and has the `time` 0."""
     revocations: dict[str, float]
     """By user, the Unix time up to which API keys are revoked."""
     replicas: list[str]

@@ -2,13 +2,14 @@
 
 import io
 import shutil
+import time
 from unittest.mock import Mock
 
 import pyrage
 import pytest
 import yaml
 
-from agent.backup import encryption
+from agent.backup import encryption, erasures
 from agent.backup.archive import MAGIC, BackupError
 from agent.cli.main import main
 from tests.harness.access import sdk
@@ -114,3 +115,38 @@ def test_encryption_hides_no_failure_of_its_source_or_disk():
         encryption.encrypt(truncated(), io.BytesIO(), recipients)
     with pytest.raises(OSError, match="full"):
         encryption.encrypt(iter([b"all"]), Mock(write=Mock(side_effect=OSError("full"))), recipients)
+
+
+@pytest.mark.slow
+def test_a_pending_repeat_survives_in_another_replicas_list(tmp_path):
+    file, data = tmp_path / "monday.backup", tmp_path / "restored"
+    with agent_on(tmp_path / "eu") as agent, sdk(agent) as sidecar:
+        say(sidecar, "ann")
+        assert backup("save", file, "--admin", agent.addresses["admin"]) == 0
+    with DocumentRegions(tmp_path, "eu", "us", relayed=False) as regions:
+        regions.client("eu").documents.erase("ann", wait_s=0, repeat_after_s=3600)
+        assert regions.client("eu").documents.erase("nobody", wait_s=BOUND_S).complete
+        assert regions.client("us").documents.erasure("ann", wait_s=0).pending
+        assert backup("erasures", tmp_path, "--admin", regions.agents["us"].addresses["admin"]) == 0
+    assert restore(file, data) == 0
+    with agent_on(data) as agent, sdk(agent) as sidecar:
+        assert said(sidecar, "ann") == []
+        assert sidecar.documents.erasure("nobody", wait_s=BOUND_S).complete
+        assert sidecar.documents.erasure("ann", wait_s=0).pending
+
+
+@pytest.mark.slow
+def test_a_listed_repeat_is_carried_out_whether_it_is_due_before_the_restore_or_after(tmp_path):
+    file, data = tmp_path / "monday.backup", tmp_path / "data"
+    delays = {"ann": 0, "bob": 4}
+    with agent_on(data) as agent, sdk(agent) as sidecar:
+        for user in delays:
+            say(sidecar, user)
+        assert backup("save", file, "--admin", agent.addresses["admin"]) == 0
+    repeats = {erasures.Erased(user, False): time.time() + delay for user, delay in delays.items()}
+    erasures.extend_list(tmp_path, erasures.Installation(repeats=repeats))
+    assert restore(file, data, "--force") == 0
+    with agent_on(data) as agent, sdk(agent) as sidecar:
+        assert said(sidecar, "ann") == []
+        assert sidecar.documents.erasure("bob", wait_s=BOUND_S).complete
+        assert said(sidecar, "bob") == []

@@ -332,6 +332,26 @@ def test_a_repeated_erasure_removes_what_was_written_until_it_is_due(leader):
     assert leader.erasure_status("ann?wait=8s") == COMPLETE
 
 
+def test_an_overdue_repeat_spares_what_was_written_after_its_time(leader):
+    node = leader.node
+    leader.erase("ann?repeat_after=8s")
+    put(node, OWN, text="late reply")
+    node.world.now += 60
+    put(node, OWN, greeting="I am back")
+    assert leader.erasure_status("ann?wait=8s")["written_again"]
+    assert node.read(OWN) == {"greeting": "I am back"}
+
+
+def test_a_repeat_that_another_replica_must_start_is_pending_until_a_later_erasure(leader):
+    node = leader.node
+    leader.erase("ann?repeat_after=60s")
+    run(node, lambda: node.store.clear_flag(intents.read(node.store)[0].flag))
+    assert leader.erase() == INCOMPLETE
+    node.world.now += 61
+    assert leader.erasure_status() == INCOMPLETE
+    assert leader.erase() == COMPLETE
+
+
 def test_an_erasure_can_be_repeated_after_a_day_at_most(serve, old_node):
     agent = serve(old_node)
     assert agent.erase("ann?repeat_after=86400s") == INCOMPLETE
