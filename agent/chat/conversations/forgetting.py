@@ -91,6 +91,19 @@ def is_copy(text: str, traces: list[Trace], *, exactly: bool = False) -> bool:
     return False
 
 
+def split_after_copy(text: str, traces: list[Trace]) -> list[str]:
+    """Return the removed message that a text starts with, and the further paragraphs, or nothing.
+
+    A message without a longer sentence does not count, since people repeat those.
+    """
+    paragraphs = text.rstrip().split("\n\n", SENTENCES_MAX)
+    for end in range(1, len(paragraphs)):
+        start = "\n\n".join(paragraphs[:end])
+        if is_copy(start, traces, exactly=True) and _sentence_keys(start):
+            return [start, "\n\n".join(paragraphs[end:])]
+    return []
+
+
 def fingerprint_of(message: StoredMessage) -> int:
     """Return the fingerprint by which a resent copy finds its chat, even if the text is gone."""
     if isinstance(message.content, str) and message.content:

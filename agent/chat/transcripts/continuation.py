@@ -148,7 +148,7 @@ class Continuation:
         is_distinctive = any(match.is_distinctive for match in strong + self.anchors)
         if not replies and self._repeats_only_turn():
             return is_current or (is_distinctive and (bool(self.added) or not self.abandoned))
-        if len(self.matches) == 1 and not self._has_usual_start():  # it may be another chat's greeting
+        if 1 in (len(self.matches), self.newest) and not self._has_usual_start():  # it may be another chat's greeting
             is_last_reply = self.newest == 1 and self.history[-1].shows(self.messages[0])
             return is_current and is_last_reply and self.latest.resends
         tolerated = len(self.matches) if len(self.matches) > 1 or long_replies else 0
@@ -201,11 +201,12 @@ class Continuation:
         return USER in sides and ASSISTANT in sides[sides.index(USER) :]
 
     def _repeats_only_turn(self) -> bool:
-        """Whether the chat has had one turn at most, and the transcript repeats it."""
+        """Whether the chat has had one turn at most, and the transcript repeats it, and not just its "Hi"."""
         turns = sum(kept.is_generated for kept in self.history)
         end = len(self.history) - turns
         is_repeated = any(self.history[match.kept].role == USER and match.kept >= end - 2 for match in self.matches)
-        return self.is_whole and turns <= 1 and is_repeated and self._conflicts() <= 1
+        says_more = turns and self.added and self.added[0].role == USER and not self.matches[-1].is_distinctive
+        return self.is_whole and turns <= 1 and is_repeated and not says_more and self._conflicts() <= 1
 
     def fit(self) -> tuple[float, int]:
         """Greater for the more likely chat."""

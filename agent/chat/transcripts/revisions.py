@@ -41,7 +41,8 @@ def classify(sent: SentMessage, kept: KeptMessage, *, is_recent: bool) -> Revisi
         if len(labels) > 1:  # such as "Monday: " and "Friday: "
             return Revision.EDIT
         is_wrapped = without_label(kept.text) in sent.text
-        unchanged = Revision.NONE if is_wrapped or sent.role == ASSISTANT else Revision.EDIT
+        is_reformatted = sent.role == ASSISTANT and core.words == kept.wording.words
+        unchanged = Revision.NONE if is_wrapped or is_reformatted else Revision.EDIT
         return Revision.ADDITION if has_addition else unchanged
     is_excerpt = core.is_excerpt_of(kept.wording)
     if sent.role != ASSISTANT:

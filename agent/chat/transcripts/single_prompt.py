@@ -16,8 +16,7 @@ class SinglePrompt:
     def __init__(self, text: str) -> None:
         self._paragraphs = text.split("\n\n")
         self._labels = [label[1] if (label := LABEL.match(paragraph)) else "" for paragraph in self._paragraphs]
-        self._counts = Counter(filter(None, self._labels))
-        self.has_speakers = len(self._counts) > 1
+        self.has_speakers = len(set(filter(None, self._labels))) > 1
 
     def likely_turns(self) -> list[str]:
         """The texts of the turns, before it is known who speaks. They are enough to find the chat."""
@@ -35,7 +34,7 @@ class SinglePrompt:
             if any(one.startswith(start) or start.startswith(one) for one in starts):
                 return label
         wanted = {name.casefold() for name in names}
-        return next((label for label in self._counts if label.casefold() in wanted), "")
+        return next((label for label in self._labels if label and label.casefold() in wanted), "")
 
     def keep_together(self, stored: Iterable[KeptMessage]) -> None:
         """A label inside a stored message starts no turn, as when the model has written a line for the user."""
@@ -43,7 +42,6 @@ class SinglePrompt:
         self._labels = [
             "" if paragraph.strip() in inner else label for label, paragraph in zip(self._labels, self._paragraphs, strict=True)
         ]
-        self._counts = Counter(filter(None, self._labels))
 
     def unfold(self, persona_label: str) -> list[SentMessage]:
         """The user's label is the one that most often is the last before a turn of the persona, or before the end."""
@@ -55,7 +53,7 @@ class SinglePrompt:
             elif since_persona:
                 votes[since_persona[-1]] += 1
                 since_persona = []
-        others = [label for label in self._counts if label != persona_label]
+        others = [label for label in self._labels if label and label != persona_label]
         user_label = max(since_persona or others, key=votes.__getitem__, default="User")
         return self._turns({persona_label: ASSISTANT, user_label: USER})
 

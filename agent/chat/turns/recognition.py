@@ -18,7 +18,7 @@ from agent.chat.transcripts import matching, scaffolding, side_calls
 from agent.chat.transcripts.alignment import Alignment
 from agent.chat.transcripts.continuation import STRONG_SHARE, Continuation, is_from_other_device
 from agent.chat.transcripts.differences import Rewrite
-from agent.chat.transcripts.messages import NOTES, USER, KeptMessage, latest_notes, newest_start
+from agent.chat.transcripts.messages import NOTES, USER, KeptMessage, SentMessage, latest_notes, newest_start
 from agent.chat.transcripts.prompts import Prompt
 from agent.chat.transcripts.wording import DISTINCTIVE_LETTERS, line_key
 from agent.chat.turns.calls import PersonaCalls
@@ -62,6 +62,20 @@ def _resends_whole(place: Continuation) -> bool:
     if not any(kept.role == USER and kept.speech for kept in resent):
         return False
     return all(kept.role != USER for kept in place.history[place.matches[-1].kept + 1 :])
+
+
+def _with_forgotten_apart(prompt: Prompt, history: list[KeptMessage]) -> Prompt:
+    """Separate each forgotten message from the next one, to which the client has joined it."""
+    traces = [trace for kept in history if not kept.is_deleted for trace in kept.traces]
+    if not traces:
+        return prompt
+    stored = {kept.content for kept in history}
+    messages = []
+    for sent in prompt.messages:
+        parts = forgetting.split_after_copy(sent.content, traces)
+        is_joined = parts and not sent.payload and sent.content not in stored
+        messages += [SentMessage(sent.role, part) for part in parts] if is_joined else [sent]
+    return prompt._replace(messages=messages)
 
 
 class Recognition:
@@ -137,9 +151,10 @@ class Recognition:
         latest = max(time.time() - CURRENT_S, *map(self._written_at, self._histories))
         return chat.alignment.place.is_same_chat(is_current=self._written_at(chat.conversation) >= latest)
 
-    def _likelihood(self, chat: Chat) -> tuple[bool, tuple[float, int], float]:
+    def _likelihood(self, chat: Chat) -> tuple[bool, int, tuple[float, int], float]:
         place = chat.alignment.place
-        return place.is_expected(), place.fit(), self._written_at(chat.conversation)
+        copies = sum(place.history[match.kept].has(place.messages[match.sent]) for match in place.matches)
+        return place.is_expected(), copies, place.fit(), self._written_at(chat.conversation)
 
     async def _find_among(self, candidates: list[SimilarChat]) -> Chat:
         """The best candidate is usually right, so the others are read only if it leaves a doubt."""
@@ -211,7 +226,8 @@ class Recognition:
 
     async def _aligned(self, conversation: str, history: list[KeptMessage], depth: int, inherited: tuple[int, ...] = ()) -> Chat:
         is_named = bool(self._request.conversation)
-        align = partial(Alignment, self.transcript, history, is_whole=len(history) < depth, is_named=is_named, inherited=inherited)
+        transcript = _with_forgotten_apart(self.transcript, history)
+        align = partial(Alignment, transcript, history, is_whole=len(history) < depth, is_named=is_named, inherited=inherited)
         return Chat(conversation, await self._computed(history, align), depth)
 
     async def _aligned_end(self, stored: list[StoredMessage]) -> Alignment | None:

@@ -60,6 +60,7 @@ def test_another_attachment_or_speaker_is_no_regeneration(chat, message, second,
             id="split reply",
         ),
         pytest.param(["u(Monday: {u1}) g1", "u(Friday: {u1}) g1 u2 g2"], "u(Friday: {u1}) g1 u2 g2", id="edit before a colon"),
+        pytest.param(["u1 g({g1} Pay 1.5)", "u1 a({g1} Pay 15) u2 g2"], "u1 a({g1} Pay 15) u2 g2", id="edit of a number"),
     ],
 )
 def test_the_history_is_what_was_said(requests, history):
@@ -100,3 +101,27 @@ def test_a_forgotten_reply_does_not_return_in_pieces():
     play(store, ["u1 g1 u2 g2 g3 g4 u5 g5", "u1 g1 u2 g2 g3 g4 u5 g5 u6 g6"])
     (history,) = stored(store)
     assert list(filter(None, history)) == texts("u1 g1 u2 u5 g5 u6 g6")
+
+
+@pytest.mark.parametrize("chat", ["", "day"])
+def test_a_forgotten_message_does_not_return_joined_to_the_next(chat):
+    store = MemoryStore()
+    store.forget(play(store, ["u1 g1", turns(2)], chat), 2)
+    joined = "u1 g1 u({u2}\n\n{u3}) g3"
+    play(store, [joined, f"{joined} u4 g4", f"{joined} u4 g4 u5 g5"], chat)
+    (history,) = stored(store)
+    assert list(filter(None, history)) == texts("u1 g1 u3 g3 u4 g4 u5 g5")
+
+
+@pytest.mark.parametrize(
+    ("requests", "chats"),
+    [
+        pytest.param(["u(Hi) g1", "u(Hi) u2 g2"], [0, 1], id="more after the same greeting"),
+        pytest.param(["u(Hi) g(Hi!)", "u(Hi) g(Hi!) u1 g1", "a(Hi) u1 g2"], [1, 2], id="greeting like a reply"),
+        pytest.param(["u(ok) g(Sure)", "u(ok. yes) g(Sure!)", "u(ok) g(Sure) u1 g1"], [2, 1], id="similar short lines"),
+    ],
+)
+def test_unnamed_chats_with_common_lines_stay_apart(requests, chats):
+    store = MemoryStore()
+    play(store, requests)
+    assert stored(store) == [texts(requests[index]) for index in chats]
