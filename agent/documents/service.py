@@ -135,6 +135,8 @@ class DocumentService:
         """Whether an external index has followed the partitions' changes, and so their erasures."""
         self.residency: Residency | None = None
         """Set if this cluster is a cell."""
+        self.writes_before_move: Callable[[DocumentKey], list[Write]] = lambda key: []
+        """Returns the writes that store what a document has only in memory, before it leaves the cell."""
         self.log = log
         self._loop = asyncio.get_running_loop()
         self._verify_deadline = self._loop.time() + VERIFY_ID_S

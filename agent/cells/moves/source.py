@@ -38,12 +38,12 @@ from agent.core.crdt.editor import EditError
 from agent.core.replication.partitions import partition_of
 from agent.core.stored_names import SubjectPrefix
 from agent.documents.erasure.removal import scrub_log
-from agent.documents.interface.jobs import Replica
+from agent.documents.interface.jobs import Need, Replica, Write
 from agent.documents.interface.owners import Operation
 from agent.documents.interface.scans import id_scans
 from agent.documents.interface.service import NotOwnerError
 from agent.documents.interface.subjects import erasure_state
-from agent.documents.keys import public
+from agent.documents.keys import DocumentKey, public
 from agent.runtime.api.errors import NO, ApiError, bad
 from agent.runtime.ticks import next_tick
 
@@ -67,6 +67,11 @@ MOVE: Final = Operation("cells.move", MoveQuery, UserMove)
 def check_unchanged(name: str, record: Record, replica: Replica) -> None:
     if records.read(replica, records.key_of(name)) != record:
         raise EditError("conflict", "another command has changed the move")
+
+
+def _write(key: DocumentKey, write: Write, replica: Replica) -> None:
+    if not replica.load(key).is_being_deleted:
+        replica.write(key, write)
 
 
 async def change_record(cell: Cell, name: str, record: Record, changed: Record) -> Record:
@@ -229,6 +234,7 @@ class MoveSource:
             await self._sync(name)
             keys = await self._cell.documents_of(name)
             await wait_for_deletions(self._cell, keys)
+            await self._store_live_replies(keys)
             await copy.send_changed(keys)
             await copy.seal()
         except ApiError:
@@ -237,6 +243,12 @@ class MoveSource:
         self._departures.note(name)
         home = Home(record.home.epoch + 1, record.target)
         await self._change(name, record, replace(record, home=home, stage=Stage.LEFT, left_at=time.time()))
+
+    async def _store_live_replies(self, keys: list[DocumentKey]) -> None:
+        """Store the tokens since each reply's last checkpoint, although the name is frozen."""
+        for key in keys:
+            for write in self._service.writes_before_move(key):
+                await self._cell.commit(key.partition, partial(_write, key, write), [Need(key, write.selection)])
 
     async def _record_at_target(self, name: str, record: Record) -> Record:
         cell = self._cell

@@ -134,6 +134,8 @@ class Reply:
         self.is_deleted = False
         self.has_moved = False
         """This agent no longer keeps it up to date, usually because the partition has another owner."""
+        self.is_leaving_cell = False
+        """A move has taken its text, so further tokens must go through the route that finds its cell."""
         self.written_at: float | None = None
         """None while the writer has not used this agent."""
         self.checkpoint_at = 0.0
@@ -237,6 +239,9 @@ class Reply:
         with_output = partial(change, output=copy(self.output))
         return partial(reply_model.update, message_id=self.key.message, written=self.stored.version, change=with_output, now=time.time())
 
+    def as_write(self, change: Change) -> Write:
+        return Write(self.edit(change), selection=self.key.selection(), unlimited=True)
+
     def on_caught_up(self) -> None:
         if self.has_only_checkpoint:
             self.has_only_checkpoint = False
@@ -264,6 +269,7 @@ class Replies:
         self._timers: dict[Reply, asyncio.Handle] = {}
         self._tasks = TaskSet()
         service.change_listeners.append(self._on_commit)
+        service.writes_before_move = self._last_checkpoints
 
     def get(self, key: ReplyKey) -> Reply | None:
         """The reply, if it can be served without a read. An empty `alternative` stands for the selected one."""
@@ -396,6 +402,14 @@ class Replies:
     def stop(self) -> None:
         self._tasks.cancel()
 
+    def _last_checkpoints(self, document: DocumentKey) -> list[Write]:
+        """Return the writes that store all that readers have seen, which a stop in the next cell must keep."""
+        change = partial(reply_model.checkpoint, now=time.time(), is_silent=False)
+        replies = [one for one in self._replies.get(document, {}).values() if one.written_at is not None]
+        for reply in replies:
+            reply.is_leaving_cell = True
+        return [reply.as_write(change) for reply in replies]
+
     def _on_commit(self, changed: Changed | None, before: State) -> None:
         if changed is None:
             state = self._service.state
@@ -484,7 +498,7 @@ class Replies:
         await store(reply, change)
 
     async def _store(self, reply: Reply, change: Change) -> None:
-        await self._service.write(reply.key.document, Write(reply.edit(change), selection=reply.key.selection(), unlimited=True))
+        await self._service.write(reply.key.document, reply.as_write(change))
 
     async def _store_end(self, reply: Reply, change: Change) -> None:
         with reply.ending(change):

@@ -88,7 +88,9 @@ async def _write_here(forwarder: Forwarder, replies: Replies, clock: TokenClock,
 
     def accept(item: AddressedTokens) -> bool:
         reply = replies.get(spread_key(item.persona, item.conversation, item.id, item.alternative))
-        if reply is None or ids.home_partition(item.conversation) not in served or not is_plain_addition(item.tokens, reply):
+        if reply is None or reply.is_leaving_cell:
+            return False
+        if ids.home_partition(item.conversation) not in served or not is_plain_addition(item.tokens, reply):
             return False
         replies.write(reply, item.tokens)
         return True

@@ -274,3 +274,19 @@ def test_each_new_reason_for_a_delay_is_logged(world, eu, us):
     world.cut_off.add("us")
     assert eu.move("ann", "us", "1s")["problem"] == "cell us does not respond"
     assert eu.log == ["cell_move_delayed"] * 2
+
+
+def test_reply_that_is_stopped_after_a_move_keeps_the_text_that_was_shown(world, eu, us):
+    reply = {"conversation": "ann/1", "id": "r", "alternative": "r"}
+
+    def write_batch(offset, text):
+        batch = {"replies": [{"persona": "mira", **reply, "tokens": {"offset": offset, "text": text}}]}
+        return eu.request("POST", "reply-tokens", batch)["accepted"]
+
+    eu.say("ann/1", "", "mira", id="r", streaming=True)
+    assert write_batch(0, "Once") == [True]
+    with us.pausing("cells.move.seal"):
+        eu.move("ann", "us", "0.2s")
+        late = write_batch(4, " upon")
+    eu.request("POST", "personas/mira/stop", **reply)
+    assert (us.texts("ann/1"), late, world.holders("Once")) == (["Once"], [False], {"us"})
