@@ -90,6 +90,7 @@ SPANS: Final = {
     EXPORT: Span(_exported, may_be_partial=True),
     ERASE: Span(),
     CHECK_ERASURE: Span(may_be_partial=True),
+    "erasures.wait_in_cell": Span(may_be_partial=True),
     "subject.has_data": Span(),
     "subject.has_written": Span(may_be_partial=True),
 }

@@ -66,6 +66,7 @@ class RemovalQuery(Struct, frozen=True, array_like=True):
 
 _FOLLOW: Final = Operation("erasures.follow", ErasuresQuery, ErasuresPage)
 _WAIT_REMOVED: Final = Operation("erasures.wait_removed", RemovalQuery, bool)
+_WAIT_IN_CELL: Final = Operation("erasures.wait_in_cell", RemovalQuery, bool)
 
 
 class _Erasure(NamedTuple):
@@ -162,7 +163,8 @@ class ErasedUsers:
 
 def serve_erasures(forwarder: Forwarder, service: DocumentService) -> None:
     forwarder.handle(_FOLLOW, partial(_follow_here, service))
-    forwarder.handle(_WAIT_REMOVED, partial(_wait_removed_here, service))
+    forwarder.handle(_WAIT_REMOVED, partial(_wait_removed, service))
+    forwarder.handle(_WAIT_IN_CELL, partial(_wait_removed_here, service))
 
 
 async def _follow_here(service: DocumentService, query: ErasuresQuery, peer: str) -> ErasuresPage:
@@ -213,6 +215,15 @@ def _request_times(replica: Replica, subjects: list[str]) -> dict[str, float]:
             if request := request_in(decode_entry(data)):
                 times[subject] = max(request.time, times.get(subject, 0.0))
     return times
+
+
+async def _wait_removed(service: DocumentService, query: RemovalQuery, peer: str) -> bool:
+    """Wait for this owner's partitions. One owner waits for all cells, since a watched chat may be in any."""
+    residency = service.residency
+    if residency is None or PARTITION not in query.partitions:
+        return await _wait_removed_here(service, query, peer)
+    deadline = asyncio.get_running_loop().time() + 2 * REMOVAL_S  # another cell gets half of the time
+    return all(await residency.gather(_WAIT_IN_CELL, partial(RemovalQuery, query.token), deadline))
 
 
 async def _wait_removed_here(service: DocumentService, query: RemovalQuery, peer: str) -> bool:

@@ -1,6 +1,7 @@
 """A cell is restored from a backup that is older than an erasure."""
 
 import pytest
+from msgspec.msgpack import encode
 
 from agent.cells.moves import missed_erasures, recovery, revocations
 from tests.sim.cells.test_lost_users import problems, read_error
@@ -81,3 +82,17 @@ def test_erasure_stays_complete_when_its_user_moves_to_a_later_cell(world, eu):
     added = world.start("us", b"")
     assert eu.move("ann", "us")["complete"]
     assert [agent.request("GET", "subjects/ann/erasure")["pending"] for agent in (eu, added)] == [[], []]
+
+
+def test_revoked_watch_waits_for_the_removal_in_every_cell_that_responds(world, eu, us):
+    us.say("f3a9", "secret")
+    operation, wait = eu.cell.forwarder.handler_of("erasures.wait_removed")
+    query = operation.decode_query(encode((("ann", 1.0), [0])))
+    world.cut_off.add("ap")
+    with us.pausing("erase"):
+        eu.begin("DELETE", "subjects/ann")
+        waiting = world.loop.create_task(wait(query, ""))
+        world.sleep(1)
+        assert not waiting.done()
+    assert world.run(waiting)
+    assert eu.texts("f3a9") == []
