@@ -18,6 +18,7 @@ from tests.harness.chat_clients.virtual_time import in_virtual_time
 async def test_watchers_get_tokens_before_their_writer_waits(monkeypatch, is_busy, text, is_streaming, waits):
     forwarder = Mock()
     replies = Mock()
+    replies.get.return_value.is_leaving_cell = False
     clock = Mock(is_busy=lambda: is_busy, wait_for_tick=AsyncMock(side_effect=replies.write.assert_called_once))
     monkeypatch.setattr(token_batches, "TokenClock", lambda: clock)
     monkeypatch.setattr(token_batches, "is_plain_addition", lambda *_: is_streaming)
