@@ -7,7 +7,7 @@ import traceback
 from typing import Final
 from weakref import WeakValueDictionary
 
-from agent.chat.admission import FEW_TURNS, RECOVERY_S, Shed
+from agent.chat.admission import Shed
 from agent.chat.characters.catalog import Catalog
 from agent.chat.completions import prompt
 from agent.chat.completions.caller import Verifier, identify, may_chat, named_user, token_of
@@ -92,8 +92,7 @@ class CompletionsApi:
         self._warn_at = 0.0
         self._shed_users: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._paced_turns = 0
-        self._lately_shed: set[str] = set()
-        server.accepts_in_batches = self._accepts_in_batches
+        server.accepts_in_batches = config.require_storage
         server.mount_through(API, self._start)
 
     def _start(self, endpoint: Endpoint[str], call: Call) -> None:
@@ -171,8 +170,7 @@ class CompletionsApi:
             await turn.wait_begun()
             if self._requires_storage:
                 turn.refuse_if_unstored()
-            if turn.shed == Shed.STORAGE:
-                self._note_shed(turn.caller.user)
+            if turn.shed == Shed.STORAGE and self._paced_turns < PACED_TURNS_MAX:
                 await self._pace(turn.caller.user)
             await self._model.call(call, turn, request_id)
         finally:
@@ -180,22 +178,8 @@ class CompletionsApi:
             self._proxy.annotate(request_id, turn)
             self._warn_if_unstored(turn)
 
-    def _note_shed(self, user: str) -> None:
-        if user not in self._lately_shed:
-            self._lately_shed.add(user)
-            asyncio.get_running_loop().call_later(RECOVERY_S, self._lately_shed.remove, user)
-
-    def _accepts_in_batches(self) -> bool:
-        """Tell whether new connections should wait in the owner's queue, which has a deadline.
-
-        A few users' flood stays in the kernel's backlog, or its replies would cost the others their storage.
-        """
-        return self._requires_storage or len(self._lately_shed) >= FEW_TURNS
-
     async def _pace(self, user: str) -> None:
         """Space out a user's shed turns, whose replies would take the CPU time of the other users."""
-        if self._paced_turns >= PACED_TURNS_MAX:
-            return
         lock = self._shed_users.setdefault(user, asyncio.Lock())
         self._paced_turns += 1
         try:

@@ -47,7 +47,8 @@ class RoomsFeature(Feature):
             self.gateway = UserGateway(api.router, origins, secrets, config.browser.requests_per_second, erased, agent.log)
             self.browser = BrowserListener(config.browser, self.hub, self.gateway.check_head, erased)
             self.gateway.audit = self.browser.audit = agent.get(USER_AUDIT)
-            self.browser.accepts_in_batches = lambda: api.accepts_in_batches()  # the completions feature may start later
+            completions = agent.settings.completions
+            self.browser.accepts_in_batches = completions is not None and completions.require_storage
             self.gateway.mount(self.browser)
             try:
                 await self.browser.start()

@@ -65,8 +65,8 @@ class ApiServer:
         self.address = ""
         empty_sender = Sender(RequestHead(1, [], 0, b"GET", b"/"))
         self.no_plan = CallPlan(empty_sender, "GET", Route("", None), b"", {}, 0.0)
-        self.accepts_in_batches: Callable[[], bool] = lambda: False
-        """It must hold only while excess requests are refused or shed. Otherwise slow accepting protects the others."""
+        self.accepts_in_batches = False
+        """Set this only if excess requests are refused. Otherwise slow accepting protects the others."""
         self._accepting = TaskSet()
         self._server: Any = None
         self._unix: UnixSocket | None = None
@@ -193,7 +193,7 @@ class ApiServer:
         uvloop accepts one for each iteration. A busy agent's clients would wait in the kernel,
         where no deadline, fairness or shedding applies.
         """
-        if self.accepts_in_batches():
+        if self.accepts_in_batches:
             accept_all(listener, lambda sock: self._accepting.start(self._serve_accepted(sock)))
         return self._connection()
 

@@ -234,18 +234,6 @@ async def test_the_model_answers_unless_storage_is_required(require_storage, res
     assert response.headers.get("pilotfish-shed") == shed
 
 
-@pytest.mark.parametrize(("users", "is_batched"), [("aaaaaaaa", False), ("abcdefga", False), ("abcdefgh", True)])
-@in_virtual_time
-async def test_connections_leave_the_backlog_at_once_while_many_users_are_shed(users, is_batched):
-    endpoint = Endpoint()
-    endpoint.results["turns.begin"] = TURNED_AWAY
-    await asyncio.gather(*(endpoint.send(user=user) for user in users))
-    assert endpoint.server.accepts_in_batches() is is_batched
-    await asyncio.sleep(3)
-    assert not endpoint.server.accepts_in_batches()
-    assert Endpoint(require_storage=True).server.accepts_in_batches()
-
-
 @pytest.mark.parametrize(("fields", "shed"), [({"shed": "recall"}, "recall"), ({}, "")])
 @in_virtual_time
 async def test_the_sdk_reports_what_was_shed(fields, shed):
