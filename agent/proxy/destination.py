@@ -117,7 +117,10 @@ class Destination:
 
     def _split_draw(self, split_on: str) -> int:
         origin = self.origin
-        value = hash_source(split_on, self.decision.unstripped(self.decision.head), origin.caller) if split_on else None
+        value: bytes | None = None
+        if split_on:
+            head = self.decision.unstripped(self.decision.head)
+            value = hash_source(split_on, head, origin.caller)
         drawn = hash_of(value) if value else origin.pinned_draw
         # Ring hashing uses the high bits. Sharing them would put a share's callers on few endpoints.
         return drawn & 0xFFFFFFFF if drawn >= 0 else origin.path.random_u32()

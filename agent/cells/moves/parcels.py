@@ -66,7 +66,9 @@ class Parcel(Struct, frozen=True, array_like=True):
 
     def oldest_stamps(self, name: str) -> dict[str, int]:
         """For each subject whose erasure would remove some of the entries, when the first of those was written."""
-        owners = {name, names.name_in(name), ids.parse(self.key.id).persona} if self.key.collection == PERSONAS else {name}
+        owners = {name}
+        if self.key.collection == PERSONAS:
+            owners |= {names.name_in(name), ids.parse(self.key.id).persona}
         oldest: dict[str, int] = {}
         for entry in filter(is_content, self.entries):
             for subject in {*owners, entry.subject}:

@@ -204,7 +204,10 @@ class MessageSearch:
         entry_ids = defaultdict(list)
         for hit in hits:
             entry_ids[hit.key].append(hit.entry)
-        shown = {key: chat.shown(wanted, unpacked) for key, wanted in entry_ids.items() if (chat := self._chats.get(key))}
+        shown = {}
+        for key, wanted in entry_ids.items():
+            if chat := self._chats.get(key):
+                shown[key] = chat.shown(wanted, unpacked)
         keys = [key for key in entry_ids if key not in shown]
         for start in range(0, len(keys), PREFETCH_DOCUMENTS):
             shown |= await self._read_entries({key: entry_ids[key] for key in keys[start : start + PREFETCH_DOCUMENTS]})
