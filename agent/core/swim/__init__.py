@@ -8,6 +8,8 @@ It differs from hashicorp/memberlist in these ways:
 - A member that still suspects a dead one is sent the death notice.
 - Pings to and from dead members carry the accusation, so wrongly accused members refute at once and partitions heal quickly.
 - A name can move to a new address at once, but only with a higher incarnation. Incarnations start from the wall clock.
+- A member that has yet to fetch a member list fetches it from the first unknown member that pings it.
+  A seed that has restarted unnoticed thus rejoins at once.
 - Push/pull runs every n / log n intervals, so its traffic grows with log n. With 1,000 members, this repair takes minutes.
 
 Limits on input:

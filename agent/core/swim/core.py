@@ -227,6 +227,8 @@ class Swim:
         known = True
         if isinstance(message, Ping):
             known = self._prober.on_ping(source, message)
+            if known:
+                self._exchange.on_ping(source, message.source_node)
         elif isinstance(message, Ack):
             known = self._prober.on_ack(message) or self._gossip.on_ack(message.seq)
         elif isinstance(message, Suspect):

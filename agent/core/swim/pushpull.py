@@ -21,6 +21,7 @@ class Exchange:
         self._app_state = app_state
         self._joins: dict[int, Place] = {}
         self._syncs: dict[int, Place] = {}
+        self._has_fetched_members = False
         self.wake_at = context.now + context.uniform() * context.config.push_pull_interval_s
 
     def interval_s(self) -> float:
@@ -52,6 +53,17 @@ class Exchange:
         if place not in self._syncs.values() and len(self._syncs) < JOINS_MAX:
             self._syncs[self._context.open_stream(place, self._local_state(join=False))] = place
 
+    def on_ping(self, source: Place, sender: str) -> None:
+        """Fetch the member list from an unknown sender, unless this member has fetched one before.
+
+        The others still probe a member that has restarted before they could suspect it.
+        If it has no seed but itself, nothing else introduces it until their next periodic exchange.
+        """
+        if self._has_fetched_members or self._syncs or self._context.leaving:
+            return
+        if sender and sender not in self._context.members.by_name:
+            self.sync(source)
+
     def join(self, addresses: tuple[Place, ...]) -> None:
         for address in addresses:
             if len(self._joins) >= JOINS_MAX:
@@ -74,6 +86,7 @@ class Exchange:
             return False
         if isinstance(message, PushPull):
             self._merge(message, asked=True)
+            self._has_fetched_members |= len(message.nodes) > 1
         if address is not None:
             reason = "" if isinstance(message, PushPull) else message.text if isinstance(message, Error) else "not a push/pull"
             self._context.out.append(JoinEnded(address, reason))

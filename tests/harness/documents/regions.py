@@ -122,7 +122,13 @@ class DocumentRegions(ExitStack):
                     return False
             return not status.get("joining") and [peer["reachable"] for peer in status["replicas"]] == [True] * others
 
-        wait_until(lambda: all(map(is_connected, self.hosts)), "the replicas to find each other")
+        try:
+            wait_until(lambda: all(map(is_connected, self.hosts)), "the replicas to find each other")
+        except AssertionError as error:
+            for name, agent in self.agents.items():
+                if agent.process.poll() is None:
+                    error.add_note(f"{name}: {self.status(name)}")
+            raise
 
     def cut(self, *names):
         """Stop direct replication among these agents, or among all. They still reach the others, and gossip continues."""
