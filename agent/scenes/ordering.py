@@ -5,6 +5,7 @@ no clock matters. Every change is one transaction conditional on both.
 """
 
 import asyncio
+import time
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 from urllib.parse import quote
@@ -15,7 +16,8 @@ from msgspec import Struct
 from agent.core.machine import commands as c
 from agent.runtime.api.errors import NO, ApiError
 from agent.scenes.model import ChangeKind, SceneState
-from agent.state.client import StateClient
+from agent.scenes.timeline import Timeline
+from agent.state.client import Page, StateClient
 from agent.state.outcomes import value_of
 
 PREFIX: Final = b"scenes/"
@@ -96,9 +98,17 @@ class Ordering:
         self.store = store
         self._pointer_lease = SharedLease(store, POINTER_TTL_S)
         self.request_lease = SharedLease(store, 120.0)
+        self.timeline = Timeline()
+
+    async def page(self, start: bytes, end: bytes, deadline: float) -> Page:
+        """Read a range of keys, and note the store's revision in the timeline."""
+        began_at = time.time()
+        page = await self.store.page(start, end, deadline)
+        self.timeline.note(began_at, page.revision)
+        return page
 
     async def read(self, prefix: bytes, deadline: float) -> Keys:
-        page = await self.store.page(prefix + b"state", prefix + b"timer\0", deadline)
+        page = await self.page(prefix + b"state", prefix + b"timer\0", deadline)
         items = {item.key.removeprefix(prefix): item for item in page.items}
         state, timer = items.get(b"state"), items.get(b"timer")
         try:

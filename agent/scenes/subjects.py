@@ -132,8 +132,14 @@ class InlineSubjects:
                 present = await self._first_segments(now() + ROUND_S) if owed else set()
                 for due in owed:
                     if due.subject.partition("/")[0] in present:
-                        await self.erase(due.subject, now() + ROUND_S, due.last_revision)
+                        await self.erase(due.subject, now() + ROUND_S, self._last_revision(due))
                     erased.append(due)
+
+    def _last_revision(self, due: Due) -> int | None:
+        """Return the revision beyond which the erasure spares events, or None if it spares none."""
+        if due.last_revision is not None or not due.until:
+            return due.last_revision
+        return self._ordering.timeline.revision_at(due.until)
 
     async def _first_segments(self, deadline: float) -> set[str]:
         """Return how the scenes' and authors' names begin, which saves a scan for any other subject."""
@@ -145,7 +151,7 @@ class InlineSubjects:
     async def _checkpoint(self, latest: float, deadline: float) -> Checkpoint:
         """Read the group's checkpoint, and move it up to the time of the latest erasure."""
         checkpoint = Checkpoint()
-        for item in (await self._store.page(CHECKPOINT, CHECKPOINT + b"\0", deadline)).items:
+        for item in (await self._ordering.page(CHECKPOINT, CHECKPOINT + b"\0", deadline)).items:
             checkpoint = _decode_checkpoint(item.value)
         if latest > checkpoint.erased_until:
             checkpoint = replace(checkpoint, erased_until=latest)

@@ -2,7 +2,6 @@
 
 import pytest
 
-from agent.scenes.subjects import CHECKPOINT
 from pilotfish import Sidecar, SidecarError
 from tests.compat.builds import CURRENT, Agent, each_release
 from tests.harness.access import sdk
@@ -10,17 +9,13 @@ from tests.harness.documents.networks import BesideRelease
 from tests.harness.documents.regions import DocumentRegions
 from tests.harness.wait import BOUND_S, wait_until
 from tests.integration.backup.test_privacy import PRIVATE, backup, restore, said, say
-from tests.integration.backup.test_scenes import in_consensus, is_registered, post, texts
+from tests.integration.backup.test_scenes import has_checkpoint, in_consensus, is_registered, post, texts
 
 pytestmark = pytest.mark.slow
 
 
 def on(data):
     return {"api": {"listen": "127.0.0.1:0"}, "documents": {"data": str(data)}}
-
-
-def has_checkpoint(state):
-    return any(CHECKPOINT in file.read_bytes() for file in state.rglob("*") if file.is_file())
 
 
 @each_release(since="0.3.0")

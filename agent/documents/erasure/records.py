@@ -68,6 +68,10 @@ class ErasureRequest(Struct, frozen=True, omit_defaults=True):
         earlier = [Extent(self.whole_at, user_only=False)] if self.whole_at else []
         return [self.extent, *earlier]
 
+    def is_late(self, restored_at: float) -> bool:
+        """Whether an outage or a restore has delayed it, so that the subject may have returned since its time."""
+        return self.is_overdue or self.time < restored_at
+
     def concerns(self, lineage: str, created: float) -> bool:
         return lineage in self.lineages or created <= self.time
 

@@ -75,7 +75,7 @@ def carry_out(replica: Replica, subject: str, before: Vector) -> None:
         if is_replay(entry):
             dated.append(request.extent)
         elif request.concerns(store.lineage, store.created):
-            if request.is_overdue or request.time < restored_at:  # the subject may have returned
+            if request.is_late(restored_at):
                 dated += request.extents()
             else:
                 current.append(request.extent)

@@ -15,10 +15,9 @@ from typing import Final, NamedTuple, Protocol
 from msgspec import Raw, Struct
 from msgspec.json import decode, encode
 
-from agent.core.crdt.document import Document
 from agent.core.crdt.editor import Editor
 from agent.core.crdt.entries import Entry, EntryId
-from agent.core.stored_names import DocumentPrefix
+from agent.core.stored_names import DocumentPrefix, FlagPrefix
 from agent.documents import damage
 from agent.documents.engine.jobs import Phase
 from agent.documents.erasure import records as erasure
@@ -78,6 +77,8 @@ class Due(Struct, frozen=True, array_like=True):
     """The time of the latest request that is not a replay."""
     last_revision: int | None = None
     """If set, the erasure is a repetition, and spares the store's later data."""
+    until: float = 0.0
+    """If set, the erasure is late, and spares the data that is known to be from after this time."""
 
 
 class Report(Struct, frozen=True, array_like=True):
@@ -112,8 +113,9 @@ def _registered(replica: Replica, regions: Collection[str] | None = None) -> dic
     return stores
 
 
-def _owed(subject: str, record: Document, store: ExternalStore, since: float, checkpoint: Checkpoint) -> Due | None:
+def _owed(replica: Replica, subject: str, store: ExternalStore, since: float, checkpoint: Checkpoint) -> Due | None:
     """Return the erasure if the store has not acknowledged one of its requests, or a restore has undone it."""
+    record = replica.document(DocumentKey(ERASURES, subject))
     done: set[EntryId] = set()
     for acknowledgement in record.field(("external", store.name)).walk():
         done.update(decode(acknowledgement.value, type=list[EntryId]))
@@ -128,7 +130,12 @@ def _owed(subject: str, record: Document, store: ExternalStore, since: float, ch
     replays = {entry.id for entry, _ in requests if erasure.is_replay(entry)}
     done.update(replay for replay in replays if times.get(replay, 0.0) <= checkpoint.erased_until)
     latest = max((times[request] for request in times.keys() - replays), default=0.0)
-    return Due(subject, owed, latest, last_revision if done.issuperset(times) else None)
+    if done.issuperset(times):
+        return Due(subject, owed, latest, last_revision)
+    restored_at = float(replica.store.flags.get(FlagPrefix.RESTORED, 0))
+    late = replays | {entry.id for entry, request in requests if request.is_late(restored_at)}
+    is_late = late.issuperset(times.keys() - done)
+    return Due(subject, owed, latest, until=requested_at if is_late else 0.0)
 
 
 def pending_stores(replica: Replica, subject: str, regions: Collection[str]) -> list[str]:
@@ -136,10 +143,7 @@ def pending_stores(replica: Replica, subject: str, regions: Collection[str]) -> 
     if replica.partition not in (None, 0):
         return []
     stores = _registered(replica, regions)
-    if not stores:
-        return []
-    record = replica.document(DocumentKey(ERASURES, subject))
-    return [store.name for store, since in stores.items() if _owed(subject, record, store, since, Checkpoint())]
+    return [store.name for store, since in stores.items() if _owed(replica, subject, store, since, Checkpoint())]
 
 
 class ExternalStores:
@@ -233,11 +237,10 @@ class ExternalStores:
         select = f"SELECT id, revision {_RECORDS} AND revision > ?"
         due: list[Due] = []
         for subject, revision in replica.query(select + " ORDER BY revision LIMIT ?", ERASURES, self._examined.get(cursor, 0), RECORDS_MAX):
-            key = DocumentKey(ERASURES, subject)
             try:
-                owed = _owed(subject, replica.document(key), report.store, since, report.checkpoint)
+                owed = _owed(replica, subject, report.store, since, report.checkpoint)
             except damage.DAMAGE as error:
-                damage.report(replica, key, error)
+                damage.report(replica, DocumentKey(ERASURES, subject), error)
                 owed = None
             if owed is not None:
                 due.append(owed)

@@ -1,8 +1,13 @@
 """A restore brings scenes back, without what was erased since."""
 
+import time
+
 import pytest
 import yaml
 
+from agent.backup import erasures
+from agent.documents.erasure.records import OVERDUE_S
+from agent.scenes.subjects import CHECKPOINT
 from pilotfish import SidecarError
 from tests.compat.builds import group_configs
 from tests.harness.access import sdk
@@ -33,6 +38,10 @@ def in_consensus(folder):
 
 def is_registered(data):
     return any(b"scenes in consensus" in file.read_bytes() for file in data.glob("documents.sqlite*"))
+
+
+def has_checkpoint(state):
+    return any(CHECKPOINT in file.read_bytes() for file in state.rglob("*") if file.is_file())
 
 
 @pytest.mark.slow
@@ -100,5 +109,38 @@ def test_the_first_scenes_survive_an_earlier_erasure_and_a_refused_one(tmp_path)
         post(sidecar, "returned")
         with pytest.raises(SidecarError, match="repeat_after"):
             sidecar.documents.erase("ann", repeat_after_s=90_000)
+        assert sidecar.documents.erase("nobody", wait_s=BOUND_S).complete
+        assert texts(sidecar) == ["returned"] * len(SCENES)
+
+
+@pytest.mark.slow
+def test_an_overdue_repeat_erases_only_the_events_from_before_its_time(tmp_path):
+    config, _, _ = in_consensus(tmp_path)
+    repeat_after_s = 6
+    with AgentProcess(config) as agent, sdk(agent) as sidecar:
+        wait_until(lambda: is_registered(tmp_path / "documents"), "the empty group's registration")
+        sidecar.documents.erase("ann", wait_s=0, repeat_after_s=repeat_after_s)
+        overdue_at = time.time() + repeat_after_s + OVERDUE_S
+        assert sidecar.documents.erase("nobody", wait_s=BOUND_S).complete
+        post(sidecar, "late reply")
+    wait_until(lambda: time.time() > overdue_at, "the repeat to be overdue")
+    with AgentProcess(config) as agent, sdk(agent) as sidecar:
+        post(sidecar, "returned")
+        assert not sidecar.documents.erasure("ann", wait_s=BOUND_S).pending
+        assert texts(sidecar) == ["returned"] * len(SCENES)
+
+
+@pytest.mark.slow
+def test_a_replay_that_the_scenes_have_missed_spares_later_events(tmp_path):
+    config, file, settings = in_consensus(tmp_path)
+    with AgentProcess(config) as agent, sdk(agent) as sidecar:
+        post(sidecar, "private")
+        wait_until(lambda: has_checkpoint(tmp_path / "member-0"), "the checkpoint")
+        assert backup("save", file, "--admin", agent.addresses["admin"]) == 0
+    repeats = {erasures.Erased("ann", user_only=False): time.time()}
+    erasures.extend_list(tmp_path, erasures.Installation(repeats=repeats))
+    assert backup("restore", file, "--config", settings, "--force", "--only", "documents") == 0
+    with AgentProcess(config) as agent, sdk(agent) as sidecar:
+        post(sidecar, "returned")
         assert sidecar.documents.erase("nobody", wait_s=BOUND_S).complete
         assert texts(sidecar) == ["returned"] * len(SCENES)

@@ -7,6 +7,8 @@ import pytest
 from msgspec.msgpack import decode, encode
 
 from agent.core.replication.partitions import PARTITIONS
+from agent.core.stored_names import FlagPrefix
+from agent.documents.erasure import records
 from agent.documents.queries import Rendered
 from agent.documents.subjects import external
 from agent.documents.subjects.external import Checkpoint, Due, ExternalStore, ExternalStores, Report, pending_stores
@@ -90,6 +92,25 @@ def test_a_restored_store_repeats_later_erasures_once_and_only_in_its_restored_d
     due = report_restored()
     assert [(owed.subject, owed.last_revision) for owed in due] == [("ann", 70), ("bob", None)]
     assert report_restored(due) == []
+
+
+@pytest.mark.parametrize("cause", ["outage", "replay", "restore"])
+def test_only_a_late_erasure_is_limited_to_its_time(agent, node, cause):
+    replica = node.store.replica(0)
+    report(agent)
+    due_at = node.store.environment.wall_time() + 5
+    extent = records.Extent(due_at, user_only=False)
+    node.world.now += 60
+    if cause == "outage":
+        run(node, lambda: records.request_erasure(replica, "ann", [], "again", due_at, repeats={"again": extent}))
+    elif cause == "replay":
+        run(node, lambda: records.replay_erasure(replica, "ann", extent))
+    else:
+        run(node, lambda: records.request_erasure(replica, "ann", [], time=due_at))
+        run(node, lambda: node.store.set_flag(FlagPrefix.RESTORED, repr(due_at + 1)))
+    assert [due.until for due in report(agent)] == [due_at]
+    erase(node, "ann")
+    assert [due.until for due in report(agent)] == [0.0]
 
 
 def test_a_store_without_data_is_not_awaited(agent, node):
