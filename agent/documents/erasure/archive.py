@@ -6,7 +6,7 @@ the erasures are listed. Each owner writes a row for its own partitions, in the 
 """
 
 import zlib
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from itertools import groupby
 from typing import Final
 
@@ -68,14 +68,26 @@ def _has_unseen_copy(data: bytes, partition: int, seen: Vector) -> bool:
     return partition in versions and not descends(seen, decode_version(versions[partition]))
 
 
-def add(query: Query, execute: Callable[..., None], subject: str, copies: list[Copy], changed_at: float) -> None:
-    """Store copies, and drop the rows that they supersede."""
+def add(
+    query: Query,
+    execute: Callable[..., None],
+    subject: str,
+    copies: list[Copy],
+    changed_at: float,
+    owned: Collection[int],
+) -> None:
+    """Store copies in one row, which absorbs the subject's rows that hold only `owned` partitions."""
     drop_damaged(query, execute, subject)
-    partitions = {copy.partition for copy in copies}
-    for (data,) in query(f"SELECT data {_OF_SUBJECT}", subject, NAME):
-        if all(copy.partition in partitions for copy in unpack(data)):
+    absorbed: list[Copy] = []
+    for time, data in query(f"SELECT key, data {_OF_SUBJECT}", subject, NAME):
+        earlier = unpack(data)
+        if all(copy.partition in owned for copy in earlier):
             execute(f"DELETE {_OF_SUBJECT} AND data = ?", subject, NAME, data)
-    insert(execute, [row_of(subject, copies, changed_at)])
+            absorbed += earlier
+            changed_at = max(changed_at, int.from_bytes(time) / 1000)
+    absorbed.sort(key=lambda copy: (copy.partition, copy.revision))
+    newest = {copy.partition: copy for copy in absorbed + copies}
+    insert(execute, [row_of(subject, list(newest.values()), changed_at)])
 
 
 def row_of(subject: str, copies: list[Copy], changed_at: float) -> Row:

@@ -63,5 +63,5 @@ def _archive(store: PartitionedStore, server: Server, partitions: list[int], sub
     records = archive.records_of(partitions)
     server.execute(f"DELETE FROM @partition_entries WHERE {records} AND document = ?", subject)
     server.execute(f"DELETE FROM @partition_documents WHERE {records} AND id = ?", subject)
-    archive.add(server.query, server.execute, subject, copies, changed_at)
+    archive.add(server.query, server.execute, subject, copies, changed_at, partitions)
     return True

@@ -18,6 +18,7 @@ from pilotfish import Update
 from tests.sim.documents.test_collection import run
 from tests.sim.documents.test_replication import erase, pending
 from tests.sim.documents.world import World
+from tests.unit.erasure.stores import request_erasure
 
 KEY = DocumentKey("notes", "tavern")
 
@@ -57,6 +58,19 @@ def test_archived_record_reads_the_same_and_can_be_repeated(world):
         assert us.read(KEY) == {} and not pending(eu, "zoe")
         assert us.transact(lambda: recent.erased_since(us.replica(KEY), "zoe", 1.0)) == erased_at
     assert eu.database.query("SELECT format FROM replica") == [(602,)]
+
+
+def test_record_that_changes_in_a_few_partitions_at_a_time_keeps_one_row(world):
+    eu, us = world.nodes.values()
+    erase(eu, "zoe")
+    run(world, 2)
+    for partition in (3, 4):
+        request_erasure(eu, "zoe", partition)
+        world.run(0.6)
+        before = records(eu)
+        run(world, 2)
+        assert row_counts(eu) == row_counts(us) == (1, 1)
+        assert records(eu) == records(us) == before
 
 
 def test_restored_replica_erases_what_only_it_held_and_spares_later_writes(world):
