@@ -8,9 +8,10 @@ from msgspec.json import Decoder
 from agent.cells.cell import Cell
 from agent.cells.directory.census import Census
 from agent.cells.endpoints import UserMoveRequest, UserPlacement
-from agent.cells.moves.ownership import Ownership
 from agent.cells.moves.source import MOVE, MoveQuery
 from agent.cells.names import has_prefix
+from agent.cells.ownership.private_names import PrivateNames
+from agent.cells.ownership.users import Users
 from agent.cells.responses import CellsStatus, CellUsers, UserCell, UserMove, UserNames
 from agent.cells.routing.router import CONFIRM, Routed, Router, Use
 from agent.core.replication.partitions import partition_of
@@ -37,11 +38,12 @@ def _name_of(call: Call) -> str:
 
 
 class CellsApi:
-    def __init__(self, cell: Cell, router: Router, census: Census, ownership: Ownership) -> None:
+    def __init__(self, cell: Cell, router: Router, census: Census, users: Users, private_names: PrivateNames) -> None:
         self._cell = cell
         self._router = router
         self._census = census
-        self._ownership = ownership
+        self._users = users
+        self._private_names = private_names
 
     async def report(self, timeout_s: float) -> CellsStatus:
         config = self._cell.config
@@ -67,7 +69,7 @@ class CellsApi:
             home = await self._locate(call, Use.WATCH, chosen)
             if wanted.cell not in ("", home["cell"]) or wanted.region not in ("", home["region"]):
                 raise ApiError(409, "already_placed", f"the user is already in cell {home['cell']}; use `pilotfish cells move`", NO)
-            if not (wanted.cell or wanted.region) or await self._ownership.place(user, home["cell"], deadline):
+            if not (wanted.cell or wanted.region) or await self._users.place(user, home["cell"], deadline):
                 return home
             if self._cell.now() + 2 * RETRY_S > deadline:
                 raise ApiError(503, "moving", f"{user} is moving to another cell", NO)
@@ -86,9 +88,9 @@ class CellsApi:
         deadline = self._cell.requests.deadline(call)
         return UserNames(
             cell=cell,
-            names=await self._ownership.stored_in(cell, name, deadline),
-            belongs_to=await self._ownership.user_of(name, cell, deadline),
-            placed=(await self._ownership.describe(name, call.plan.timeout_s)).is_placed,
+            names=await self._private_names.stored_in(cell, name, deadline),
+            belongs_to=await self._private_names.user_of(name, cell, deadline),
+            placed=(await self._users.describe(name, call.plan.timeout_s)).is_placed,
         )
 
     async def _locate(self, call: Call, use: Use, wanted: str = "") -> UserCell:

@@ -72,6 +72,10 @@ class Cell:
         """Return whether to ask a cell for a collection. This cell is always asked, and refuses a restricted one itself."""
         return cell == self.name or self.service.config.allows(collection, self.config.members[cell].region)
 
+    def is_abroad(self, cell: str) -> bool:
+        members = self.config.members
+        return cell in members and members[cell].region != members[self.name].region
+
     def is_connected(self, cell: str) -> bool:
         return (cell == self.name and self.is_home_region) or self.links.is_connected(cell)
 

@@ -19,7 +19,6 @@ from agent.cells.directory.placements import Placements
 from agent.cells.directory.started import MetCells
 from agent.cells.moves.abandoned import remove_abandoned_copies
 from agent.cells.moves.late_writes import LateWrites
-from agent.cells.moves.ownership import Ownership
 from agent.cells.moves.recent import RecentMoves
 from agent.cells.moves.recovery import Recovery
 from agent.cells.moves.removal import LogScrubber
@@ -28,6 +27,9 @@ from agent.cells.moves.shared import SharedDocuments
 from agent.cells.moves.source import MoveSource
 from agent.cells.moves.target import MoveTarget
 from agent.cells.names import name_in
+from agent.cells.ownership.admission import Admission
+from agent.cells.ownership.private_names import PrivateNames
+from agent.cells.ownership.users import Users
 from agent.cells.responses import CellsStatus
 from agent.cells.routing.gathering import Gathering
 from agent.cells.routing.listings import Listings
@@ -54,7 +56,7 @@ class CellOwner:
         self._subscriptions = broadcasts.subscriptions
         homes = Homes(cell)
         placements = Placements(cell, homes)
-        detached = DetachedChats(cell)
+        detached = DetachedChats(cell, homes)
         recent = RecentMoves(cell)
         recovery = Recovery(cell, homes)
         moves = MoveSource(cell, homes, recent, recovery)
@@ -64,20 +66,22 @@ class CellOwner:
         router = self._router = Router(cell, homes, census, recovery, placements)
         LateWrites(cell, router)
         gathering = Gathering(cell, homes, router, recent)
-        ownership = Ownership(cell, homes, router, placements, detached)
-        moves.keep_private_chats = ownership.keep_private_chats
-        forgetting = Forgetting(cell, homes, ownership)
+        users = Users(cell, router, placements)
+        admission = Admission(cell, router, users, detached)
+        private_names = PrivateNames(cell, users, detached)
+        moves.keep_private_chats = private_names.keep_private_chats
+        forgetting = Forgetting(cell, homes, private_names)
         revocations = Revocations(cell)
-        self.api = CellsApi(cell, router, census, ownership)
+        self.api = CellsApi(cell, router, census, users, private_names)
         listings = Listings(cell, routes, homes)
         routes.handle_in_cell = RequestRouter(cell, routes, router, gathering, listings, shared, revocations).handle
         RoomRouter(cell, router, broadcasts)
         router.handlers[SCENE.name] = scenes.serve
         cell.forwarder.handle(SCENE, self._route_scene)
-        cell.service.residency = CellResidency(cell, gathering, ownership, recovery)
+        cell.service.residency = CellResidency(cell, gathering, admission.guests, recovery)
         cell.service.change_listeners.insert(0, self._on_changes)
         work = [cell.spreading.run(), moves.resume_all(), recovery.run(), LogScrubber(cell).run(), self._keep_report()]
-        work += [MetCells(cell).run(), adopt_all(cell, ownership), revocations.run(), placements.run()]
+        work += [MetCells(cell).run(), adopt_all(cell, private_names), revocations.run(), placements.run()]
         work += [forgetting.follow_changes(), forgetting.sweep(), remove_abandoned_copies(cell), detached.run()]
         work.append(shared.run() if cell.is_directory else mark_as_cell(cell))
         self._tasks = list(map(asyncio.create_task, work))

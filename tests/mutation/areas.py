@@ -84,7 +84,7 @@ AREAS = {
         ["unit/access", "integration/access"],
     ),
     "cells": Area(
-        ["cells/directory/*.py", "cells/moves/*.py", "cells/routing/*.py"],
+        ["cells/directory/*.py", "cells/moves/*.py", "cells/ownership/*.py", "cells/routing/*.py"],
         ["unit/cells", "sim/cells", "integration/cells"],
     ),
     "admission": Area(

@@ -13,7 +13,7 @@ from agent.cells import names
 from agent.cells.cell import Cell
 from agent.cells.directory import records
 from agent.cells.directory.records import Home, Record
-from agent.cells.moves.ownership import Ownership
+from agent.cells.ownership.private_names import PrivateNames
 from agent.documents.interface.jobs import Need, Replica
 from agent.documents.interface.scans import id_scans
 from agent.documents.interface.service import NotOwnerError
@@ -26,7 +26,7 @@ STEP_DOCUMENTS: Final = 64
 PAUSE_S: Final = 0.02
 
 
-async def adopt_all(cell: Cell, ownership: Ownership) -> None:
+async def adopt_all(cell: Cell, private_names: PrivateNames) -> None:
     """Runs until cancelled. It waits for a second cell: before that, some owners may still write without `cells`."""
     adopted: set[int] = set()
     while True:
@@ -36,7 +36,7 @@ async def adopt_all(cell: Cell, ownership: Ownership) -> None:
             continue
         for partition in pending:
             with suppress(ApiError, NotOwnerError):  # the service logs storage failures
-                await _adopt_partition(cell, ownership, partition)
+                await _adopt_partition(cell, private_names, partition)
                 adopted.add(partition)
 
 
@@ -55,7 +55,7 @@ async def _mark_adopted(cell: Cell, partition: int) -> None:
     await cell.commit(partition, partial(records.set_summary, partition=partition, field="is_adopted", value=True))
 
 
-async def _adopt_partition(cell: Cell, ownership: Ownership, partition: int) -> None:
+async def _adopt_partition(cell: Cell, private_names: PrivateNames, partition: int) -> None:
     if (await records.load_summary(cell.service, partition)).has_adopted_authors:
         return
     for collection in filter(names.has_names, cell.collections(partition)):
@@ -65,14 +65,14 @@ async def _adopt_partition(cell: Cell, ownership: Ownership, partition: int) -> 
             (found,) = await cell.scanner.run([partition], scan)
             if not found:
                 break
-            await _adopt(cell, ownership, partition, [DocumentKey(collection, one) for one in found])
+            await _adopt(cell, private_names, partition, [DocumentKey(collection, one) for one in found])
             after = found[-1]
             await asyncio.sleep(PAUSE_S)
     await _mark_adopted(cell, partition)
     await cell.commit(partition, partial(records.set_summary, partition=partition, field="has_adopted_authors", value=True))
 
 
-async def _adopt(cell: Cell, ownership: Ownership, partition: int, keys: list[DocumentKey]) -> None:
+async def _adopt(cell: Cell, private_names: PrivateNames, partition: int, keys: list[DocumentKey]) -> None:
     of_memories = await cell.service.inspect_each(list(filter(names.is_memory, keys)), names.stored_name)
     found = {*map(names.name_of, keys), *of_memories.value} - {""}
     found = {name for name in found if records.key_of(name).partition == partition}  # the others are left from the first layout
@@ -85,4 +85,4 @@ async def _adopt(cell: Cell, ownership: Ownership, partition: int, keys: list[Do
     if cell.is_directory:
         await cell.commit(partition, store_missing, [Need(records.key_of(name)) for name in found])
     for name in found:
-        await ownership.adopt(name)
+        await private_names.adopt(name)

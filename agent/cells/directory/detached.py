@@ -13,6 +13,7 @@ from typing import Final
 from agent.cells.cell import Cell, unless_too_old
 from agent.cells.directory import records
 from agent.cells.directory.census import PAGE_S, pages_in
+from agent.cells.directory.homes import Homes
 from agent.cells.directory.records import Home, Record, Stage
 from agent.cells.directory.started import started_cells
 from agent.cells.directory.tenancy import Role, Tenancy
@@ -27,7 +28,7 @@ from agent.runtime.ticks import next_tick
 CALL_S: Final = 2.0
 INTERVAL_S: Final = 10.0
 
-DETACH: Final = Operation("cells.detached.add", str, bool)
+_DETACH: Final = Operation("cells.detached.add", str, bool)
 """Fails with `not_implemented` while any cell has an owner of 0.6, which could not find the chat."""
 _HAS_ANY: Final = Operation("cells.detached.exist", str, bool)
 _LEARN: Final = Operation("cells.detached.learn", tuple[int, dict[str, Home]], bool)
@@ -58,11 +59,12 @@ async def send_detached_chats(cell: Cell, prefix: str, target: str) -> None:
 class DetachedChats:
     """Handles the operations above."""
 
-    def __init__(self, cell: Cell) -> None:
+    def __init__(self, cell: Cell, homes: Homes) -> None:
         self._cell = cell
+        self._homes = homes
         self._upgraded: set[str] = set()
         """The cells without an owner of 0.6."""
-        cell.forwarder.handle(DETACH, self._detach_here)
+        cell.forwarder.handle(_DETACH, self._detach_here)
         cell.forwarder.handle(_HAS_ANY, self._has_any_here)
         cell.forwarder.handle(_LEARN, self._learn_here)
         cell.forwarder.handle(_CHECK_OWNERS, self._check_owners)
@@ -84,6 +86,15 @@ class DetachedChats:
                 self._upgraded.discard(name)
             raise
         self._upgraded.add(name)
+
+    async def request(self, chat: str, timeout_s: float) -> bool:
+        """Have the home region detach a chat. Returns False during an upgrade from 0.6."""
+        cell = self._cell
+        with unless_too_old():
+            await cell.call(cell.name, partition_of(chat), _DETACH, chat, cell.now() + timeout_s)
+            await self._homes.await_record(chat, timeout_s)  # in a backup region
+            return True
+        return False
 
     async def _detach_here(self, chat: str, peer: str) -> bool:
         await self.detach(chat, Stage.SETTLED)

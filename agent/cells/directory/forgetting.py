@@ -25,8 +25,9 @@ from agent.cells.directory.records import Home, Stage
 from agent.cells.directory.started import started_cells
 from agent.cells.directory.tenancy import Role
 from agent.cells.moves.deliveries import wait_for_deletions
-from agent.cells.moves.ownership import Ownership
 from agent.cells.moves.removal import in_steps
+from agent.cells.ownership.private_names import PrivateNames
+from agent.cells.ownership.recording import replace_tenancy
 from agent.chat.personas.model import COLLECTION as PERSONAS
 from agent.core.crdt.editor import EditError
 from agent.core.crdt.partial import Selection
@@ -73,11 +74,11 @@ def _may_have_changed(replica: Replica, name: str, revision: int) -> bool:
 
 
 class Forgetting:
-    def __init__(self, cell: Cell, homes: Homes, ownership: Ownership) -> None:
+    def __init__(self, cell: Cell, homes: Homes, private_names: PrivateNames) -> None:
         self._cell = cell
         self._service = cell.service
         self._homes = homes
-        self._ownership = ownership
+        self._private_names = private_names
         self._changed_at: dict[str, float] = {}
         """The names to check, oldest first."""
         cell.service.change_listeners.append(self._on_changes)
@@ -156,7 +157,7 @@ class Forgetting:
         if record.is_forgettable and not is_user and not await records.load_has_detached(self._service, name):
             await self._forget(name, record.home)
         else:
-            await self._ownership.store(name, tenancy, replace(tenancy, is_empty=True))
+            await replace_tenancy(cell, name, tenancy, replace(tenancy, is_empty=True))
 
     async def _is_erased(self, user: str) -> bool:
         """Return whether a user has been erased, and has begun no private chat since."""
@@ -164,7 +165,7 @@ class Forgetting:
         erasure = await self._service.on_replica(partition_of(user), partial(erasure_state, subject=user))
         if not erasure.requested_at:
             return False
-        return not await self._ownership.stored_in(cell.name, user, cell.now() + CALL_S)
+        return not await self._private_names.stored_in(cell.name, user, cell.now() + CALL_S)
 
     async def _has_data(self, name: str) -> bool:
         for keys in in_steps(await self._cell.documents_of(name)):

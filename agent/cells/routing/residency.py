@@ -10,8 +10,8 @@ from agent.cells.directory.detached import has_detached_chats
 from agent.cells.directory.records import Record, Stage
 from agent.cells.directory.started import started_cells
 from agent.cells.directory.tenancy import Role, role_of_write
-from agent.cells.moves.ownership import Ownership
 from agent.cells.moves.recovery import LOOKUP_S, Recovery
+from agent.cells.ownership.guests import Guests
 from agent.cells.routing.gathering import Gathering
 from agent.cells.routing.spans import SPANS
 from agent.chat.personas import ids
@@ -38,11 +38,11 @@ def _record_of(replica: Replica, key: DocumentKey) -> Record | None:
 class CellResidency:
     """Implements the store's `Residency`."""
 
-    def __init__(self, cell: Cell, gathering: Gathering, ownership: Ownership, recovery: Recovery) -> None:
+    def __init__(self, cell: Cell, gathering: Gathering, guests: Guests, recovery: Recovery) -> None:
         self._cell = cell
         self._service = cell.service
         self._gathering = gathering
-        self._ownership = ownership
+        self._guests = guests
         self._recovery = recovery
         self._own: set[str] = set()
         self._foreign: set[str] = set()
@@ -74,7 +74,7 @@ class CellResidency:
         chat = names.narrowest_name(key)
         tenancy = records.read_tenancy(replica, name)
         is_namesake = tenancy.role == Role.PREFIX and ids.conversation_name(key) == name
-        if (is_namesake or chat not in ("", name)) and self._ownership.guests.unknown(chat, authors):
+        if (is_namesake or chat not in ("", name)) and self._guests.unknown(chat, authors):
             return True
         role = role_of_write(name, authors, is_whole_name=names.has_prefix(name) or names.is_whole_name(key))
         return not tenancy.covers(name, role, authors)

@@ -201,7 +201,7 @@ def test_the_store_accepts_writes_only_for_names_that_are_at_home_and_not_frozen
 
 
 def residency_of(cell):
-    return CellResidency(cell, gathering=None, ownership=None, recovery=None)
+    return CellResidency(cell, gathering=None, guests=None, recovery=None)
 
 
 @pytest.mark.parametrize(("timeout_s", "waited_s"), [(3.0, 1.5), (9.0, 2.0)])

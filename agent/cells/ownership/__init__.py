@@ -1,0 +1,1 @@
+"""Records who owns each name, by the rule in `directory.tenancy`, and keeps private names with their owners."""

@@ -1,0 +1,159 @@
+"""Records the role and the owner of each name before it is written.
+
+Before a placed user's first write to her private name, its home moves it to her cell. A chat below another
+name is detached first.
+"""
+
+from contextlib import suppress
+
+from msgspec.structs import replace
+
+from agent.cells import names
+from agent.cells.cell import Cell
+from agent.cells.directory import records
+from agent.cells.directory.detached import DetachedChats
+from agent.cells.directory.tenancy import Author, Role, Tenancy, role_of_write
+from agent.cells.moves.source import MOVE, MoveQuery
+from agent.cells.ownership.contents import Contents, authors_of, contents_of, with_contents
+from agent.cells.ownership.guests import Guests
+from agent.cells.ownership.recording import replace_tenancy
+from agent.cells.ownership.users import LOOKUP_S, Users
+from agent.cells.routing.router import Routed, Router, Use
+from agent.core.replication.partitions import partition_of
+from agent.runtime.api.errors import NO, ApiError
+
+
+class Admission:
+    """Sees each write at its name's home. Methods raise ApiError."""
+
+    def __init__(self, cell: Cell, router: Router, users: Users, detached: DetachedChats) -> None:
+        self._cell = cell
+        self._users = users
+        self._detached = detached
+        self.guests = Guests(cell.service)
+        router.admit_writer = self._admit
+        router.on_refusal = self._on_refusal
+
+    async def _admit(self, write: Routed) -> bool:
+        """Record what a request shows about its name. Returns False if it must be routed again."""
+        if not await self._admit_name(write):
+            return False
+        if write.deletes_chat:
+            await self._reconsider(write)
+        if write.chat or await self._is_to_namesake(write):
+            return await self._admit_guests(write)
+        return True
+
+    async def _is_to_namesake(self, write: Routed) -> bool:
+        if not (write.is_chat and write.is_whole_name and write.authors - {write.name}):
+            return False
+        return (await records.load_tenancy(self._cell.service, write.name)).role == Role.PREFIX
+
+    async def _admit_guests(self, write: Routed) -> bool:
+        """Detach a chat that the write makes a placed user's, or move a namesake. Returns False if it has."""
+        chat = write.chat or write.name
+        if not self.guests.unknown(chat, write.authors):
+            return True
+        timeout_s = min(write.timeout_s / 2, LOOKUP_S)
+        earlier = await authors_of(self._cell, chat)
+        owner, failures = await self._users.placed_owner(chat, earlier | write.authors, timeout_s)
+        may_stay = owner is not None and (owner.name in earlier or owner.cell == self._cell.name)
+        if owner is None or (may_stay and not write.chat):
+            if not failures:
+                self.guests.add(chat, write.authors)
+            return True
+        try:
+            if write.chat:
+                return not await self._detached.request(chat, timeout_s)
+            if owner.name in failures:
+                raise failures[owner.name]
+            await self._follow(write, owner.cell, timeout_s)
+            return False
+        except ApiError as error:
+            stays_in_her_cell = owner.cell == self._cell.name and error.code != "moving"
+            if owner.name in earlier or stays_in_her_cell:
+                return True  # her next write tries again
+            raise
+
+    async def _on_refusal(self, write: Routed) -> None:
+        """Keep an author who has stored nothing from making a chat shared."""
+        with suppress(ApiError):
+            is_shared = (await records.load_tenancy(self._cell.service, write.name)).is_shared
+            if is_shared and write.authors and write.authors - await authors_of(self._cell, write.name):
+                await self._reconsider(write)
+
+    async def _reconsider(self, write: Routed) -> None:
+        """Have the next write or move apply the rule again to a chat without an owner."""
+        chat = write.chat or write.name
+        stored = await records.load_tenancy(self._cell.service, write.name)
+        if stored.role > Role.ITEM:
+            self.guests.discard(chat, await authors_of(self._cell, chat))
+        elif not stored.owner:
+            reopened = replace(stored, authors=frozenset(), is_shared=False)
+            await self._store_for_write(write.name, stored, reopened)
+
+    async def _admit_name(self, write: Routed) -> bool:
+        name = write.name
+        role = Role.USER
+        if write.use == Use.WRITE:
+            role = role_of_write(name, write.authors, is_whole_name=write.is_whole_name)
+        stored = await records.load_tenancy(self._cell.service, name)
+        if stored.covers(name, role, write.authors):
+            return True
+        tenancy = stored.raised_to(role)
+        if tenancy.role == Role.ITEM:
+            contents = await contents_of(self._cell, name)
+            tenancy = with_contents(stored, contents).raised_to(role)
+            if not tenancy.covers(name, role, write.authors):
+                return await self._admit_authors(write, stored, tenancy, contents)
+        return await self._store_for_write(name, stored, tenancy)
+
+    async def _admit_authors(self, write: Routed, stored: Tenancy, before: Tenancy, contents: Contents) -> bool:
+        name = write.name
+        authors = contents.authors | write.authors
+        timeout_s = min(write.timeout_s / 2, LOOKUP_S)
+        candidates, failures = await self._users.describe_candidates(name, before, authors, timeout_s)
+        tenancy = before.with_authors(name, authors, candidates)
+        owner = next((one for one in candidates if one.name == tenancy.owner), Author(""))
+        # Only a chat follows its owner. A document may be another's, such as a profile.
+        writes_abroad = write.is_chat and owner.name in write.authors and owner.cell != self._cell.name
+        is_first_word = owner.name not in contents.authors
+        must_follow = writes_abroad and owner.is_placed and is_first_word
+        if must_follow and owner.name in failures:
+            raise failures[owner.name]
+        if failures and not tenancy.is_shared and not must_follow:
+            # The chat goes on, and a later write or a move records its authors.
+            is_astray = before.is_astray or not contents.authors
+            return await self._store_for_write(name, stored, replace(before, is_astray=is_astray))
+        if writes_abroad and owner.cell:
+            wait_s = timeout_s if is_first_word else 0.0
+            is_bound = owner.is_placed or owner.name == names.name_in(name)
+            if is_bound and is_first_word:
+                await self._follow(write, owner.cell, wait_s)
+                return False
+            if is_bound or before.is_astray:
+                with suppress(ApiError):  # her next write tries again
+                    return not await self._follow(write, owner.cell, wait_s)
+                return True
+        if tenancy.owner != stored.owner:
+            try:
+                await self._users.register(tenancy.owner, timeout_s)
+            except ApiError:
+                return True
+        return await self._store_for_write(name, stored, tenancy)
+
+    async def _follow(self, write: Routed, target: str, wait_s: float) -> bool:
+        """Move a chat to its writer's cell, and return whether it has left."""
+        cell = self._cell
+        query = MoveQuery(write.name, target, wait_s)
+        move = await cell.call(cell.name, partition_of(write.name), MOVE, query, cell.now() + write.timeout_s)
+        if move["problem"] and move["cell"] == cell.name:
+            raise ApiError(503, "moving", f"{write.name} must first move to cell {target}, but {move['problem']}", NO)
+        return move["cell"] != cell.name
+
+    async def _store_for_write(self, name: str, stored: Tenancy, tenancy: Tenancy) -> bool:
+        """Store a tenancy if possible. A deletion must work on a full volume, and only the home region counts users."""
+        if self._cell.is_home_region and await records.load(self._cell.service, name) is not None:
+            with suppress(ApiError):
+                return await replace_tenancy(self._cell, name, stored, tenancy)
+        return True

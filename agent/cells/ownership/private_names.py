@@ -1,0 +1,165 @@
+"""Finds the names that move with a user, and the chats that must not move with their prefix.
+
+A *namesake* is a chat whose whole ID is also a prefix, as of its attachments. They move together.
+"""
+
+from functools import partial
+from typing import Final
+
+from msgspec import Struct
+
+from agent.cells import names
+from agent.cells.cell import Cell, unless_too_old
+from agent.cells.directory import records
+from agent.cells.directory.detached import DetachedChats
+from agent.cells.directory.records import Stage
+from agent.cells.directory.second_homes import DESCRIBE
+from agent.cells.directory.tenancy import Role, Tenancy
+from agent.cells.moves.removal import in_steps
+from agent.cells.ownership.contents import authors_of, contents_of, users_in_each, with_contents
+from agent.cells.ownership.recording import replace_tenancy
+from agent.cells.ownership.users import LOOKUP_S, Users
+from agent.chat.personas import ids
+from agent.core.replication.partitions import partition_of
+from agent.documents.interface.owners import Operation
+from agent.documents.interface.scans import Reader, documents_of_subject
+from agent.documents.keys import DocumentKey, public
+
+
+class _CellSearch(Struct, frozen=True, array_like=True):
+    user: str
+    timeout_s: float
+
+
+class _OwnerSearch(Struct, frozen=True, array_like=True):
+    user: str
+    partitions: list[int]
+
+
+_USER_OF: Final = Operation("cells.private.user", str, str)
+_SEARCH_CELL: Final = Operation("cells.private.search", _CellSearch, list[str])
+_SEARCH_OWNER: Final = Operation("cells.private.scan", _OwnerSearch, list[str])
+
+
+def _names_tagged_with(user: str, collections: set[str], reader: Reader) -> set[str]:
+    """Find the names that are recorded as the user's, or that hold her data and could be."""
+    found = set(map(public, documents_of_subject(reader, records.COLLECTION, user)))
+    for collection in filter(names.has_names, collections):
+        for document in documents_of_subject(reader, collection, user):
+            key = DocumentKey(collection, document)
+            if names.is_whole_name(key) or (ids.conversation_name(key) and names.name_of(key) != user):
+                found.add(names.narrowest_name(key))
+    return found
+
+
+class PrivateNames:
+    """Methods raise ApiError."""
+
+    def __init__(self, cell: Cell, users: Users, detached: DetachedChats) -> None:
+        self._cell = cell
+        self._users = users
+        self._detached = detached
+        cell.forwarder.handle(_USER_OF, self._user_here)
+        cell.forwarder.handle(_SEARCH_CELL, self._search_cell)
+        cell.forwarder.handle(_SEARCH_OWNER, self._search_owner)
+
+    async def user_of(self, name: str, home: str, deadline: float) -> str:
+        """Empty unless the name is private."""
+        return await self._cell.call(home, partition_of(name), _USER_OF, name, deadline)
+
+    async def stored_in(self, cell: str, user: str, deadline: float) -> list[str]:
+        search = _CellSearch(user, deadline - self._cell.now())
+        return await self._cell.call(cell, None, _SEARCH_CELL, search, deadline)
+
+    async def _search_cell(self, search: _CellSearch, peer: str) -> list[str]:
+        cell = self._cell
+        deadline = cell.now() + search.timeout_s
+        share = partial(_OwnerSearch, search.user)
+        parts = await cell.forwarder.scatter(cell.service.partitions, _SEARCH_OWNER, share, deadline)
+        return sorted(name for part in parts for name in part)
+
+    async def _search_owner(self, search: _OwnerSearch, peer: str) -> list[str]:
+        collections = {collection for partition in search.partitions for collection in self._cell.collections(partition)}
+        scan = partial(_names_tagged_with, search.user, collections)
+        found = {name for part in await self._cell.scanner.run(search.partitions, scan, slow=True) for name in part}
+        owned = [name for name in found if partition_of(name) in search.partitions]  # the others are left from the first layout
+        return [name for name in owned if await self._is_private_here(name, search.user)]
+
+    async def _is_private_here(self, name: str, user: str) -> bool:
+        record = await records.load(self._cell.service, name)
+        if record is not None and not record.has_copy_in(self._cell.name):
+            return False
+        if record is None and names.has_prefix(name) and await self._is_resident(names.name_in(name)):
+            owner, _ = await self._users.placed_owner(name, await authors_of(self._cell, name), LOOKUP_S)
+            if owner is not None:  # she wrote it before her placement was stored
+                await self._detached.request(name, LOOKUP_S)
+        return await self._user_here(name, "") == user
+
+    async def _user_here(self, name: str, peer: str) -> str:
+        """Return the recorded owner. Authors whom 0.6 or a backup region has admitted are recorded first."""
+        if names.has_prefix(name) and not await records.is_detached(self._cell.service, name):
+            return ""
+        stored = await records.load_tenancy(self._cell.service, name)
+        if stored.role == Role.PREFIX:
+            return await self._owner_of_namesake(name)
+        if stored.role > Role.ITEM or (stored.is_shared and not stored.is_inferred):
+            return ""
+        contents = await contents_of(self._cell, name)
+        if contents.role == Role.UNKNOWN:
+            return stored.owner
+        is_open = stored.is_inferred and not stored.owner  # `place_user` may have been repeated since
+        tenancy = with_contents(Tenancy() if is_open else stored, contents)
+        if not tenancy.covers(name, Role.ITEM, contents.authors):
+            candidates, failures = await self._users.describe_candidates(name, tenancy, contents.authors, LOOKUP_S)
+            tenancy = tenancy.with_authors(name, contents.authors, candidates)
+            if failures and not tenancy.is_shared:
+                raise next(iter(failures.values()))
+            await self._users.register(tenancy.owner, LOOKUP_S)
+        await replace_tenancy(self._cell, name, stored, tenancy)
+        return tenancy.owner
+
+    async def _owner_of_namesake(self, name: str) -> str:
+        if name not in map(ids.conversation_name, await self._cell.documents_of(name)):
+            return ""
+        owner, _ = await self._users.placed_owner(name, await authors_of(self._cell, name), LOOKUP_S)
+        return owner.name if owner else ""
+
+    async def adopt(self, name: str) -> None:
+        """Record the tenancy of a resident that was written without one. Call it at the name's owner."""
+        if await self._is_resident(name):
+            await self._user_here(name, "")
+
+    async def _is_resident(self, name: str) -> bool:
+        record = await records.load(self._cell.service, name)
+        return record is not None and record.home.cell == self._cell.name
+
+    # -- before a prefix moves
+
+    async def keep_private_chats(self, prefix: str) -> bool:
+        """Detach the chats of users who are placed in this region, before a move copies their prefix.
+
+        Such a chat is older than its user's placement, or could not be detached when she wrote it.
+        """
+        cell = self._cell
+        keys = [key for key in await cell.documents_of(prefix) if names.narrowest_name(key) not in ("", prefix)]
+        chats_of: dict[str, set[str]] = {}
+        for step in in_steps(keys):
+            (found,) = await cell.scanner.run([partition_of(prefix)], partial(users_in_each, step), slow=True)
+            for key, authors in zip(step, found, strict=True):
+                for author in authors - {prefix}:
+                    chats_of.setdefault(author, set()).add(names.narrowest_name(key))
+        kept: list[bool] = []
+        with unless_too_old():
+            for author, chats in chats_of.items():
+                noted = await cell.call_here(partition_of(author), DESCRIBE, author, cell.now() + LOOKUP_S)
+                if noted.is_placed:
+                    for chat in chats:
+                        kept.append(await self._keep_if_private(chat))
+        return any(kept)
+
+    async def _keep_if_private(self, chat: str) -> bool:
+        owner, _ = await self._users.placed_owner(chat, await authors_of(self._cell, chat), LOOKUP_S)
+        if owner is None or self._cell.is_abroad(owner.cell):
+            return False
+        await self._detached.detach(chat, Stage.COPYING)
+        return True
