@@ -9,7 +9,7 @@ from agent.cells.cell import Cell
 from agent.cells.directory.census import Census
 from agent.cells.endpoints import UserMoveRequest, UserPlacement
 from agent.cells.moves.source import MOVE, MoveQuery
-from agent.cells.names import has_prefix
+from agent.cells.names import has_prefix, without_persona
 from agent.cells.ownership.private_names import PrivateNames
 from agent.cells.ownership.users import Users
 from agent.cells.responses import CellsStatus, CellUsers, UserCell, UserMove, UserNames
@@ -34,7 +34,12 @@ def _user_of(call: Call) -> str:
 
 def _name_of(call: Call) -> str:
     """Return the user or the chat in the path."""
-    return check_name("ID", path_name(call)) if has_prefix(path_name(call)) else _user_of(call)
+    name = path_name(call)
+    if not has_prefix(name):
+        return _user_of(call)
+    if without_persona(name) == name:
+        raise bad("user", name, "a name without a slash, or a chat as ID/@PERSONA")
+    return check_name("ID", name)
 
 
 class CellsApi:

@@ -11,6 +11,7 @@ from agent.documents.interface.jobs import Replica
 from agent.documents.interface.scans import Reader, documents_of_subject, id_scans
 from agent.documents.keys import FIRST_PUBLIC, PREFIXES, DocumentKey, is_spread, range_below
 
+PERSONA_MARK: Final = "/@"
 _TAGGED_BELOW: Final = (
     "SELECT DISTINCT document || '' FROM $entries WHERE {scope} AND subject >= ? AND subject < ? AND collection || '' = ?"
 )
@@ -24,6 +25,16 @@ def name_in(identifier: str) -> str:
 def has_prefix(identifier: str) -> bool:
     """Return whether an ID goes on after its first segment. Among names, only a detached chat's does."""
     return identifier.partition("/")[2] != ""
+
+
+def chat_name(chat_id: str, persona: str) -> str:
+    """Return the name that a chat gets when it is detached. Other personas may have chats with the same ID."""
+    return f"{chat_id}{PERSONA_MARK}{persona}"
+
+
+def without_persona(name: str) -> str:
+    """Return the ID in a `chat_name`, and any other name as it is."""
+    return name.rpartition(PERSONA_MARK)[0] or name
 
 
 def has_names(collection: str) -> bool:
@@ -42,9 +53,9 @@ def name_of(key: DocumentKey, subject: str = "") -> str:
 
 
 def narrowest_name(key: DocumentKey) -> str:
-    """Like `name_of`, but return a chat's whole ID, which is its name if it has been detached."""
-    chat = ids.conversation_name(key)
-    return chat if has_prefix(chat) else name_of(key)
+    """Like `name_of`, but return the `chat_name` of a chat."""
+    chat_id = ids.conversation_name(key)
+    return chat_name(chat_id, ids.parse(key.id).persona) if chat_id else name_of(key)
 
 
 def is_whole_name(key: DocumentKey) -> bool:
@@ -75,8 +86,9 @@ def stored_name(replica: Replica, key: DocumentKey, subject: str = "") -> str:
 def documents_of(reader: Reader, name: str, collections: Iterable[str]) -> list[DocumentKey]:
     """The name's documents, including deleted ones and a prefix's detached chats. Blocks."""
     if has_prefix(name):
-        first = ids.conversation_id("", name)
-        return sorted(DocumentKey(PERSONAS, found) for found in _conversations(reader, name, first, first + "\x01"))
+        chat_id, _, persona = name.rpartition(PERSONA_MARK)
+        key = ids.spread(ids.conversation_id(persona, chat_id), chat_id)
+        return [key] if id_scans.has_stored(reader, *key) else []
     segment = name.removesuffix("/")
     keys: set[DocumentKey] = set()
     for collection in filter(has_names, collections):
@@ -89,15 +101,11 @@ def documents_of(reader: Reader, name: str, collections: Iterable[str]) -> list[
     return sorted(keys)
 
 
-def _conversations(reader: Reader, name: str, first: str, end: str) -> list[str]:
-    return id_scans.below_each_segment(reader, reader.engine, PERSONAS, first, end, prefix=PREFIXES[partition_of(name)])
-
-
 def _persona_documents(reader: Reader, name: str) -> list[DocumentKey]:
     segment = name.removesuffix("/")
     first = ids.conversation_id("", segment)
     _, end = range_below(first)
-    found = _conversations(reader, name, first, end)
+    found = id_scans.below_each_segment(reader, reader.engine, PERSONAS, first, end, prefix=PREFIXES[partition_of(name)])
     found += documents_of_subject(reader, PERSONAS, segment)
     found += [document for (document,) in reader.query(_TAGGED_BELOW, *range_below(segment), PERSONAS)]
     keys = [DocumentKey(PERSONAS, document) for document in found if is_spread(document)]

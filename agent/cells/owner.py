@@ -26,7 +26,7 @@ from agent.cells.moves.revocations import Revocations
 from agent.cells.moves.shared import SharedDocuments
 from agent.cells.moves.source import MoveSource
 from agent.cells.moves.target import MoveTarget
-from agent.cells.names import name_in
+from agent.cells.names import name_in, without_persona
 from agent.cells.ownership.admission import Admission
 from agent.cells.ownership.private_names import PrivateNames
 from agent.cells.ownership.users import Users
@@ -97,7 +97,7 @@ class CellOwner:
         """A name's watchers read again when its record changes, and so follow it before they could see its removal."""
         for key in changed or ():
             if key.collection == records.COLLECTION and (name := public(key.id)):
-                self._subscriptions.report_matching(key.partition, name)
+                self._subscriptions.report_matching(key.partition, without_persona(name))
 
     async def _route_scene(self, request: SceneRequest, peer: str) -> bytes:
         name = name_in(request.name)

@@ -1,8 +1,9 @@
 """Gives a chat such as `chats/ID` a home apart from its prefix's, so that it can follow a placed user.
 
-The prefix's home *detaches* the chat: it stores a record under the chat's whole ID, which is then a name like any
-other, in the same partition. A cell without that record sends the chat's requests to the prefix's home. So that home
-must know all its detached chats: a move of the prefix sends their records first, and a restored cell learns them all.
+The prefix's home *detaches* the chat: it stores a record under `ID/@PERSONA`, which is then a name like any other,
+in the same partition. An ID without a slash, such as `main`, is the prefix of all personas' chats with that ID.
+A cell without the record sends the chat's requests to the prefix's home. So that home must know all its
+detached chats: a move of the prefix sends their records first, and a restored cell learns them all.
 Once a prefix's copy has begun, neither cell gains a further one, since the move could overwrite or remove it.
 """
 

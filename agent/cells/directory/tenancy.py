@@ -82,6 +82,11 @@ class Tenancy(Struct, frozen=True, array_like=True):
         """Whether it takes up capacity."""
         return self.role != Role.ITEM and not self.is_empty
 
+    @property
+    def may_have_guests(self) -> bool:
+        """Whether a chat of this name may have an owner whom this record does not name."""
+        return self.role != Role.ITEM or self.is_shared
+
     def covers(self, name: str, role: Role, authors: Collection[str] = ()) -> bool:
         """Return whether a write with this role and these authors leaves the tenancy as it is."""
         if self.role < role or self.is_empty:

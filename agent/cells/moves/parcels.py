@@ -68,7 +68,7 @@ class Parcel(Struct, frozen=True, array_like=True):
         """For each subject whose erasure would remove some of the entries, when the first of those was written."""
         owners = {name}
         if self.key.collection == PERSONAS:
-            owners |= {names.name_in(name), ids.parse(self.key.id).persona}
+            owners |= {names.name_in(name), names.without_persona(name), ids.parse(self.key.id).persona}
         oldest: dict[str, int] = {}
         for entry in filter(is_content, self.entries):
             for subject in {*owners, entry.subject}:

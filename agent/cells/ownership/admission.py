@@ -1,7 +1,8 @@
 """Records the role and the owner of each name before it is written.
 
-Before a placed user's first write to her private name, its home moves it to her cell. A chat below another
-name is detached first.
+Before a placed user's first write to her private name, its home moves it to her cell. A chat that shares its
+name with other users' data is detached first. A *namesake* is a chat whose whole ID is also a prefix, as of its
+attachments. They move together.
 """
 
 from contextlib import suppress
@@ -14,7 +15,7 @@ from agent.cells.directory import records
 from agent.cells.directory.detached import DetachedChats
 from agent.cells.directory.tenancy import Author, Role, Tenancy, role_of_write
 from agent.cells.moves.source import MOVE, MoveQuery
-from agent.cells.ownership.contents import Contents, authors_of, contents_of, with_contents
+from agent.cells.ownership.contents import Contents, authors_of, contents_of, speaks_for_name, with_contents
 from agent.cells.ownership.guests import Guests
 from agent.cells.ownership.recording import replace_tenancy
 from agent.cells.ownership.users import LOOKUP_S, Users
@@ -36,35 +37,46 @@ class Admission:
 
     async def _admit(self, write: Routed) -> bool:
         """Record what a request shows about its name. Returns False if it must be routed again."""
-        if not await self._admit_name(write):
-            return False
+        # A chat that leaves must not make its name shared first. One below a name must make that a prefix.
+        steps = (self._admit_guests, self._admit_name) if write.is_whole_name else (self._admit_name, self._admit_guests)
+        for admit in steps:
+            if not await admit(write):
+                return False
         if write.deletes_chat:
             await self._reconsider(write)
-        if write.chat or await self._is_to_namesake(write):
-            return await self._admit_guests(write)
         return True
-
-    async def _is_to_namesake(self, write: Routed) -> bool:
-        if not (write.is_chat and write.is_whole_name and write.authors - {write.name}):
-            return False
-        return (await records.load_tenancy(self._cell.service, write.name)).role == Role.PREFIX
 
     async def _admit_guests(self, write: Routed) -> bool:
         """Detach a chat that the write makes a placed user's, or move a namesake. Returns False if it has."""
-        chat = write.chat or write.name
-        if not self.guests.unknown(chat, write.authors):
+        cell = self._cell
+        chat = write.chat
+        if not chat or not self.guests.unknown(chat, write.authors):
             return True
+        tenancy = await records.load_tenancy(cell.service, write.name)
+        if not tenancy.may_have_guests and tenancy.covers(write.name, Role.ITEM, write.authors):
+            return True
+        earlier = await authors_of(cell, chat)
+        authors = earlier | write.authors
+        moves_whole = await speaks_for_name(cell, chat, tenancy, authors)
+        if moves_whole and tenancy.is_shared and earlier:  # a group chat
+            self.guests.add(chat, write.authors)
+            return True
+        if moves_whole and not tenancy.is_shared and (tenancy.role <= Role.ITEM or not write.is_chat):
+            return True
+        return await self._lead_to_owner(write, earlier, is_namesake=moves_whole and not tenancy.is_shared)
+
+    async def _lead_to_owner(self, write: Routed, earlier: set[str], *, is_namesake: bool) -> bool:
+        """Start a chat on its way to its owner, if she is placed. Returns False if it has."""
         timeout_s = min(write.timeout_s / 2, LOOKUP_S)
-        earlier = await authors_of(self._cell, chat)
-        owner, failures = await self._users.placed_owner(chat, earlier | write.authors, timeout_s)
+        owner, failures = await self._users.placed_owner(write.chat, earlier | write.authors, timeout_s)
         may_stay = owner is not None and (owner.name in earlier or owner.cell == self._cell.name)
-        if owner is None or (may_stay and not write.chat):
+        if owner is None or (may_stay and is_namesake):
             if not failures:
-                self.guests.add(chat, write.authors)
+                self.guests.add(write.chat, write.authors)
             return True
         try:
-            if write.chat:
-                return not await self._detached.request(chat, timeout_s)
+            if not is_namesake:
+                return not await self._detached.request(write.chat, timeout_s)
             if owner.name in failures:
                 raise failures[owner.name]
             await self._follow(write, owner.cell, timeout_s)
@@ -84,11 +96,10 @@ class Admission:
 
     async def _reconsider(self, write: Routed) -> None:
         """Have the next write or move apply the rule again to a chat without an owner."""
-        chat = write.chat or write.name
         stored = await records.load_tenancy(self._cell.service, write.name)
-        if stored.role > Role.ITEM:
-            self.guests.discard(chat, await authors_of(self._cell, chat))
-        elif not stored.owner:
+        if write.chat and stored.may_have_guests:
+            self.guests.discard(write.chat, await authors_of(self._cell, write.chat))
+        if stored.role <= Role.ITEM and not stored.owner:
             reopened = replace(stored, authors=frozenset(), is_shared=False)
             await self._store_for_write(write.name, stored, reopened)
 

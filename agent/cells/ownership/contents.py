@@ -66,3 +66,11 @@ async def authors_of(cell: Cell, name: str) -> set[str]:
     scan = partial(users_in, await cell.documents_of(name))
     (authors,) = await cell.scanner.run([partition_of(name)], scan, slow=True)
     return authors
+
+
+async def speaks_for_name(cell: Cell, chat: str, tenancy: Tenancy, authors: set[str]) -> bool:
+    """Return whether a chat's whole ID is a name under which only its authors have written. The two then stay together."""
+    name = names.name_in(chat)
+    if names.without_persona(chat) != name or tenancy.role >= Role.USER:
+        return False
+    return await authors_of(cell, name) <= authors

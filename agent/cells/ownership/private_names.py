@@ -1,7 +1,4 @@
-"""Finds the names that move with a user, and the chats that must not move with their prefix.
-
-A *namesake* is a chat whose whole ID is also a prefix, as of its attachments. They move together.
-"""
+"""Finds the names that move with a user, and the chats that must not move with their prefix."""
 
 from functools import partial
 from typing import Final
@@ -14,9 +11,9 @@ from agent.cells.directory import records
 from agent.cells.directory.detached import DetachedChats
 from agent.cells.directory.records import Stage
 from agent.cells.directory.second_homes import DESCRIBE
-from agent.cells.directory.tenancy import Role, Tenancy
+from agent.cells.directory.tenancy import Author, Role, Tenancy
 from agent.cells.moves.removal import in_steps
-from agent.cells.ownership.contents import authors_of, contents_of, users_in_each, with_contents
+from agent.cells.ownership.contents import authors_of, contents_of, speaks_for_name, users_in_each, with_contents
 from agent.cells.ownership.recording import replace_tenancy
 from agent.cells.ownership.users import LOOKUP_S, Users
 from agent.chat.personas import ids
@@ -47,7 +44,9 @@ def _names_tagged_with(user: str, collections: set[str], reader: Reader) -> set[
     for collection in filter(names.has_names, collections):
         for document in documents_of_subject(reader, collection, user):
             key = DocumentKey(collection, document)
-            if names.is_whole_name(key) or (ids.conversation_name(key) and names.name_of(key) != user):
+            if names.is_whole_name(key):
+                found.add(names.name_of(key))
+            if ids.conversation_name(key) and names.name_of(key) != user:
                 found.add(names.narrowest_name(key))
     return found
 
@@ -89,11 +88,21 @@ class PrivateNames:
         record = await records.load(self._cell.service, name)
         if record is not None and not record.has_copy_in(self._cell.name):
             return False
-        if record is None and names.has_prefix(name) and await self._is_resident(names.name_in(name)):
-            owner, _ = await self._users.placed_owner(name, await authors_of(self._cell, name), LOOKUP_S)
-            if owner is not None:  # she wrote it before her placement was stored
-                await self._detached.request(name, LOOKUP_S)
+        is_attached = record is None and names.has_prefix(name) and await self._is_resident(names.name_in(name))
+        if is_attached and await self._unrecorded_owner(name):
+            await self._detached.request(name, LOOKUP_S)
         return await self._user_here(name, "") == user
+
+    async def _unrecorded_owner(self, chat: str) -> Author | None:
+        """Return the placed user for whom a chat must be detached. She wrote it before her placement, or before others used its ID."""
+        tenancy = await records.load_tenancy(self._cell.service, names.name_in(chat))
+        if not tenancy.may_have_guests:
+            return None
+        authors = await authors_of(self._cell, chat)
+        if await speaks_for_name(self._cell, chat, tenancy, authors):
+            return None
+        owner, _ = await self._users.placed_owner(chat, authors, LOOKUP_S)
+        return owner
 
     async def _user_here(self, name: str, peer: str) -> str:
         """Return the recorded owner. Authors whom 0.6 or a backup region has admitted are recorded first."""
@@ -141,7 +150,7 @@ class PrivateNames:
         Such a chat is older than its user's placement, or could not be detached when she wrote it.
         """
         cell = self._cell
-        keys = [key for key in await cell.documents_of(prefix) if names.narrowest_name(key) not in ("", prefix)]
+        keys = [key for key in await cell.documents_of(prefix) if ids.conversation_name(key)]
         chats_of: dict[str, set[str]] = {}
         for step in in_steps(keys):
             (found,) = await cell.scanner.run([partition_of(prefix)], partial(users_in_each, step), slow=True)
@@ -158,7 +167,7 @@ class PrivateNames:
         return any(kept)
 
     async def _keep_if_private(self, chat: str) -> bool:
-        owner, _ = await self._users.placed_owner(chat, await authors_of(self._cell, chat), LOOKUP_S)
+        owner = await self._unrecorded_owner(chat)
         if owner is None or self._cell.is_abroad(owner.cell):
             return False
         await self._detached.detach(chat, Stage.COPYING)

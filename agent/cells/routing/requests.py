@@ -16,6 +16,7 @@ from agent.cells.moves.shared import SharedDocuments
 from agent.cells.routing.gathering import UNREACHABLE, Gathering
 from agent.cells.routing.listings import Listings
 from agent.cells.routing.router import CONFIRM, Routed, Router, Use
+from agent.chat.personas import ids
 from agent.chat.personas.model import COLLECTION as PERSONAS
 from agent.chat.personas.request_names import persona_name
 from agent.chat.turns import api_keys
@@ -117,13 +118,14 @@ class RequestRouter:
         identifier = endpoint.partition_by(call) if endpoint.partition_by else ""
         if not identifier:
             return await self._handle_here(endpoint, call)
-        is_conversation = identifier in (addressed.conversation, call.plan.text("conversation"))
-        if is_conversation and names.has_prefix(identifier) and endpoint.handler != "context.gather":
+        if endpoint.handler == "context.gather" and addressed.user:  # it reads her data, wherever the chat is
+            return await self._send(endpoint, call, addressed.user)
+        if identifier in (addressed.conversation, call.plan.text("conversation")):
             authors = _authors(endpoint, call, addressed)
-            return await self._send(endpoint, call, identifier, addressed.user or "", *authors, may_be_detached=True)
-        if "/" in identifier or identifier == addressed.user:
-            return await self._send(endpoint, call, identifier, addressed.user or "")
-        return await self._send(endpoint, call, identifier, *_authors(endpoint, call, addressed))
+            if "/" in identifier or identifier == addressed.user:
+                authors.insert(0, addressed.user or "")
+            return await self._send(endpoint, call, identifier, *authors, persona=path_name(call))
+        return await self._send(endpoint, call, identifier, addressed.user or "")
 
     async def _handle_documents(self, endpoint: DocumentEndpoint, call: Call) -> Reply:
         plan = call.plan
@@ -143,8 +145,9 @@ class RequestRouter:
             user = unquote(name) if is_item_of(unquote(name), document) else plan.text("subject")
             if collection != PERSONAS:
                 return await self._send(endpoint, call, document, near=user)
-            identifier = name if is_range else names.narrowest_name(key)
-            return await self._send(endpoint, call, identifier, near=user, may_be_detached=True)
+            if is_range or not (chat_id := ids.conversation_name(key)):
+                return await self._send(endpoint, call, name, near=user)
+            return await self._send(endpoint, call, chat_id, near=user, persona=ids.parse(key.id).persona)
         if names.is_shared(key) and not endpoint.is_read:
             return await self._write_shared(ForwardedRequest.of(endpoint, call), document)
         return await self._handle_here(endpoint, call)
@@ -191,11 +194,12 @@ class RequestRouter:
         return replace(reply, body=_with_fields(reply.body, complete=False, pending=pending))
 
     async def _send(
-        self, endpoint: DocumentEndpoint, call: Call, identifier: str, near: str = "", *further: str, may_be_detached: bool = False
+        self, endpoint: DocumentEndpoint, call: Call, identifier: str, near: str = "", *further: str, persona: str = ""
     ) -> Reply:
+        """Run a request at the home of an ID. With a persona, that is the ID of a chat."""
         payload = encode(ForwardedRequest.of(endpoint, call))
         name = names.name_in(identifier)
-        routed_by = identifier if may_be_detached else name
+        routed_by = names.chat_name(identifier, persona) if persona else name
         request = Routed(routed_by, _use_of(endpoint, call), call.plan.timeout_s, _KIND, payload, wait_time(call))
         request = replace(request, near=names.name_in(near), further_authors=tuple(map(names.name_in, further)))
         request = replace(request, deletes_chat=endpoint.handler == "conversations.delete")

@@ -9,7 +9,7 @@ from agent.cells.directory import records
 from agent.cells.directory.detached import has_detached_chats
 from agent.cells.directory.records import Record, Stage
 from agent.cells.directory.started import started_cells
-from agent.cells.directory.tenancy import Role, role_of_write
+from agent.cells.directory.tenancy import role_of_write
 from agent.cells.moves.recovery import LOOKUP_S, Recovery
 from agent.cells.ownership.guests import Guests
 from agent.cells.routing.gathering import Gathering
@@ -73,8 +73,7 @@ class CellResidency:
         authors = [names.name_in(subject)] if subject and not is_persona else []
         chat = names.narrowest_name(key)
         tenancy = records.read_tenancy(replica, name)
-        is_namesake = tenancy.role == Role.PREFIX and ids.conversation_name(key) == name
-        if (is_namesake or chat not in ("", name)) and self._guests.unknown(chat, authors):
+        if chat not in ("", name) and tenancy.may_have_guests and self._guests.unknown(chat, authors):
             return True
         role = role_of_write(name, authors, is_whole_name=names.has_prefix(name) or names.is_whole_name(key))
         return not tenancy.covers(name, role, authors)

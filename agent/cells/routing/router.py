@@ -70,7 +70,7 @@ class Routed(Struct, frozen=True, array_like=True):
     """Those of an import, besides `near`."""
     is_chat: bool = False
     chat: str = ""
-    """The whole ID of a chat below `name`, which may have been detached."""
+    """The `chat_name` of the request's chat, which may have been detached from `name`."""
     deletes_chat: bool = False
 
     @property
@@ -119,7 +119,7 @@ class Router:
         cell.forwarder.handle(_ROUTE, self._route_here)
 
     async def run(self, request: Routed) -> Answer:
-        """Run a request about a name, or about a chat by its whole ID. Raises ApiError."""
+        """Run a request about a name, or about a chat by its `chat_name`. Raises ApiError."""
         check_name("ID", request.name)
         if has_prefix(request.name):
             request = replace(request, name=name_in(request.name), chat=request.name)

@@ -31,7 +31,9 @@ def assert_served_everywhere(world, chat, texts):
     assert [agent.texts(chat) for agent in world.agents.values()] == [texts] * 3
 
 
-@pytest.mark.parametrize(("chat", "opener"), [("chats/1", "mira"), ("acme/chats/1", "narrator"), ("bob/inbox", "mira"), ("/1", "mira")])
+@pytest.mark.parametrize(
+    ("chat", "opener"), [("chats/1", "mira"), ("acme/chats/1", "narrator"), ("bob/inbox", "mira"), ("/1", "mira"), ("inn/", "mira")]
+)
 def test_chat_leaves_its_prefix_before_her_first_word(world, eu, us, chat, opener):
     for prefix in ("acme", "bob"):
         place(us, prefix, "us")
@@ -43,7 +45,7 @@ def test_chat_leaves_its_prefix_before_her_first_word(world, eu, us, chat, opene
     assert (world.holders("secret"), world.holders("a note")) == ({"ap"}, {"us"})
     assert_served_everywhere(world, chat, ["Welcome", "secret"])
     assert eu.texts(f"{chat}/below") == eu.texts(f"{chat}0") == ["Welcome"]
-    assert private_names(eu, "ann") == [chat]
+    assert private_names(eu, "ann") == [f"{chat}/@mira"]
     assert counts(eu)["ap"] == (1, 2)
 
 
@@ -64,10 +66,10 @@ def test_chat_returns_to_the_user_whom_it_is_named_for_when_he_writes(world, us)
     us.say("bob/inbox", "letter")
     assert listed(us, "users/bob/conversations", within=json.encode({"personas": ["mira"]})) == ["bob/inbox"]
     us.say("bob/inbox", "answer", "bob")
-    assert (world.holders("answer"), private_names(us, "bob")) == ({"us"}, ["bob/inbox"])
+    assert (world.holders("answer"), private_names(us, "bob")) == ({"us"}, ["bob/inbox/@mira"])
     us.request("DELETE", "subjects/bob")
     assert world.holders("letter") == set()
-    assert us.record("bob/inbox").home.cell == "us"
+    assert us.record("bob/inbox/@mira").home.cell == "us"
 
 
 def test_listings_searches_and_exports_find_it_once(world, us):
@@ -112,9 +114,10 @@ def test_prefix_and_chats_move_apart(world, ap, eu, us):
             move(source, "chats", target)
         assert list(map(world.holders, ("unplaced", "secret", "his own"))) == [{target}, {"ap"}, {"us"}]
         assert_served_everywhere(world, "chats/3", ["his own"])
-    move(ap, "chats/1", "eu")
+    move(ap, "chats/1/@mira", "eu")
     assert_served_everywhere(world, "chats/1", ["secret"])
-    assert us.attempt("POST", "users/chats%2F0/move", {"cell": "eu"}).status == 400
+    for name in ("chats%2F0%2F@mira", "chats%2F1"):
+        assert us.attempt("POST", f"users/{name}/move", {"cell": "eu"}).status == 400
 
 
 def test_her_first_word_is_refused_while_the_prefix_moves_or_her_cell_is_down(world, eu, us):
@@ -144,8 +147,8 @@ def test_chat_from_before_the_upgrade_is_found_for_her_move(world, eu, us):
     with eu.failing("cells.detached.check_owner", "not_implemented", 501):
         us.say("chats/1", "earlier")
     assert world.holders("earlier") == {"us"}
-    assert us.request("GET", "users/ann/names", cell="us")["names"] == ["chats/1"]
-    move(us, "chats/1", "ap")
+    assert us.request("GET", "users/ann/names", cell="us")["names"] == ["chats/1/@mira"]
+    move(us, "chats/1/@mira", "ap")
     assert world.holders("earlier") == {"ap"}
 
 
@@ -222,13 +225,13 @@ def test_retried_move_of_the_prefix_leaves_a_placed_users_earlier_chat(world, eu
     move(us, "chats", "eu")
     assert list(map(world.holders, ("his own", "toast", "unplaced"))) == [{"us"}, {"eu"}, {"eu"}]
     assert_served_everywhere(world, "chats/1", ["his own"])
-    assert private_names(eu, "bob") == ["chats/1"]
+    assert private_names(eu, "bob") == ["chats/1/@mira"]
 
 
 def test_token_finds_a_chat_that_has_left_a_removed_cell(ap, eu, us):
     us.put("bob/profile")
     us.say("chats/1", "hello")
-    move(ap, "chats/1", "eu")
+    move(ap, "chats/1/@mira", "eu")
     for agent in (eu, us):
         agent.reload(["eu", "us"])
     within = json.encode({"group_chats": ["mira/chats/1"]})

@@ -278,11 +278,11 @@ def test_id_of_a_deleted_group_chat_can_become_private(world, us, chat):
     assert world.holders("secret") == {"ap"}
 
 
-@pytest.mark.parametrize("chat", ["f3a9", "chats/1"])
-def test_only_a_stored_message_makes_a_group_chat(us, chat):
+@pytest.mark.parametrize(("chat", "name"), [("f3a9", "f3a9"), ("chats/1", "chats/1/@mira")])
+def test_only_a_stored_message_makes_a_group_chat(us, chat, name):
     place(us, "ann", "ap")
     place(us, "bob", "us")
-    for author, private in (("ann", [chat]), ("bob", [])):
+    for author, private in (("ann", [name]), ("bob", [])):
         us.say(chat, "hello", author)
         refused = us.attempt("POST", "personas/mira/messages", {"conversation": chat, "author": "bob"})
         assert (refused.status, private_names(us, "ann")) == (400, private)

@@ -232,11 +232,12 @@ class Agent:
     def get(self, name):
         return self.request("GET", f"documents/notes/{name}")["value"]["text"]
 
-    def say(self, chat, text, author="ann", **fields):
-        return self.request("POST", "personas/mira/messages", {"conversation": chat, "author": author, "content": text, **fields})
+    def say(self, chat, text, author="ann", persona="mira", **fields):
+        return self.request("POST", f"personas/{persona}/messages", {"conversation": chat, "author": author, "content": text, **fields})
 
-    def texts(self, chat):
-        return [one["content"] for one in self.request("GET", "personas/mira/messages", conversation=chat, limit=1000)["messages"]]
+    def texts(self, chat, persona="mira"):
+        page = self.request("GET", f"personas/{persona}/messages", conversation=chat, limit=1000)
+        return [one["content"] for one in page["messages"]]
 
     def remember(self, text, **fields):
         return self.request("POST", "personas/mira/memories", {"content": text, **fields})

@@ -47,7 +47,8 @@ class CellScenario(Scenario):
         return self.random.choice([name for name in self.deployment.names if name not in names])
 
     def home_of(self, chat):
-        return self.cells.home_of(quote(chat, safe=""))
+        name = f"{chat}/@{PERSONA}" if "/" in chat else chat
+        return self.cells.home_of(quote(name, safe=""))
 
     def settle(self):
         self.deployment.settle()
