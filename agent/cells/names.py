@@ -13,8 +13,10 @@ from agent.documents.keys import FIRST_PUBLIC, PREFIXES, DocumentKey, is_spread,
 
 PERSONA_MARK: Final = "/@"
 _TAGGED_BELOW: Final = (
-    "SELECT DISTINCT document || '' FROM $entries WHERE {scope} AND subject >= ? AND subject < ? AND collection || '' = ?"
+    "SELECT DISTINCT document || '' FROM $entries WHERE subject >= ? AND subject < ? "
+    "AND collection || '' = ? AND CASE WHEN {scope} THEN 1 END = 1"
 )
+"""The expressions leave the engine only the index of subjects. SQLite would otherwise read the whole partition."""
 
 
 def name_in(identifier: str) -> str:

@@ -68,7 +68,7 @@ class CellOwner:
         gathering = Gathering(cell, homes, router, recent)
         users = Users(cell, router, placements)
         admission = Admission(cell, router, users, detached)
-        private_names = PrivateNames(cell, users, detached)
+        private_names = PrivateNames(cell, users, placements, detached)
         moves.keep_private_chats = private_names.keep_private_chats
         forgetting = Forgetting(cell, homes, private_names)
         revocations = Revocations(cell)

@@ -25,6 +25,7 @@ INTERVAL_S: Final = 1.0
 _UNSENT: Final = "unsent"
 
 _NOTE: Final = Operation("cells.note_placed", tuple[str, Home], bool)
+_NOTED: Final = Operation("cells.noted_placed", list[str], list[str])
 
 
 def _mark_unsent(user: str, other: str, replica: Replica) -> None:
@@ -43,6 +44,7 @@ class Placements:
         self._complete: dict[str, set[int]] = {}
         """By cell, the owned partitions of which it has every note."""
         cell.forwarder.handle(_NOTE, self._note_here)
+        cell.forwarder.handle(_NOTED, self._noted_here)
 
     async def announce(self, user: str, home: Home) -> None:
         """Send a note to the connected cells, and store it for the others. Raises ApiError."""
@@ -73,6 +75,19 @@ class Placements:
                 if (await cell.call(other, partition, DESCRIBE, user, cell.now() + SEARCH_S)).is_placed:
                     return True
         return False
+
+    async def noted_among(self, users: set[str], deadline: float) -> set[str]:
+        """Return the users whom this cell knows to be placed. Raises ApiError."""
+
+        def share(partitions: list[int]) -> list[str]:
+            return [user for user in users if partition_of(user) in partitions]
+
+        parts = await self._cell.forwarder.scatter(set(map(partition_of, users)), _NOTED, share, deadline)
+        return {user for part in parts for user in part}
+
+    async def _noted_here(self, users: list[str], peer: str) -> list[str]:
+        tenancies = await asyncio.gather(*(records.load_tenancy(self._cell.service, user) for user in users))
+        return [user for user, tenancy in zip(users, tenancies, strict=True) if tenancy.is_placed]
 
     async def _send(self, other: str, user: str, home: Home) -> None:
         await self._cell.call(other, partition_of(user), _NOTE, (user, home), self._cell.now() + SEARCH_S)

@@ -9,6 +9,7 @@ from agent.cells.cell import Cell
 from agent.cells.directory import records
 from agent.cells.directory.records import Stage
 from agent.cells.moves import parcels
+from agent.cells.names import has_prefix
 from agent.core.crdt.partial import Selection
 from agent.core.replication.partitions import partition_of
 from agent.documents.erasure.removal import scrub_log
@@ -78,6 +79,7 @@ class LogScrubber:
         record = await records.load(cell.service, name)
         if record is None or not record.step or record.stage != Stage.SETTLED or record.home.cell == cell.name:
             return
-        await cell.commit(partition_of(name), partial(scrub_log, subject=name))  # finds its memories by their subject
+        if not has_prefix(name):  # this finds a user's memories by their subject
+            await cell.commit(partition_of(name), partial(scrub_log, subject=name))
         for key in await cell.documents_of(name):
             await cell.commit(key.partition, partial(scrub_document, name=key.id))

@@ -296,5 +296,6 @@ class MoveSource:
         await remove_documents(self._cell, keys, partial(check_unchanged, name, record))
         if is_newer:
             await copy.tell(target.MERGED)
-        await self._cell.commit(partition_of(name), partial(scrub_log, subject=name))  # for the memories that were forgotten earlier
+        if not has_prefix(name):  # for a user's memories that were forgotten earlier
+            await self._cell.commit(partition_of(name), partial(scrub_log, subject=name))
         await self._change(name, record, Record(record.home, left_at=record.left_at))

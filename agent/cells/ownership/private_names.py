@@ -9,10 +9,9 @@ from agent.cells import names
 from agent.cells.cell import Cell, unless_too_old
 from agent.cells.directory import records
 from agent.cells.directory.detached import DetachedChats
+from agent.cells.directory.placements import Placements
 from agent.cells.directory.records import Stage
-from agent.cells.directory.second_homes import DESCRIBE
 from agent.cells.directory.tenancy import Author, Role, Tenancy
-from agent.cells.moves.removal import in_steps
 from agent.cells.ownership.contents import authors_of, contents_of, speaks_for_name, users_in_each, with_contents
 from agent.cells.ownership.recording import replace_tenancy
 from agent.cells.ownership.users import LOOKUP_S, Users
@@ -21,6 +20,8 @@ from agent.core.replication.partitions import partition_of
 from agent.documents.interface.owners import Operation
 from agent.documents.interface.scans import Reader, documents_of_subject
 from agent.documents.keys import DocumentKey, public
+
+STEP_CHATS: Final = 128
 
 
 class _CellSearch(Struct, frozen=True, array_like=True):
@@ -54,9 +55,10 @@ def _names_tagged_with(user: str, collections: set[str], reader: Reader) -> set[
 class PrivateNames:
     """Methods raise ApiError."""
 
-    def __init__(self, cell: Cell, users: Users, detached: DetachedChats) -> None:
+    def __init__(self, cell: Cell, users: Users, placements: Placements, detached: DetachedChats) -> None:
         self._cell = cell
         self._users = users
+        self._placements = placements
         self._detached = detached
         cell.forwarder.handle(_USER_OF, self._user_here)
         cell.forwarder.handle(_SEARCH_CELL, self._search_cell)
@@ -149,22 +151,24 @@ class PrivateNames:
 
         Such a chat is older than its user's placement, or could not be detached when she wrote it.
         """
-        cell = self._cell
-        keys = [key for key in await cell.documents_of(prefix) if ids.conversation_name(key)]
-        chats_of: dict[str, set[str]] = {}
-        for step in in_steps(keys):
-            (found,) = await cell.scanner.run([partition_of(prefix)], partial(users_in_each, step), slow=True)
-            for key, authors in zip(step, found, strict=True):
-                for author in authors - {prefix}:
-                    chats_of.setdefault(author, set()).add(names.narrowest_name(key))
+        tenancy = await records.load_tenancy(self._cell.service, prefix)
+        if names.has_prefix(prefix) or not tenancy.may_have_guests:
+            return False
+        keys = list(filter(ids.conversation_name, await self._cell.documents_of(prefix)))
         kept: list[bool] = []
         with unless_too_old():
-            for author, chats in chats_of.items():
-                noted = await cell.call_here(partition_of(author), DESCRIBE, author, cell.now() + LOOKUP_S)
-                if noted.is_placed:
-                    for chat in chats:
-                        kept.append(await self._keep_if_private(chat))
+            for start in range(0, len(keys), STEP_CHATS):
+                for chat in await self._with_placed_guests(prefix, keys[start : start + STEP_CHATS]):
+                    kept.append(await self._keep_if_private(chat))
         return any(kept)
+
+    async def _with_placed_guests(self, prefix: str, keys: list[DocumentKey]) -> list[str]:
+        """Return the chats in which a placed user has written, other than the prefix's own."""
+        cell = self._cell
+        (authors,) = await cell.scanner.run([partition_of(prefix)], partial(users_in_each, keys), slow=True)
+        guests = set().union(*authors) - {prefix}
+        placed = await self._placements.noted_among(guests, cell.now() + LOOKUP_S) if guests else set()
+        return [names.narrowest_name(key) for key, own in zip(keys, authors, strict=True) if own & placed]
 
     async def _keep_if_private(self, chat: str) -> bool:
         owner = await self._unrecorded_owner(chat)
