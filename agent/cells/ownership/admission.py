@@ -5,6 +5,7 @@ name with other users' data is detached first. A *namesake* is a chat whose whol
 attachments. They move together.
 """
 
+import asyncio
 from contextlib import suppress
 
 from msgspec.structs import replace
@@ -13,13 +14,14 @@ from agent.cells import names
 from agent.cells.cell import Cell
 from agent.cells.directory import records
 from agent.cells.directory.detached import DetachedChats
+from agent.cells.directory.records import Stage
 from agent.cells.directory.tenancy import Author, Role, Tenancy, role_of_write
 from agent.cells.moves.source import MOVE, MoveQuery
 from agent.cells.ownership.contents import Contents, authors_of, contents_of, speaks_for_name, with_contents
 from agent.cells.ownership.guests import Guests
 from agent.cells.ownership.recording import replace_tenancy
 from agent.cells.ownership.users import LOOKUP_S, Users
-from agent.cells.routing.router import Routed, Router, Use
+from agent.cells.routing.router import REPORT_S, Routed, Router, Use
 from agent.core.replication.partitions import partition_of
 from agent.runtime.api.errors import NO, ApiError
 
@@ -66,7 +68,8 @@ class Admission:
         return await self._lead_to_owner(write, earlier, is_namesake=moves_whole and not tenancy.is_shared)
 
     async def _lead_to_owner(self, write: Routed, earlier: set[str], *, is_namesake: bool) -> bool:
-        """Start a chat on its way to its owner, if she is placed. Returns False if it has."""
+        """Start a chat on its way to its owner, if she is placed. Returns False if the write must be routed again."""
+        deadline = self._cell.now() + write.timeout_s
         timeout_s = min(write.timeout_s / 2, LOOKUP_S)
         owner, failures = await self._users.placed_owner(write.chat, earlier | write.authors, timeout_s)
         may_stay = owner is not None and (owner.name in earlier or owner.cell == self._cell.name)
@@ -82,10 +85,21 @@ class Admission:
             await self._follow(write, owner.cell, timeout_s)
             return False
         except ApiError as error:
-            stays_in_her_cell = owner.cell == self._cell.name and error.code != "moving"
-            if owner.name in earlier or stays_in_her_cell:
+            is_prefix_moving = error.code == "moving" and not is_namesake
+            if is_prefix_moving and owner.name not in earlier:
+                await self._await_move(write.name, deadline)
+                return False
+            if may_stay:
                 return True  # her next write tries again
             raise
+
+    async def _await_move(self, prefix: str, deadline: float) -> None:
+        """Wait for the next step of a prefix's move, during which none of its chats can be detached."""
+        service = self._cell.service
+        with service.watching(records.key_of(prefix)) as changed, suppress(TimeoutError):
+            record = await records.load(service, prefix)
+            if record is not None and record.stage != Stage.SETTLED:
+                await asyncio.wait_for(changed.wait(), deadline - self._cell.now())
 
     async def _on_refusal(self, write: Routed) -> None:
         """Keep an author who has stored nothing from making a chat shared."""
@@ -154,13 +168,20 @@ class Admission:
         return await self._store_for_write(name, stored, tenancy)
 
     async def _follow(self, write: Routed, target: str, wait_s: float) -> bool:
-        """Move a chat to its writer's cell, and return whether it has left."""
+        """Move a chat to its writer's cell, and return whether it has left.
+
+        With a `wait_s`, an obstacle fails the write only at its deadline.
+        """
         cell = self._cell
-        query = MoveQuery(write.name, target, wait_s)
-        move = await cell.call(cell.name, partition_of(write.name), MOVE, query, cell.now() + write.timeout_s)
-        if move["problem"] and move["cell"] == cell.name:
-            raise ApiError(503, "moving", f"{write.name} must first move to cell {target}, but {move['problem']}", NO)
-        return move["cell"] != cell.name
+        deadline = cell.now() + write.timeout_s
+        while True:
+            query = MoveQuery(write.name, target, wait_s)
+            move = await cell.call(cell.name, partition_of(write.name), MOVE, query, deadline)
+            if move["cell"] != cell.name or not move["problem"]:
+                return move["cell"] != cell.name
+            wait_s = min(wait_s, deadline - REPORT_S - cell.now())
+            if wait_s <= 0:
+                raise ApiError(503, "moving", f"{write.name} must first move to cell {target}, but {move['problem']}", NO)
 
     async def _store_for_write(self, name: str, stored: Tenancy, tenancy: Tenancy) -> bool:
         """Store a tenancy if possible. A deletion must work on a full volume, and only the home region counts users."""

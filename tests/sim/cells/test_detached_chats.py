@@ -10,6 +10,7 @@ from agent.cells.directory import census, detached, placements
 from agent.cells.moves import recovery
 from tests.sim.cells.test_forgetting import pass_history
 from tests.sim.cells.test_ownership import counts, place, private_names, try_to_say
+from tests.sim.cells.world import about
 
 
 @pytest.fixture(autouse=True)
@@ -120,10 +121,38 @@ def test_prefix_and_chats_move_apart(world, ap, eu, us):
         assert us.attempt("POST", f"users/{name}/move", {"cell": "eu"}).status == 400
 
 
-def test_her_first_word_is_refused_while_the_prefix_moves_or_her_cell_is_down(world, eu, us):
+def begin_to_say(agent, chat, text):
+    return agent.begin("POST", "personas/mira/messages", {"conversation": chat, "author": "ann", "content": text}, timeout="5s")
+
+
+@pytest.mark.parametrize("writer", ["ap", "us"])
+@pytest.mark.parametrize(("step", "target"), [("install", "eu"), ("seal", "ap"), ("activate", "eu")])
+def test_her_first_word_waits_while_the_prefix_moves(world, us, writer, step, target):
+    with world[target].pausing(f"cells.move.{step}"):
+        us.move("chats", target, "0.1s")
+        saying = begin_to_say(world[writer], "chats/1", "secret")
+        world.sleep(3.5)
+    assert world.run(saying).status == 200
+    world.sleep(0.5)
+    assert (world.holders("secret"), world.holders("unplaced")) == ({"ap"}, {target})
+
+
+def test_her_first_word_waits_until_her_cell_has_removed_the_prefix(world, ap, eu, us):
+    move(us, "chats", "ap")
+    with eu.pausing("cells.record"):
+        ap.move("chats", "eu", "0.1s")
+        saying = begin_to_say(eu, "chats/1", "secret")
+        world.sleep(2.6)
+    assert (world.run(saying).status, world.holders("secret")) == (200, {"ap"})
+
+
+def test_her_first_word_fails_at_its_deadline_or_while_her_cell_is_down(world, eu, us):
     with eu.pausing("cells.move.install"):
         us.move("chats", "eu", "0.1s")
-        assert try_to_say(us, "chats/1", "secret")["error"] == "moving"
+        world.sent.clear()
+        refused = world.run(begin_to_say(us, "chats/1", "secret"))
+        assert (refused["error"], refused.seconds) == ("moving", about(5))
+        assert len(world.sent) < 5
     world.sleep(1)
     world.cut_off.add("ap")
     assert try_to_say(us, "chats/1", "secret")["error"] == "cell_unavailable"
