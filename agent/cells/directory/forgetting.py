@@ -6,7 +6,8 @@
 
 No write waits for this. After step 2, the home must claim the name before it serves it again, which changes the
 directory's version. Users, names that have moved and the prefixes of detached chats keep their records, and
-only stop counting against capacity.
+only stop counting against capacity. A user stops once her private names are empty too, and a placed one only
+after her erasure.
 """
 
 import asyncio
@@ -17,7 +18,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from agent.cells import names
-from agent.cells.cell import Cell
+from agent.cells.cell import Cell, unless_too_old
 from agent.cells.directory import records
 from agent.cells.directory.census import homes_in
 from agent.cells.directory.homes import Homes
@@ -52,6 +53,7 @@ CHANGES_MAX: Final = 256
 _Version = dict[str, int]
 _VERSION: Final = Operation("cells.record_version", str, _Version)
 _FORGET: Final = Operation("cells.forget", tuple[str, Home, _Version], bool)
+_CHECK_LATER: Final = Operation("cells.check_later", str, bool)
 
 
 def _is_in_use(replica: Replica, key: DocumentKey) -> bool:
@@ -84,6 +86,7 @@ class Forgetting:
         cell.service.change_listeners.append(self._on_changes)
         cell.forwarder.handle(_VERSION, self._version_here)
         cell.forwarder.handle(_FORGET, self._forget_here)
+        cell.forwarder.handle(_CHECK_LATER, self._check_later_here)
 
     def _on_changes(self, changed: Changed | None, before: State) -> None:
         for key in changed or ():
@@ -149,23 +152,40 @@ class Forgetting:
             return
         tenancy = await records.load_tenancy(self._service, name)
         is_user = tenancy.role >= Role.USER
-        if is_user and (tenancy.is_empty or not await self._is_erased(name)):
+        if is_user and tenancy.is_empty:
             return
-        if await self._has_data(name) or name in self._changed_at:
+        if tenancy.is_placed and not await self._is_erased(name):
+            return
+        if await self._has_data(name) or (is_user and await self._owns_data(name)):
             return
         cell.require_authority()
+        if tenancy.owner and not tenancy.is_empty:
+            await self._check_owner_later(tenancy.owner)
+        if name in self._changed_at:
+            return
         if record.is_forgettable and not is_user and not await records.load_has_detached(self._service, name):
             await self._forget(name, record.home)
         else:
             await replace_tenancy(cell, name, tenancy, replace(tenancy, is_empty=True))
 
     async def _is_erased(self, user: str) -> bool:
-        """Return whether a user has been erased, and has begun no private chat since."""
-        cell = self._cell
         erasure = await self._service.on_replica(partition_of(user), partial(erasure_state, subject=user))
-        if not erasure.requested_at:
-            return False
-        return not await self._private_names.stored_in(cell.name, user, cell.now() + CALL_S)
+        return bool(erasure.requested_at)
+
+    async def _owns_data(self, user: str) -> bool:
+        """Return whether any cell has a private name of the user that is not empty. This cell is the likeliest."""
+        cell = self._cell
+        for one in sorted(await started_cells(cell), key=lambda one: one != cell.name):
+            if await self._private_names.owns_data(one, user, cell.now() + CALL_S):
+                return True
+        return False
+
+    async def _check_owner_later(self, user: str) -> None:
+        """Have a user's home check her, since she may be about to lose her last private name."""
+        cell = self._cell
+        for one in await started_cells(cell):
+            with unless_too_old():
+                await cell.call(one, partition_of(user), _CHECK_LATER, user, cell.now() + CALL_S)
 
     async def _has_data(self, name: str) -> bool:
         for keys in in_steps(await self._cell.documents_of(name)):
@@ -199,6 +219,10 @@ class Forgetting:
             await cell.call(other, partition, _FORGET, (name, home, versions[other]), cell.now() + CALL_S)
 
     # -- in the other cells
+
+    async def _check_later_here(self, name: str, peer: str) -> bool:
+        self._check_later(name)
+        return True
 
     async def _version_here(self, name: str, peer: str) -> _Version:
         self._cell.require_authority()

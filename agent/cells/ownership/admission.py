@@ -131,6 +131,9 @@ class Admission:
             tenancy = with_contents(stored, contents).raised_to(role)
             if not tenancy.covers(name, role, write.authors):
                 return await self._admit_authors(write, stored, tenancy, contents)
+        if stored.is_empty:
+            with suppress(ApiError):  # its owner may have stopped counting
+                await self._users.register(tenancy.owner, min(write.timeout_s / 2, LOOKUP_S))
         return await self._store_for_write(name, stored, tenancy)
 
     async def _admit_authors(self, write: Routed, stored: Tenancy, before: Tenancy, contents: Contents) -> bool:
@@ -160,7 +163,7 @@ class Admission:
                 with suppress(ApiError):  # her next write tries again
                     return not await self._follow(write, owner.cell, wait_s)
                 return True
-        if tenancy.owner != stored.owner:
+        if tenancy.owner != stored.owner or stored.is_empty:
             try:
                 await self._users.register(tenancy.owner, timeout_s)
             except ApiError:

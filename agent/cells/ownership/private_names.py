@@ -37,11 +37,17 @@ class _OwnerSearch(Struct, frozen=True, array_like=True):
 _USER_OF: Final = Operation("cells.private.user", str, str)
 _SEARCH_CELL: Final = Operation("cells.private.search", _CellSearch, list[str])
 _SEARCH_OWNER: Final = Operation("cells.private.scan", _OwnerSearch, list[str])
+_OWNS_IN_CELL: Final = Operation("cells.private.owns_data", _CellSearch, bool)
+_OWNS_AT_OWNER: Final = Operation("cells.private.owns_share", _OwnerSearch, bool)
+
+
+def _names_recorded_for(user: str, reader: Reader) -> set[str]:
+    return set(map(public, documents_of_subject(reader, records.COLLECTION, user)))
 
 
 def _names_tagged_with(user: str, collections: set[str], reader: Reader) -> set[str]:
     """Find the names that are recorded as the user's, or that hold her data and could be."""
-    found = set(map(public, documents_of_subject(reader, records.COLLECTION, user)))
+    found = _names_recorded_for(user, reader)
     for collection in filter(names.has_names, collections):
         for document in documents_of_subject(reader, collection, user):
             key = DocumentKey(collection, document)
@@ -63,6 +69,8 @@ class PrivateNames:
         cell.forwarder.handle(_USER_OF, self._user_here)
         cell.forwarder.handle(_SEARCH_CELL, self._search_cell)
         cell.forwarder.handle(_SEARCH_OWNER, self._search_owner)
+        cell.forwarder.handle(_OWNS_IN_CELL, self._owns_in_cell)
+        cell.forwarder.handle(_OWNS_AT_OWNER, self._owns_at_owner)
 
     async def user_of(self, name: str, home: str, deadline: float) -> str:
         """Empty unless the name is private."""
@@ -143,6 +151,26 @@ class PrivateNames:
     async def _is_resident(self, name: str) -> bool:
         record = await records.load(self._cell.service, name)
         return record is not None and record.home.cell == self._cell.name
+
+    # -- whether a user still has data
+
+    async def owns_data(self, cell: str, user: str, deadline: float) -> bool:
+        """Return whether a cell is the home of a name that is recorded as the user's, and not as empty."""
+        search = _CellSearch(user, deadline - self._cell.now())
+        return await self._cell.call(cell, None, _OWNS_IN_CELL, search, deadline)
+
+    async def _owns_in_cell(self, search: _CellSearch, peer: str) -> bool:
+        cell = self._cell
+        share = partial(_OwnerSearch, search.user)
+        return any(await cell.forwarder.scatter(cell.service.partitions, _OWNS_AT_OWNER, share, cell.now() + search.timeout_s))
+
+    async def _owns_at_owner(self, search: _OwnerSearch, peer: str) -> bool:
+        parts = await self._cell.scanner.run(search.partitions, partial(_names_recorded_for, search.user), slow=True)
+        for name in set().union(*parts):
+            tenancy = await records.load_tenancy(self._cell.service, name)
+            if not tenancy.is_empty and await self._is_resident(name):
+                return True
+        return False
 
     # -- before a prefix moves
 

@@ -79,6 +79,48 @@ def test_erased_user_frees_her_place_and_keeps_her_region(world, eu):
     assert (counts(eu)["us"], world.holders("back again")) == ((1, 2), {"us"})
 
 
+@pytest.mark.parametrize("is_deleted_first", [False, True])
+def test_moved_name_without_data_keeps_its_record_and_frees_its_place(world, eu, us, is_deleted_first):
+    eu.put("ann/1")
+    if is_deleted_first:
+        eu.request("DELETE", "documents/notes/ann/1")
+    assert eu.move("ann", "us")["complete"]
+    if not is_deleted_first:
+        eu.request("DELETE", "documents/notes/ann/1")
+    pass_history(world)
+    assert (counts(eu), eu.home_of("ann")) == ({"ap": (0, 0), "eu": (0, 0), "us": (0, 1)}, "us")
+    eu.put("ann/2")
+    assert counts(eu)["us"] == (1, 1)
+
+
+@pytest.mark.parametrize("has_moved", [False, True])
+def test_owner_frees_her_place_once_her_private_chats_are_empty(world, eu, us, has_moved):
+    home = "us" if has_moved else "eu"
+    for chat in ("f3a9", "b7c2"):
+        eu.say(chat, "hello")
+    for name in ("f3a9", "b7c2", "ann"):
+        assert eu.move(name, home)["complete"]
+    for chat, users in (("f3a9", 1), ("b7c2", 0)):
+        eu.request("DELETE", "personas/mira/conversations", conversation=chat)
+        pass_history(world)
+        pass_history(world)
+        assert counts(eu)[home][0] == users
+    us.say("f3a9", "back again")
+    assert (counts(eu)[home][0], world.holders("back again")) == (1, {home})
+
+
+def test_placed_user_and_owner_of_a_chat_in_another_cell_still_count(world, eu, us):
+    place(eu, "bob", "eu")
+    us.say("f3a9", "Welcome", "mira")
+    for user in ("ann", "bob"):
+        eu.put(f"draft-{user}", subject=user)
+        eu.request("DELETE", f"documents/notes/draft-{user}")
+    us.say("f3a9", "her words")
+    pass_history(world)
+    pass_history(world)
+    assert (counts(eu)["eu"], world.holders("her words")) == ((2, 2), {"us"})
+
+
 def test_record_of_an_earlier_release_stays_since_it_may_be_a_placement(world, eu):
     eu.set_record("ann", Record(Home(0, "eu")))
     pass_history(world)
