@@ -73,6 +73,16 @@ def test_chat_returns_to_the_user_whom_it_is_named_for_when_he_writes(world, us)
     assert us.record("bob/inbox/@mira").home.cell == "us"
 
 
+def test_letter_from_another_cell_is_found_at_once_and_recalled_after_his_answer(us):
+    place(us, "bob", "us")
+    us.say("bob/inbox", "dragons are coming")
+    token_scope = json.encode({"personas": ["mira"]})
+    assert "are coming" in str(us.request("GET", "users/bob/messages", query="dragons", within=token_scope))
+    us.say("bob/inbox", "thanks", "bob")
+    context = us.request("POST", "personas/mira/context", {"user": "bob", "query": "dragons", "bytes": 1000})
+    assert "dragons are coming" in [one["content"] for one in context["passages"]]
+
+
 def test_listings_searches_and_exports_find_it_once(world, us):
     us.say("chats/1", "Welcome", "mira")
     us.say("chats/1", "secret")
