@@ -162,7 +162,9 @@ class PrivateNames:
     async def _owns_in_cell(self, search: _CellSearch, peer: str) -> bool:
         cell = self._cell
         share = partial(_OwnerSearch, search.user)
-        return any(await cell.forwarder.scatter(cell.service.partitions, _OWNS_AT_OWNER, share, cell.now() + search.timeout_s))
+        deadline = cell.now() + search.timeout_s
+        parts = await cell.forwarder.scatter(cell.service.partitions, _OWNS_AT_OWNER, share, deadline)
+        return any(parts)
 
     async def _owns_at_owner(self, search: _OwnerSearch, peer: str) -> bool:
         parts = await self._cell.scanner.run(search.partitions, partial(_names_recorded_for, search.user), slow=True)
