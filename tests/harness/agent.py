@@ -14,18 +14,10 @@ from typing import Any
 
 import yaml
 
-from tests.harness.process.fork_server import ForkedProcess, can_fork
+from tests.harness.process.fork_server import ForkedProcess, build_directory, can_fork
 from tests.harness.wait import wait_until
 
 ROOT = Path(__file__).resolve().parents[2]
-
-
-def build_directory() -> Path:
-    """Where to start the process: the checkout, so that its sources run; or elsewhere, so that the installed build runs.
-
-    `PILOTFISH_TEST_BUILD` = ``source`` (default) or ``installed``.
-    """
-    return Path(tempfile.gettempdir()) if os.environ.get("PILOTFISH_TEST_BUILD") == "installed" else ROOT
 
 
 class AgentProcess:
@@ -85,8 +77,8 @@ class AgentProcess:
     def _begin(self, arguments: list[str]) -> "subprocess.Popen[str] | ForkedProcess":
         """Run ``python -m`` with these arguments, through the fork server unless setup is needed before Python starts."""
         environ = {**os.environ, **self.environ}
-        if can_fork() and not self.wrapper and not self.environ and build_directory() == ROOT:
-            return ForkedProcess(arguments, ROOT, environ)
+        if can_fork() and not self.wrapper and not self.environ:
+            return ForkedProcess(arguments, build_directory(), environ)
         command = [*self.wrapper, sys.executable, "-m", *arguments]
         return subprocess.Popen(command, cwd=build_directory(), env=environ, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True)
 

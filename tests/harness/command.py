@@ -16,8 +16,9 @@ def pilotfish(
 ) -> subprocess.CompletedProcess[str]:
     """Run the command to completion. `given` is its stdin; `environ` replaces the environment."""
     cwd = cwd or build_directory()
+    may_choose_native = environ is not None and build_directory() != ROOT  # the agent reads that variable on import
     environ = {**os.environ} if environ is None else environ
-    if not can_fork() or build_directory() != ROOT:
+    if may_choose_native or not can_fork():
         command = [sys.executable, "-m", "agent", *words]
         return subprocess.run(command, cwd=cwd, env=environ, input=given, capture_output=True, text=True, timeout=BOUND_S, check=False)
     with tempfile.TemporaryFile("w+", encoding="utf-8") as asked, tempfile.TemporaryFile("w+", encoding="utf-8") as told:

@@ -1,8 +1,10 @@
 """A fork server that starts agents with their modules already imported, which saves most of the start-up time.
 
 Each fork behaves like a fresh ``python -m agent``: it has its own environment, working directory and arguments, and exits through the
-normal interpreter shutdown. The server always imports `LIBRARIES`. In the quick suite it also imports the agent and its `FEATURES`. In
-the full suite each fork imports those itself, so that a feature that relies on another's imports fails there.
+normal interpreter shutdown. The server imports `LIBRARIES`, the agent and its `FEATURES`. When the full suite tests the checkout's
+sources, each fork imports the agent itself, so that a feature that relies on another's imports fails there.
+
+The checkout and the installed build each have their own server.
 """
 
 import atexit
@@ -18,6 +20,7 @@ import signal
 import socket
 import subprocess
 import sys
+import tempfile
 import threading
 from pathlib import Path
 from typing import Any
@@ -27,6 +30,18 @@ LIBRARIES = ("aiohttp.web", "argparse", "attr", "msgspec.json", "prometheus_clie
 FEATURES = ("api", "cluster", "consensus", "control", "coordinator", "documents", "identity", "objects", "rooms", "shared_cache", "tiers")
 """The features that tests start most often. Importing them must not start a thread, which a fork would lose."""
 ORDER_BYTES_MAX = 1 << 17
+
+
+def build_directory() -> Path:
+    """Where to start the process: the checkout, so that its sources run; or elsewhere, so that the installed build runs.
+
+    `PILOTFISH_TEST_BUILD` = ``source`` (default) or ``installed``.
+    """
+    return Path(tempfile.gettempdir()) if os.environ.get("PILOTFISH_TEST_BUILD") == "installed" else ROOT
+
+
+def _is_full_suite() -> bool:
+    return os.environ.get("PILOTFISH_TEST_SUITE") == "full"  # `budget.FULL` would import pytest into every agent
 
 
 def _network() -> str:
@@ -44,10 +59,11 @@ def can_fork() -> bool:
     """Whether this thread runs under pytest, in the fork server's network namespace.
 
     Benchmarks share this harness, and must not fork: a fork starts sooner than a real agent, holds modules that it never uses, and
-    shares its memory with the other forks.
+    shares its memory with the other forks. The quick suite's smoke test of the installed build starts real processes too.
     """
     is_test = "PYTEST_VERSION" in os.environ
-    return is_test and bool(_HOME) and _network() == _HOME
+    is_smoke_test = build_directory() != ROOT and not _is_full_suite()
+    return is_test and not is_smoke_test and bool(_HOME) and _network() == _HOME
 
 
 class ForkedProcess:
@@ -67,7 +83,8 @@ class ForkedProcess:
         self.returncode: int | None = None
         self._reaping = threading.Lock()
         """Several threads may poll, and only one can read the exit status."""
-        self.pid = _fork_server().order({"arguments": arguments, "cwd": str(cwd), "environ": environ}, stdin, stdout, stderr, ended)
+        command = {"arguments": arguments, "cwd": str(cwd), "environ": environ}
+        self.pid = _fork_server(build_directory()).order(command, stdin, stdout, stderr, ended)
 
     def poll(self) -> int | None:
         with contextlib.suppress(subprocess.TimeoutExpired):
@@ -107,12 +124,12 @@ class ForkedProcess:
 class _ForkServerClient:
     """The test process's connection to a fork server."""
 
-    def __init__(self) -> None:
+    def __init__(self, build: Path) -> None:
         self._orders, far = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         with far:
             self._process = subprocess.Popen(
-                [sys.executable, "-m", "tests.harness.process.fork_server", str(far.fileno())],
-                cwd=ROOT,
+                [sys.executable, __file__, str(far.fileno())],
+                cwd=build,
                 stdin=subprocess.DEVNULL,
                 pass_fds=[far.fileno()],
             )
@@ -133,8 +150,8 @@ class _ForkServerClient:
 
 
 @functools.cache
-def _fork_server() -> _ForkServerClient:
-    return _ForkServerClient()
+def _fork_server(build: Path) -> _ForkServerClient:
+    return _ForkServerClient(build)
 
 
 class _ForkServer:
@@ -208,8 +225,9 @@ def _become(order: dict[str, Any]) -> None:
 
 
 def _preload() -> None:
+    sys.path[0] = os.getcwd()
     modules = list(LIBRARIES)
-    if os.environ.get("PILOTFISH_TEST_SUITE") != "full":  # `budget.FULL` would import pytest into every agent
+    if not _is_full_suite() or Path.cwd() != ROOT:
         modules += ["agent.cli.main", "agent.cli.commands.agent", "agent.admin.server"]
         modules += [f"agent.features.{name}.feature" for name in FEATURES]
     for name in modules:

@@ -12,7 +12,7 @@ from agent.documents.storage.sqlite import FILE_NAME
 from agent.runtime import scratch
 from pilotfish import Sidecar, SidecarError
 from tests.harness.access import sdk
-from tests.harness.agent import ROOT, AgentProcess
+from tests.harness.agent import AgentProcess, build_directory
 from tests.harness.command import pilotfish
 from tests.harness.completions import ScriptedModel
 from tests.harness.documents.regions import DocumentRegions
@@ -40,7 +40,7 @@ class Operator:
         assert done.returncode == 0, (words, done.stdout, done.stderr)
 
     def _interrupt(self, words, number, delay_s):
-        process = ForkedProcess(["agent", *words], ROOT, self._environ)
+        process = ForkedProcess(["agent", *words], build_directory(), self._environ)
         if words[1] in ("save", "restore"):
             wait_until(lambda: self.leftovers() or process.poll() is not None, "the command to begin")
         time.sleep(delay_s)
