@@ -10,7 +10,6 @@ from typing import Final
 
 from msgspec import Struct
 
-from agent.app.auth_gaps import auth_gaps
 from agent.app.config_env import redact_substitutions
 from agent.core.identity.policy import ANONYMOUS, pattern_problem
 from agent.core.path_patterns import PLACEHOLDER
@@ -35,7 +34,7 @@ def ineffective_settings(settings: Settings, plugins: Sequence[Plugin], *, is_co
     `application` and `discovery`.
     """
     may_be_injected = not is_complete and settings.listen.egress == Settings().listen.egress and not settings.listen.ingress
-    found = [*_of_settings(settings), *auth_gaps(settings, plugins)]
+    found = list(_of_settings(settings))
     for index, plugin in enumerate(plugins):
         found += _of_plugin(settings, plugin, f"plugins[{index}].config", may_be_injected)
     return [redact_substitutions(f"{path}: {message}") for path, message in found]

@@ -38,6 +38,7 @@ __all__ = [
     "Size",
     "UpstreamResult",
     "any_path",
+    "covers_path",
     "resolved_path",
 ]
 
@@ -107,6 +108,8 @@ class RequestView(Struct, frozen=True, eq=False):
     """``egress``, ``ingress`` or ``transparent``."""
     outbound: bool = False
     """In request hooks: whether the application behind ``listen.ingress`` makes this call itself."""
+    named_path: str = ""
+    """In `on_rewrite`: the ``/exact`` or ``/prefix*`` that the route spells out for the new path, if any."""
 
     @property
     def method(self) -> str:
@@ -339,6 +342,9 @@ class Plugin:
         choose a further one or copy the body.
         """
 
+    def on_rewrite(self, request: RequestView, original: RequestView) -> Answer | RequestChanges | None:
+        """Like `on_reroute`, but called when a route of `request.service` gives the request another path."""
+
     def on_response(self, request: RequestView, response: ResponseView) -> ResponseChanges | None:
         """Called before a response is sent to the client, except for responses that the agent generates."""
 
@@ -352,4 +358,14 @@ class Plugin:
         """Called about once a second. `now` is monotonic time in seconds."""
 
 
-HOOKS = ("on_request", "on_request_body", "on_route", "on_reroute", "on_response", "on_upstream_result", "on_cache_store", "on_tick")
+HOOKS = (
+    "on_request",
+    "on_request_body",
+    "on_route",
+    "on_reroute",
+    "on_rewrite",
+    "on_response",
+    "on_upstream_result",
+    "on_cache_store",
+    "on_tick",
+)

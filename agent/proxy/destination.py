@@ -86,6 +86,7 @@ class Destination:
         serves_itself = name in route.destinations
         moved.credentials_for = self.credentials_for or (moved.policy.cluster if serves_itself else None)
         has_key = moved.has_key
+        moved.check_rewrite()
         if moved.refusal is None:
             moved = moved.follow_split()
             has_key = has_key or moved.has_key
@@ -99,6 +100,24 @@ class Destination:
             )
             moved._address(self, sharing.drops_client, sharing.keeps_unknown)
         return moved
+
+    def check_rewrite(self) -> None:
+        """Let the plugins judge the path that the route's servers get. Check `refusal` afterwards."""
+        plugins, route = self.origin.path.plugins, self.policy.target
+        if not plugins.rewrite_hooks or self.refusal is not None:
+            return
+        head: RequestHead = self.decision.head
+        target: bytes = head.target
+        named_path = ""
+        if route.rewrite is not None:
+            target = route.rewrite.apply(target, head.authority)[0]
+            named_path = route.rewrite.named_path(target)
+        if target == self.decision.client_head.target:  # a plugin's copy can differ without a rewrite
+            return
+        try:
+            self._take(plugins.rewrite(self.decision, route.service, target, named_path, self.origin.record))
+        except RequiredPluginFault as fault:
+            self.refusal = Failure(500, flags.PLUGIN, str(fault))
 
     def follow_split(self) -> "Destination":
         """Return the destination that the current route's split assigns to the request."""
@@ -146,15 +165,19 @@ class Destination:
     def _ask_plugins(self, name: str, target: bytes) -> None:
         before = self.decision
         try:
-            self.decision = self.origin.path.plugins.reroute(before, name, target, self.origin.record)
+            self._take(self.origin.path.plugins.reroute(before, name, target, self.origin.record))
         except RequiredPluginFault as fault:
             self.refusal = Failure(500, flags.PLUGIN, str(fault))
             return
         self.has_key = self.decision.has_new_key(before)
-        answer = self.decision.answer
+
+    def _take(self, decision: Decision) -> None:
+        """Adopt the plugins' new decision, including any refusal."""
+        self.decision = decision
+        answer = decision.answer
         if answer is not None:
             self.answer = answer
-            self.refusal = Failure(answer[0], flags.PLUGIN, self.decision.reason)
+            self.refusal = Failure(answer[0], flags.PLUGIN, decision.reason)
 
     def _enter(self, route: RouteTarget, source: RouteTarget | None) -> None:
         """Apply the refusal of the new service's own route, and keep earlier plugins' changes off its keys."""

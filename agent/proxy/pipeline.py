@@ -200,7 +200,12 @@ def _move(exchange: Exchange, policy: RoutePolicy, decision: Decision | None) ->
     """Follow a plugin's choice or a split, and start any copies. Returns None if the request has been answered."""
     first = first_destination(exchange, policy, decision)
     chosen: str = first.decision.service
-    destination = first.move_to(chosen, inherits=True) if chosen else first.follow_split()
+    if policy.target.rewrite is not None:
+        first.check_rewrite()
+        first.origin.decision = first.decision
+    destination = first
+    if first.refusal is None:
+        destination = first.move_to(chosen, inherits=True) if chosen else first.follow_split()
     exchange.count_for(destination.policy)
     if _try_configured_answer(exchange, destination.policy.target):
         return None

@@ -13,14 +13,14 @@ from urllib.parse import quote, unquote
 
 from msgspec.structs import replace
 
-from agent.hooks import REQUEST_RESERVED, Answer, Context, Plugin, RequestChanges, RequestView, Scope, any_path, resolved_path
+from agent.hooks import REQUEST_RESERVED, Answer, Context, Plugin, RequestChanges, RequestView, Scope, any_path
 from plugins.auth.config import Access, AuthConfig
+from plugins.auth.exemptions import exempts, opens_guarded_path
 from plugins.auth.keys import KeyRing
 from plugins.auth.tokens import TokenChecker, TokenError
 
 _TOKEN = re.compile(r"[!#$%&'*+\-.^_`|~0-9A-Za-z]+")
 _VISIBLE = "".join(chr(code) for code in range(33, 127) if chr(code) != "%")
-_PARAMETERS = re.compile(r";[^/]*+")
 _WILDCARD = re.compile(r"[*{<]|/:")
 _REGISTERED_PER_TOKEN = frozenset({"exp", "iat", "nbf", "jti"})
 _PROVIDER_PER_TOKEN = frozenset({"nonce", "at_hash", "c_hash", "s_hash", "uti", "aio", "rh", "xms_ftd", "origin_jti", "event_id"})
@@ -91,37 +91,78 @@ class Auth(Plugin):
         except TokenError:
             return False
 
+    def _lists(self, service: str) -> bool:
+        return not self.config.services or service in self.config.services
+
+    def _applies_at(self, rule: Access, service: str) -> bool:
+        """Return whether a rule is for this service. One that names none applies only within `services`."""
+        return service in rule.match.services if rule.match.services else self._lists(service)
+
     def _rules(self, request: RequestView) -> list[Access]:
-        """Return the rules that cover a request. Those that name no service apply only within `services`."""
-        config = self.config
-        is_listed = not config.services or request.service in config.services
-        return [rule for rule in config.rules if (is_listed or rule.match.services) and rule.match.covers(request)]
+        """Return the rules that cover a request."""
+        is_listed = self._lists(request.service)
+        return [rule for rule in self.config.rules if (is_listed or rule.match.services) and rule.match.covers(request)]
 
     def _is_exempt(self, request: RequestView) -> bool:
-        return any(_exempt(scope, request) for scope in self.config.exempt)
+        return any(exempts(scope, request) for scope in self.config.exempt)
+
+    def _exemptions(self, addressed: RequestView, original: RequestView) -> list[Scope]:
+        """Return a moved request's exemptions: the new service's, and those of a protected first one."""
+        views = [addressed]
+        if self._lists(original.service) or self._protects(original):
+            views.append(original)
+        return [scope for scope in self.config.exempt if any(exempts(scope, view) for view in views)]
 
     def on_request(self, request: RequestView) -> Answer | RequestChanges | None:
         if not self._protects(request):
             return None
-        return self._check(request, [], is_exempt=self._is_exempt(request))
+        is_exempt = self._is_exempt(request)
+        return self._check(request, [] if is_exempt else self._rules(request), is_exempt=is_exempt)
+
+    def on_rewrite(self, request: RequestView, original: RequestView) -> Answer | RequestChanges | None:
+        """Apply the rules that only the path after a rewrite comes under."""
+        rules = self._rules(request)
+        if request.service != original.service:
+            rules += self._rules(replace(request, service=original.service))
+        if not rules or self._is_exempt(request):
+            return None
+        addressed = replace(original, service=request.service, outbound=request.outbound)
+        exemptions = self._exemptions(addressed, original)
+        rules = [rule for rule in rules if opens_guarded_path(rule.match, request, original, exemptions)]
+        return self._check_again(addressed, original, rules, is_exempt=False) if rules else None
 
     def on_reroute(self, request: RequestView, original: RequestView) -> Answer | RequestChanges | None:
-        """Apply the new service's rules to the client's credentials, for the path before and after any rewrite."""
+        """Apply the rules that the new service has and the first one lacks, before and after any rewrite.
+
+        The rules that both have were applied at the first service, or waived by its exemption.
+        """
         addressed = replace(original, service=request.service, outbound=request.outbound)
-        rules = self._rules(request) + self._rules(addressed)
+        if self._is_exempt(request):
+            return self._check_again(addressed, original, [], is_exempt=True)
+        own = [scope for scope in self.config.exempt if exempts(scope, addressed)]
+        rules = [rule for rule in self._rules(request) if opens_guarded_path(rule.match, request, original, own)]
+        if not own:
+            rules += self._rules(addressed)
+        rules = [rule for rule in rules if not self._applies_at(rule, original.service)]
+        is_exempt = not rules and bool(self._exemptions(addressed, original))
+        return self._check_again(addressed, original, rules, is_exempt=is_exempt)
+
+    def _check_again(
+        self, addressed: RequestView, original: RequestView, rules: list[Access], *, is_exempt: bool
+    ) -> Answer | RequestChanges | None:
+        """Check the client's credentials after a move or rewrite, and admit the caller only once."""
         was_checked = self._protects(original) and not self._is_exempt(original)
         if not rules and (was_checked or not self._protects(addressed)):
             return None
-        result = self._check(addressed, rules, is_exempt=self._is_exempt(addressed) or self._is_exempt(request))
+        result = self._check(addressed, rules, is_exempt=is_exempt)
         return None if was_checked and isinstance(result, RequestChanges) else result
 
-    def _check(self, request: RequestView, more_rules: list[Access], *, is_exempt: bool) -> Answer | RequestChanges | None:
+    def _check(self, request: RequestView, rules: list[Access], *, is_exempt: bool) -> Answer | RequestChanges | None:
         config = self.config
         # Always strip identity headers that the client supplied, in any spelling: CGI and WSGI map X_User and X-User to one variable.
         removed = [name for name, _ in request.headers() if name.replace("_", "-") in self._plain_names]
         if is_exempt:
             return RequestChanges(remove_headers=tuple(removed)) if removed else None
-        rules = more_rules + [rule for rule in config.rules if rule.match.covers(request)]
         if request.method == "CONNECT" and request.service and (self.own_headers or config.rules):
             return self._refuse(403, "requests in a tunnel to this service cannot be authenticated", "")
         try:
@@ -258,16 +299,6 @@ def _stripped(config: AuthConfig, request: RequestView) -> dict[str, str | None]
         pairs = [pair.strip() for pair in line.split(";")]
         headers["Cookie"] = "; ".join(pair for pair in pairs if pair.partition("=")[0] not in cookies) or None
     return headers
-
-
-def _exempt(scope: Scope, request: RequestView) -> bool:
-    """Match an exemption literally. A path that servers may read in different ways is never exempt."""
-    if not scope.matches(request) or (scope.methods and request.method not in scope.methods):
-        return False
-    if not scope.paths:
-        return True
-    is_unambiguous = _PARAMETERS.sub("", request.path) == resolved_path(request.path)
-    return is_unambiguous and any_path(scope.paths, request.normalized_path)
 
 
 def _contains(exempt: Scope, match: Scope) -> bool:

@@ -61,7 +61,8 @@ class Access(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """An authorization rule. Authenticated callers that fail it get 403."""
 
     match: Scope = Scope()
-    """Covers every spelling of a path: in any case, decoded, and with or without a final slash. GET covers HEAD."""
+    """Covers every spelling of a path: in any case, decoded, and with or without a final slash. GET covers HEAD.
+    Also covers the path after a rewrite."""
     identities: tuple[str, ...] = ()
     """Allowed callers. Empty allows any caller that satisfies ``claims``."""
     claims: dict[str, tuple[str, ...]] = {}
@@ -75,7 +76,8 @@ class AuthConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Services to protect; inbound requests belong to ``application``. Empty protects all requests, including those that match no
     service, except the outbound calls of the application behind ``listen.ingress``."""
     exempt: tuple[Scope, ...] = ()
-    """Requests that need no credentials (a path with dot segments or encoded slashes is never exempt)."""
+    """Requests that need no credentials (a path with dot segments or encoded slashes is never exempt). They stay exempt when they
+    move to another service, unless a rule reserves that one."""
     api_keys: ApiKeys | None = None
     jwt: Jwt | None = None
     rules: tuple[Access, ...] = ()

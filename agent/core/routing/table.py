@@ -87,7 +87,7 @@ class RouteTarget:
         self.request_edits = _both(self.request_edits, _edits(route.request_headers))
         self.response_edits = _both(self.response_edits, _edits(route.response_headers))
         if route.rewrite is not None:
-            self.rewrite = Rewriter(route.rewrite, route.match.prefix)
+            self.rewrite = Rewriter(route.rewrite, route.match.prefix, route.match.path)
         self.redirect = route.redirect
         if route.redirect is not None and route.redirect.prefix:
             self._redirect_prefix = Rewriter(Rewrite(prefix=route.redirect.prefix), route.match.prefix)

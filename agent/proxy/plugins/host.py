@@ -48,6 +48,9 @@ class PluginHost:
         self.store_hooks: tuple[LoadedPlugin, ...] = ()
         self.tick_hooks: tuple[LoadedPlugin, ...] = ()
         self.reroute_hooks: tuple[LoadedPlugin, ...] = ()
+        self.rewrite_hooks: tuple[LoadedPlugin, ...] = ()
+        self._later_hooks: tuple[LoadedPlugin, ...] = ()
+        """The plugins that may see a request again after a move or a rewrite."""
         self.header_owners: tuple[LoadedPlugin, ...] = ()
         self.sees_requests = False
         self.has_ingress = False
@@ -92,8 +95,10 @@ class PluginHost:
         self.store_hooks = tuple(entry for entry in live if entry.overrides("on_cache_store"))
         self.tick_hooks = tuple(entry for entry in live if entry.overrides("on_tick"))
         self.reroute_hooks = tuple(entry for entry in live if entry.overrides("on_reroute"))
+        self.rewrite_hooks = tuple(entry for entry in live if entry.overrides("on_rewrite"))
+        self._later_hooks = tuple(dict.fromkeys(self.reroute_hooks + self.rewrite_hooks))
         self.header_owners = tuple(entry for entry in live if entry.overrides("owned_headers"))
-        self.sees_requests = bool(self.request_hooks or self.route_hooks or self.reroute_hooks or self.header_owners)
+        self.sees_requests = bool(self.request_hooks or self.route_hooks or self._later_hooks or self.header_owners)
 
     def rebuild(self, old: tuple[PluginConfig, ...], new: tuple[PluginConfig, ...]) -> dict[LoadedPlugin, Plugin] | None:
         """Build the plugins whose `config` has changed, or return None if that needs a restart. Raises `PluginError`."""
@@ -216,7 +221,7 @@ class PluginHost:
 
     def decide(self, decision: Decision, view: RequestView, record: RequestRecord | None) -> None:
         """Run the `on_request` and `on_route` hooks. Raises `RequiredPluginFault`."""
-        decision.first_views = dict.fromkeys(self.reroute_hooks, view)
+        decision.first_views = dict.fromkeys(self._later_hooks, view)
         for entry in self.request_hooks:
             decision.first_views[entry] = view
             result = self.call(entry, entry.plugin.on_request, view)
@@ -238,10 +243,7 @@ class PluginHost:
             original = before.first_views.get(entry)
             if original is None:  # a reload has enabled the plugin since
                 continue
-            head = decision.head.with_fields(decision.head.fields)
-            head.target = target
-            is_outbound = original.outbound and service not in self.inbound_services
-            view = replace(original, _head=head, service=service, route="", outbound=is_outbound)
+            view = self._later_view(decision, original, service, target, "")
             result = self.call(entry, entry.plugin.on_reroute, view, original)
             is_edited = result is not None and self._merge(decision, entry, "on_reroute", result, record)
             if is_edited and isinstance(result, RequestChanges):
@@ -249,6 +251,29 @@ class PluginHost:
             if decision.answer is not None:
                 break
         return decision
+
+    def rewrite(self, before: Decision, service: str, target: bytes, named_path: str, record: RequestRecord | None) -> Decision:
+        """Run the `on_rewrite` hooks for a request's new target. Raises `RequiredPluginFault`."""
+        decision = before
+        for entry in self.rewrite_hooks:
+            original = before.first_views.get(entry)
+            if original is None:
+                continue
+            view = self._later_view(decision, original, service, target, named_path)
+            result = self.call(entry, entry.plugin.on_rewrite, view, original)
+            if result is not None:
+                decision = decision.copy()
+                self._merge(decision, entry, "on_rewrite", result, record)
+            if decision.answer is not None:
+                break
+        return decision
+
+    def _later_view(self, decision: Decision, original: RequestView, service: str, target: bytes, named_path: str) -> RequestView:
+        """Return the request as that service gets it."""
+        head = decision.head.with_fields(decision.head.fields)
+        head.target = target
+        is_outbound = original.outbound and service not in self.inbound_services
+        return replace(original, _head=head, service=service, route="", outbound=is_outbound, named_path=named_path)
 
     def _merge(self, decision: Decision, entry: LoadedPlugin, hook: str, result: object, record: RequestRecord | None) -> bool:
         """Add a hook's result to the decision, and return whether headers changed."""

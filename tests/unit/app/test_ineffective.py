@@ -10,35 +10,7 @@ WEB = "services: {web: {hosts: [web], endpoints: ['127.0.0.1:9'], %s}}\n"
 PLUGIN = WEB % "" + "plugins: [{name: %s, config: {%s}}]"
 AUTH = PLUGIN % ("auth", "api_keys: {keys: {ann: key-of-ann-0123456789}}, %s")
 ROUTE = WEB % "routes: [{match: {%s}}]"
-VERSIONS = """
-services:
-  web: {hosts: [web], endpoints: ['127.0.0.1:9'], routes: [%s]}
-  next: {endpoints: ['127.0.0.1:9']}
-plugins:
-  - {name: auth, config: {api_keys: {keys: {ann: key-of-ann-0123456789}}, %s}}
-"""
-REWRITE = VERSIONS % ("{match: {prefix: /v2}, rewrite: {prefix: %s}}", "rules: [{match: {paths: [%s]}}]")
-LOGIN = "exempt: [{services: [%s], paths: [/login]}]"
-SPLIT = VERSIONS % ("{match: {prefix: %s}, split: [{service: next, weight: 1}]}", LOGIN)
-CANARY = VERSIONS % ("", LOGIN) + "  - {name: canary, config: {canaries: [{match: {services: [web]}, to: next}]}}"
-TO_NEXT = "{match: {%s}, split: [{service: next, weight: 1}]}"
-V2 = "{match: {prefix: /v2, methods: [GET]}, rewrite: {prefix: /}}"
-ADMIN = "rules: [{match: {paths: [/admin/*], methods: [%s]}}]"
-HOOK = "exempt: [{services: [web], methods: [POST]}]"
 CASES = [
-    (VERSIONS % ("{match: {path: %s}}, " + TO_NEXT % "", LOGIN % "web"), "/logout", "/login", "without 'next'"),
-    (VERSIONS % (TO_NEXT, LOGIN % "web"), "prefix: /login", "prefix: /log", "without 'next'"),
-    (VERSIONS % (TO_NEXT, LOGIN % "web"), "path: /login", "path: /", "without 'next'"),
-    (VERSIONS % (TO_NEXT, HOOK), "methods: [POST]", "methods: [GET]", "without 'next'"),
-    (VERSIONS % (TO_NEXT % "", HOOK + ", optional: %s"), "false", "true", "without 'next'"),
-    (VERSIONS % (V2, ADMIN), "GET", "DELETE", "'/v2/admin/*'"),
-    (VERSIONS % (f"{TO_NEXT}, {V2}", ADMIN % ""), "prefix: /admin/a", "prefix: /admin", "'/v2/admin/*'"),
-    (VERSIONS % ("{match: {prefix: %s}, respond: {status: 403}}, " + V2, ADMIN % ""), "/v2/a", "/v2/admin", "'/v2/admin/*'"),
-    (REWRITE % ("/", "%s"), "/admin*", "/admin*, /v2/admin*", "'/v2/admin*'"),
-    (REWRITE % ("%s", "/api/admin/*"), "/api", "/api/admin", "'/v2/admin/*'"),
-    (SPLIT % ("/", "%s"), "web", "web, next", "without 'next'"),
-    (SPLIT % ("%s", "web"), "/", "/api", "without 'next'"),
-    (CANARY, "web", "web, next", "without 'next'"),
     (AUTH % "services: [%s]", "application", "web", "write web"),
     (AUTH % "rules: [{match: {paths: ['%s']}}]", "admin*", "/teams/{id}/billing", "/prefix*"),
     (AUTH % "rules: [{match: {paths: ['%s']}}]", "/admin/.*", "/teams/*/billing", "regex"),
