@@ -4,11 +4,12 @@ A plugin subclasses `Plugin` and overrides the hooks it needs; the others cost n
 slow work to `Context.background`. See docs/guides/plugins.md.
 """
 
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from typing import Any, ClassVar, Final, Protocol
 from urllib.parse import parse_qsl
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from agent.core.http import fields as _f
 from agent.core.http.fields import Field
@@ -83,6 +84,8 @@ class RequestChanges(Struct, frozen=True):
     """If 0 or more, pass the complete body to `on_request_body`, provided it has at most this many bytes."""
     client_headers: Mapping[str, str | None] = {}
     """Replaces the client's own headers, or removes them with None. Unlike the above, this leaves those that a route sets."""
+    general_headers: Mapping[str, str] = {}
+    """In `on_reroute`: the headers that `on_request` sets whatever the service. A service with its own key still gets these."""
 
 
 class ResponseChanges(Struct, frozen=True):
@@ -156,6 +159,13 @@ class RequestView(Struct, frozen=True, eq=False):
     def headers(self) -> list[tuple[str, str]]:
         """Return all headers in order, with lower-case names."""
         return [(field.name.decode("latin-1"), field.value.decode("latin-1")) for field in self._head.fields]
+
+    def with_headers_of(self, other: "RequestView", names: Collection[str]) -> "RequestView":
+        """Return this request with the other one's headers of these lower-case names."""
+        wanted = {name.encode("latin-1") for name in names}
+        fields = [field for field in self._head.fields if field.name not in wanted]
+        fields += [field for field in other._head.fields if field.name in wanted]
+        return replace(self, _head=self._head.with_fields(fields))
 
     def cookie(self, name: str) -> str | None:
         """Return the first cookie with this name, or None."""

@@ -34,6 +34,7 @@ class Origin:
         self.record: RequestRecord | None = None
         self.pinned_draw = -1
         """Keeps an authenticated connection on one side of every split."""
+        self.is_copy = False
 
 
 class Destination:
@@ -55,6 +56,8 @@ class Destination:
         self.drops_credentials = False
         self.keeps_unknown = False
         """Whether names that do not look like credentials survive `drops_credentials`."""
+        self.keeps_general = True
+        """Whether the headers that plugins set for every service survive `drops_credentials`."""
         self.refusal: Failure | None = None
         """Set if the service does not admit the request."""
         self.answer: Answer | None = None
@@ -67,7 +70,7 @@ class Destination:
         rules stay. Otherwise only its own routes apply, as if the client had addressed it.
         """
         path = self.origin.path
-        if inherits and name == self.policy.cluster.name:
+        if inherits and name == self.policy.cluster.name and not self.origin.is_copy:
             return self
         if inherits and name in path.clusters:
             return self._serve_route(name, self.policy.target)
@@ -99,6 +102,8 @@ class Destination:
                 self.policy.target, self.policy.cluster, target, cluster, self.credentials_for, has_key=has_key
             )
             moved._address(self, sharing.drops_client, sharing.keeps_unknown)
+        # A general rule may hold the first provider's key, which must not follow a model or fallback.
+        moved.keeps_general = self.origin.is_copy
         return moved
 
     def check_rewrite(self) -> None:
@@ -206,6 +211,9 @@ class Destination:
 
     def sent_head(self, head: RequestHead) -> RequestHead:
         """Return the head without what this service must not get. Limits and the cache see it whole."""
+        withheld = self.decision.withheld
+        if withheld:
+            head = head.with_fields([field for field in head.fields if field.name not in withheld])
         if not self.drops_credentials:
             return head
         return head.with_fields(credentials.fields_without_credentials(head.fields, self.keeps_unknown))
@@ -217,7 +225,12 @@ class Destination:
             return decision.fields
         earlier = [field for field in decision.fields if field.name not in decision.set_for_service]
         own = [field for field in decision.fields if field.name in decision.set_for_service]
-        return credentials.fields_without_credentials(earlier, self.keeps_unknown) + own
+        kept = credentials.fields_without_credentials(earlier, self.keeps_unknown)
+        if self.keeps_general and decision.general:
+            dropped = {field.name for field in earlier} - {field.name for field in kept}
+            dropped -= credentials.secret_names(self.policy.target)  # never replace this provider's key
+            kept += [field for name, field in decision.general.items() if name in dropped]
+        return kept + own
 
 
 def take_limits(limits: list[Limiter], head: RequestHead, client: bytes, now: float, record: RequestRecord | None) -> Failure | None:

@@ -188,7 +188,8 @@ class Exchange(Reply):
             if self.destination.drops_credentials:
                 return LAST_CHUNK
             decision = self.destination.decision
-            reserved.update(decision.removed, decision.guarded, [field.name for field in decision.fields])
+            reserved.update(decision.removed, decision.withheld, decision.guarded)
+            reserved.update([field.name for field in decision.fields])
         target = self.plan.target
         if target is not None and target.request_edits is not None:
             reserved.update(target.request_edits.dropped)

@@ -74,7 +74,7 @@ def _deliver(exchange: Exchange, source: Destination, services: list[str], body:
     copy = _head_of(head.method, head.target, head.authority, head.fields, body)
     if copy is not None:
         for service in services:
-            _send(_fork(source, copy).move_to(service, inherits=True), source.policy.target.limits, body)
+            _send(_move_copy(source, copy, service, inherits=True), source.policy.target.limits, body)
 
 
 def send_for_plugin(
@@ -92,7 +92,7 @@ def send_for_plugin(
     if routes is None or head is None:
         return False
     if source is not None:
-        return _send(_fork(source, head).move_to(service, inherits=False), [], body)
+        return _send(_move_copy(source, head, service, inherits=False), [], body)
     origin = Origin(path, Decision(head), b"", b"")
     return _send(Destination(origin, path.policy_for(routes.default, service)), [], body)
 
@@ -111,13 +111,15 @@ def _head_of(method: bytes, target: bytes, host: bytes, fields: list[Field], bod
         return None
 
 
-def _fork(source: Destination, head: RequestHead) -> Destination:
-    """Return the place from which a copy with this head moves to its mirror."""
+def _move_copy(source: Destination, head: RequestHead, service: str, *, inherits: bool) -> Destination:
+    """Return the destination of a copy with this head at its mirror."""
     original = source.origin
-    origin = Origin(original.path, source.decision.for_copy(head), original.client, original.caller)
+    decision = source.decision.for_copy(head, inherits=inherits)
+    origin = Origin(original.path, decision, original.client, original.caller)
+    origin.is_copy = True
     fork = Destination(origin, source.policy)
     fork.credentials_for = source.credentials_for
-    return fork
+    return fork.move_to(service, inherits=inherits)
 
 
 def _send(destination: Destination, paid: list[Limiter], body: bytes) -> bool:

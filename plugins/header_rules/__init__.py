@@ -65,22 +65,29 @@ class HeaderRules(Plugin):
         return RequestChanges(*_merged(found)) if found else None
 
     def on_reroute(self, request: RequestView, original: RequestView) -> RequestChanges | None:
-        # A rule for both services has run already, and must not read its own result.
-        unchanged = replace(original, service=request.service)
-        rules = [rule for rule in self.on_requests if rule.match.services]
-        has_run = any(_applies(rule, original) and _applies(rule, unchanged) for rule in rules)
-        seen = unchanged if has_run else request
-        named = [rule.request for rule in rules if _applies(rule, seen)]
-        edited = {name.lower() for edit in named for name in (*edit.set, *edit.remove)}
-        # Rules for every service keep their place in the order, and what they removed stays removed.
-        views = [(rule, seen if rule.match.services else unchanged) for rule in self.on_requests]
-        headers, removed = _merged([(rule.request, view) for rule, view in views if _applies(rule, view)])
-        own = {name: value for name, value in headers.items() if name in edited}
-        if not has_run:  # their key may be another provider's, so it never replaces this service's
-            values, _ = _merged([(edit, seen) for edit in named])
-            own = {name: value for name, value in values.items() if name in own}
-        absent = tuple(name for name in removed if name in edited or request.header(name) is None)
-        return RequestChanges(own, absent) if own or absent else None
+        """Work out the headers that the new service would get if the client had addressed it."""
+        seen = self._unedited(request, original)
+        views = [(rule, seen if rule.match.services else original) for rule in self.on_requests]
+        applying = [(rule, view) for rule, view in views if _applies(rule, view)]
+        named = [(rule.request, view) for rule, view in applying if rule.match.services]
+        headers, removed = _merged([(rule.request, view) for rule, view in applying])
+        named_headers, named_removed = _merged(named)
+        own = {name: value for name, value in headers.items() if named_headers.get(name) == value}
+        general = {name: value for name, value in headers.items() if name not in own}
+        # A later plugin may have set what a general rule removed.
+        edited = {*named_headers, *named_removed}
+        absent = [name for name in removed if name in edited or request.header(name) is None]
+        remove = tuple(name for name in absent if name not in general)
+        return RequestChanges(own, remove, general_headers=general) if headers or remove else None
+
+    def _unedited(self, request: RequestView, original: RequestView) -> RequestView:
+        """Return the moved request as the rules must see it, since none may read another's result."""
+        addressed = replace(original, service=request.service)
+        earlier = [rule for rule in self.on_requests if _applies(rule, original)]
+        if any(rule.match.services and _applies(rule, addressed) for rule in earlier):
+            return addressed  # a rule for both services gives both the same result
+        edited = {name.lower() for rule in earlier for name in (*rule.request.set, *rule.request.remove)}
+        return request.with_headers_of(original, edited) if edited else request
 
     def on_response(self, request: RequestView, response: ResponseView) -> ResponseChanges | None:
         found = [

@@ -41,6 +41,12 @@ class HeaderEdits:
         fewer.dropped = self.dropped
         return fewer
 
+    def without(self, lines: frozenset[bytes]) -> "HeaderEdits":
+        """Return these edits as if they had no rule that writes one of the field lines."""
+        fewer = self.only([field for field in self.written() if field.line not in lines])
+        fewer.dropped = self.dropped - {field.name for field in self.set_fields if field.line in lines}
+        return fewer
+
     def then(self, later: "HeaderEdits | None") -> "HeaderEdits":
         """Return edits equivalent to applying these and then `later`."""
         if later is None:

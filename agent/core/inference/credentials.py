@@ -145,14 +145,14 @@ def is_secret(name: bytes) -> bool:
     return _SECRET.search(name) is not None
 
 
-def _secrets(route: RouteTarget) -> dict[bytes, bytes]:
+def _secrets(route: RouteTarget, ignored: frozenset[bytes] = frozenset()) -> dict[bytes, bytes]:
     fields = route.request_edits.written() if route.request_edits is not None else []
-    return {field.name: field.value for field in fields if is_secret(field.name)}
+    return {field.name: field.value for field in fields if is_secret(field.name) and field.line not in ignored}
 
 
 def sets_other_keys(route: RouteTarget, source: RouteTarget) -> bool:
     """Return whether a route has keys that do not just repeat those of `source`, or of its service."""
-    own, inherited = _secrets(route), _secrets(source)
+    own, inherited = _secrets(route, source.overridden_lines()), _secrets(source)
     if route.scope.service.request_headers == source.scope.service.request_headers:
         return any(inherited.get(name) != value for name, value in own.items())
     return bool(own) and own != inherited

@@ -66,6 +66,8 @@ class RouteTarget:
         """The service's limiters, which all its routes share, followed by the route's own."""
         self.request_edits = _edits(service.request_headers)
         self.response_edits = _edits(service.response_headers)
+        self._service_request_edits = self.request_edits
+        self._service_response_edits = self.response_edits
         self.rewrite: Rewriter | None = None
         self.redirect: Redirect | None = None
         self.direct: Answer | None = None
@@ -126,19 +128,27 @@ class RouteTarget:
     def served_by(self, route: "RouteTarget", inherited: HeaderEdits | None) -> "RouteTarget":
         """Return this route with the limits and header rules of another service's route added.
 
-        `inherited` replaces this route's request rules. Those of a split's entry come last.
+        `inherited` replaces this route's request rules. Those of a split's entry come last. A header
+        that this route removes or replaces does not return because both services set it alike.
         """
         joined = self.with_limits(route.limits)
         request, response = route.request_edits, route.response_edits
         if route.service not in route.destinations:  # that route's rules are for yet other services
-            request = _edits(route.scope.service.request_headers)
-            response = _edits(route.scope.service.response_headers)
+            request, response = route._service_request_edits, route._service_response_edits
+        if request is not None:
+            request = request.without(self.overridden_lines())
+        if response is not None:
+            response = response.without(_overridden(self._service_response_edits, self.response_edits))
         if self.share is not None and self.share.service == route.service:
             request = _overlaid(request, _edits(self.share.request_headers))
             response = _overlaid(response, _edits(self.share.response_headers))
         joined.request_edits = _overlaid(inherited, request)
         joined.response_edits = _overlaid(self.response_edits, response)
         return joined
+
+    def overridden_lines(self) -> frozenset[bytes]:
+        """Return the service's request headers that this route removes or replaces."""
+        return _overridden(self._service_request_edits, self.request_edits)
 
     def settings_toward(self, destination: "RouteTarget") -> EffectiveSettings:
         """This route's settings, completed by those of the route that serves the request."""
@@ -165,6 +175,14 @@ def _edits(rules: HeaderRules | None) -> HeaderEdits | None:
 
 def _both(first: HeaderEdits | None, second: HeaderEdits | None) -> HeaderEdits | None:
     return first.then(second) if first is not None else second
+
+
+def _overridden(service: HeaderEdits | None, route: HeaderEdits | None) -> frozenset[bytes]:
+    """Return the field lines that a service's rules write, and that its route's result lacks."""
+    if service is None or route is None or route is service:
+        return frozenset()
+    kept = {field.line for field in route.written()}
+    return frozenset([field.line for field in service.written() if field.line not in kept])
 
 
 def _overlaid(first: HeaderEdits | None, second: HeaderEdits | None) -> HeaderEdits | None:

@@ -88,6 +88,12 @@ class Decision:
         """Further names that a trailer must not supply."""
         self.set_for_service: frozenset[bytes] = frozenset()
         """The headers that plugins have set or removed for the service that the request last moved to."""
+        self.general: dict[bytes, Field] = {}
+        """The headers that plugins set whatever the service, as they reported at the last move."""
+        self.unscoped: frozenset[bytes] = frozenset()
+        """The headers that a plugin without `on_reroute` has set or removed, for no particular service."""
+        self.withheld: frozenset[bytes] = frozenset()
+        """Another service's keys, which `head` still has for limits and the cache."""
         self.is_edited = False
         self.client_head = head
         self.stripped: frozenset[bytes] = frozenset()
@@ -98,12 +104,18 @@ class Decision:
         vars(other).update(vars(self))
         return other
 
-    def for_copy(self, head: RequestHead) -> "Decision":
-        """Return the decision for a mirrored request, whose head already has the changes."""
+    def for_copy(self, head: RequestHead, *, inherits: bool) -> "Decision":
+        """Return the decision for a mirrored request, whose head already has the changes.
+
+        A removed key stays removed. So does any other header, if the copy `inherits` the route's rules.
+        """
         other = Decision(head)
         other.first_views = self.first_views
         other.owned = self.owned
         other.fields = [field for field in self.fields if head.get(field.name) == field.value]
+        removed = [name for name in self.removed if inherits or is_secret(name)]
+        other.removed = frozenset([name for name in removed if head.get(name) is None])
+        other.unscoped = self.unscoped
         other.is_edited = self.is_edited
         other.client_head = self.client_head
         other.stripped = self.stripped
@@ -141,11 +153,14 @@ class Decision:
 
     def with_only_keys(self, own: frozenset[bytes]) -> "Decision":
         """Return a copy for a service that sets these keys, without those that plugins set for another."""
-        kept = self.owned | self.set_for_service
+        kept = self.owned | self.set_for_service | (self.unscoped - own)
         foreign = frozenset([field.name for field in self.fields if is_secret(field.name)]) - kept
+        still_removed = self.set_for_service | (self.unscoped - foreign)
         other = self.copy()
         other.fields = [field for field in self.fields if field.name not in foreign]
-        other.removed = (self.removed | foreign) - (own - self.set_for_service)
+        other.fields += [field for name, field in self.general.items() if name in foreign]
+        other.withheld = self.withheld | foreign
+        other.removed = self.removed - (own - still_removed)
         return other
 
     def routed_head(self) -> RequestHead:
@@ -180,6 +195,7 @@ class Decision:
         removed = names(changes.remove_headers)
         client_fields = request_fields({name: value for name, value in changes.client_headers.items() if value is not None})
         client_names = names(changes.client_headers)
+        general = request_fields(changes.general_headers) if changes.general_headers else None
         if reserved := (removed | client_names) & _REQUEST_RESERVED & _FRAMING:
             raise ValueError(f"header {sorted(reserved)[0].decode()} can only be removed by the agent")
         if changes.service and changes.service not in services:
@@ -192,6 +208,8 @@ class Decision:
             self.body_bytes_max = limit
         if wanted >= 0:
             self.wants = [*self.wants, (entry, wanted)]
+        if general is not None:
+            self.general = self.general | {field.name: field for field in general}
         if not fields and not removed and not client_names:
             return False
         self.is_edited = True
@@ -201,6 +219,10 @@ class Decision:
         replaced = removed | client_names | {field.name for field in fields}
         self.fields = [field for field in self.fields if field.name not in replaced] + fields
         self.removed |= removed
+        if not entry.overrides("on_reroute"):
+            self.unscoped |= replaced - client_names
+        elif self.unscoped:
+            self.unscoped -= replaced - client_names
         return True
 
 

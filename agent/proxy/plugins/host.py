@@ -239,6 +239,7 @@ class PluginHost:
             return before
         decision = before.copy()
         decision.set_for_service = frozenset()
+        decision.general = {}
         for entry in self.reroute_hooks:
             original = before.first_views.get(entry)
             if original is None:  # a reload has enabled the plugin since
