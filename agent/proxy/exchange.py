@@ -116,7 +116,7 @@ class Exchange(Reply):
         self.rewritten = destination.rewritten
         self.cache_suffix = decision.cache_suffix_for(policy.cache.key_headers)
         self.count_for(policy)
-        refusal = destination.refusal or self._limit_body(decision.body_bytes_max)
+        refusal = destination.refusal or self.limit_body(decision.body_bytes_max)
         if refusal is not None or not policy.target.limits:
             return refusal
         return take_limits(policy.target.limits, self.keyed_head(), self.connection.client, self.path.now, self.record)
@@ -141,7 +141,8 @@ class Exchange(Reply):
 
     # -- the request's body, from the client
 
-    def _limit_body(self, limit: int) -> Failure | None:
+    def limit_body(self, limit: int) -> Failure | None:
+        """Apply a plugin's body limit. Returns the refusal if the body is already known to exceed it."""
         is_unchanged = limit == self.body_bytes_max
         self.body_bytes_max = limit
         if not limit or (is_unchanged and self.head.grpc):

@@ -11,6 +11,7 @@ from agent.core.http.grpc import is_grpc
 from agent.core.http.head import RequestHead, ResponseHead, parse_request_head
 from agent.core.inference.text_size import BYTES_PER_TOKEN, text_size
 from agent.core.inference.token_use import may_use_tokens
+from agent.core.routing.config import RouteMirror
 from agent.core.routing.ratelimit import NO_HOLD, Limiter
 from agent.proxy import flags
 from agent.proxy.body_tap import BodyTap
@@ -36,10 +37,10 @@ _NOT_COPIED: Final = frozenset(
 )
 
 
-def copy_request(exchange: Exchange, first: Destination, served: Destination) -> None:
-    """Pass an admitted request to its route's mirrors, and its body to the plugins that want it."""
+def copy_request(exchange: Exchange, first: Destination, served: Destination, mirrors: tuple[RouteMirror, ...]) -> None:
+    """Pass an admitted request to these mirrors, and its body to the plugins that want it."""
     path = exchange.path
-    services = [one.service for one in first.policy.target.mirrors if path.random_u32() < one.share * 4_294_967_296.0]
+    services = [one.service for one in mirrors if path.random_u32() < one.share * 4_294_967_296.0]
     if exchange.head.get(b"upgrade") is not None:
         services = []
     limits: list[int] = [limit for _, limit in first.decision.wants]

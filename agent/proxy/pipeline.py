@@ -21,7 +21,7 @@ from agent.proxy import flags
 from agent.proxy.cache.lookup import Lookup, start_forward
 from agent.proxy.callers import caller_of, first_destination, is_local
 from agent.proxy.datapath import RoutePolicy
-from agent.proxy.destination import take_limits
+from agent.proxy.destination import Destination, take_limits
 from agent.proxy.exchange import Exchange
 from agent.proxy.listener_context import EGRESS, INGRESS, KIND_NAMES, ListenerContext, RequestPlan
 from agent.proxy.mirror import copy_request
@@ -207,15 +207,28 @@ def _move(exchange: Exchange, policy: RoutePolicy, decision: Decision | None) ->
     if first.refusal is None:
         destination = first.move_to(chosen, inherits=True) if chosen else first.follow_split()
     exchange.count_for(destination.policy)
-    if _try_configured_answer(exchange, destination.policy.target):
+    target = destination.policy.target
+    if target.redirect is not None or target.direct is not None:
+        _answer_from_route(exchange, first, target)
         return None
     refusal = exchange.go_to(destination)
     if refusal is not None:
         exchange.on_failed(refusal)
         return None
     if first.decision.wants or policy.target.mirrors:
-        copy_request(exchange, first, destination)
+        copy_request(exchange, first, destination, policy.target.mirrors)
     return destination.policy
+
+
+def _answer_from_route(exchange: Exchange, first: Destination, target: RouteTarget) -> None:
+    """Send a route's own response. Unless that is a refusal, plugins still get the body."""
+    refusal = exchange.limit_body(first.decision.body_bytes_max)
+    if refusal is not None:
+        exchange.fail(refusal)
+        return
+    if first.decision.wants and first.refusal is None and not target.denies():
+        copy_request(exchange, first, first, ())
+    _try_configured_answer(exchange, target)
 
 
 def dispatch(exchange: Exchange, target: RouteTarget, policy: RoutePolicy) -> None:

@@ -135,3 +135,19 @@ def test_an_upload_path_keeps_its_body_limit_through_a_rewrite(upstream):
     limits = [{"match": {"paths": ["/api/upload"]}, "bytes": 999}, {"match": {"services": ["next"]}, "bytes": 9}]
     with AgentProcess({"services": services, "plugins": [plugin("body_limit", limits=limits)]}) as agent:
         assert [post(agent, path, "web") for path in ("/api/upload", "/api/other")] == [200, 413]
+
+
+def test_a_plugin_copies_requests_that_a_route_answers_but_not_those_that_it_refuses(upstream):
+    routes = [
+        {"match": {"path": "/closed"}, "respond": {"status": 403}},
+        {"match": {"path": "/moved"}, "redirect": {"path": "/"}},
+        {"respond": {"status": 202}},
+    ]
+    services = {"web": service(upstream, "test", routes=routes), "next": service(upstream)}
+    limits = [{"match": {"paths": ["/large"]}, "bytes": 9}]
+    plugins = [plugin("body_limit", limits=limits), plugin("mirror", mirrors=[{"to": "next"}])]
+    with AgentProcess({"services": services, "plugins": plugins}) as agent:
+        statuses = [post(agent, path, "test") for path in ("/closed", "/large", "/moved", "/event")]
+        assert statuses == [403, 413, 302, 202]
+        wait_until(lambda: len(upstream.requests) >= 2, "the copies")
+    assert sorted(seen.target for seen in upstream.requests) == ["/event", "/moved"]
