@@ -78,6 +78,12 @@ def _departures(by_cell: _ByCell) -> set[tuple[str, Home]]:
     return {one for gathered in by_cell.values() if isinstance(gathered, _Gathered) for one in gathered.departures}
 
 
+def _unconfirmed(by_cell: _ByCell, homes: dict[str, Home], names: set[str]) -> set[str]:
+    """Return the names that their supposed home has no record of."""
+    answers = {name: by_cell[homes[name].cell] for name in names}
+    return {name for name, gathered in answers.items() if isinstance(gathered, _Gathered) and name not in gathered.homes}
+
+
 def _has_joined_after_erasure(subject: str, replica: Replica) -> bool:
     """Return whether the store knows of a subject's erasures only because the subject has arrived since."""
     requests = requests_of(replica.document(DocumentKey(ERASURES, subject)))
@@ -166,6 +172,7 @@ class Gathering:
         departures_s = deadline - self._cell.now() if has_any_name else 0.0
         by_cell: _ByCell = {}
         followed: set[tuple[str, Home]] = set()
+        doubted: set[str] = set()
         while True:
             located = named & homes.keys()
             if any(homes[name].cell not in self._cell.config.members for name in located):
@@ -176,6 +183,12 @@ class Gathering:
             by_cell |= await self._ask(missing, operation, query, named, deadline, departures_s)
             if any(isinstance(gathered, _Gathered) and gathered.has_detached for gathered in by_cell.values()):
                 cells = await started_cells(self._cell)
+            unconfirmed = _unconfirmed(by_cell, homes, located) - doubted
+            doubted |= unconfirmed
+            if corrected := await self._correct(unconfirmed, homes, deadline):
+                homes = homes | corrected
+                by_cell.clear()
+                continue
             newest = _newest_homes(by_cell, homes)
             departures = _departures(by_cell) - followed
             followed |= departures
@@ -185,6 +198,24 @@ class Gathering:
             if any(newest[name].epoch > homes[name].epoch for name in located):
                 by_cell.clear()
             homes = newest
+
+    async def _correct(self, names: set[str], homes: dict[str, Home], deadline: float) -> dict[str, Home]:
+        """Return the true homes of those names whose former home no longer knows them.
+
+        That cell may have been restored or replaced, or have forgotten an emptied name.
+        """
+        timeout_s = (deadline - self._cell.now()) / 2
+        requests = (Routed(name, Use.READ, timeout_s, CONFIRM, needs_data=False) for name in names)
+        answers = await asyncio.gather(*map(self._router.run, requests), return_exceptions=True)
+        corrected = {}
+        for name, answer in zip(names, answers, strict=True):
+            if isinstance(answer, ApiError):
+                UNREACHABLE.get(set()).add(homes[name].cell)
+            elif isinstance(answer, BaseException):
+                raise answer
+            elif answer.home is not None and not answer.home.is_same(homes[name]):
+                corrected[name] = answer.home
+        return corrected
 
     async def _ask(
         self, cells: set[str], operation: Operation[Any, Any], query: Any, named: set[str], deadline: float, departures_s: float = 0.0

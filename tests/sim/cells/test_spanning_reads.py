@@ -184,3 +184,14 @@ def test_a_page_has_100_documents_by_default_and_reads_again_only_what_does_not_
         us.write_unrouted(f"ann/{number}")
     page = eu.request("GET", "documents/notes")
     assert (len(page["documents"]), page["more"], "bob" in ids(page)) == (100, True, True)
+
+
+def test_a_token_finds_a_user_whom_her_former_home_no_longer_knows(world, ap, eu, us):
+    before_sign_up = ap.backup()
+    ap.say("ann/1", "hello")
+    assert us.texts("ann/1") == ["hello"]
+    assert ap.move("ann", "eu")["complete"]
+    world.start("ap", before_sign_up, is_restored=True)
+    page = us.request("GET", RECENT, within=json.encode({"personas": ["mira"]}))
+    assert len(ids(page)) == 1
+    assert not page.get("degraded")
