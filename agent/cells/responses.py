@@ -12,6 +12,7 @@ class CellStatus(TypedDict):
     headroom: int | None
     moving: int
     problem: str
+    pending_erasures: NotRequired[bool]
 
 
 class CellsStatus(TypedDict):

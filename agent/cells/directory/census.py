@@ -14,6 +14,7 @@ from agent.cells.directory import records
 from agent.cells.directory.records import Home
 from agent.cells.responses import CellStatus, CellUsers
 from agent.core.replication.partitions import PARTITIONS
+from agent.documents.erasure import intents
 from agent.documents.interface.jobs import Replica
 from agent.documents.interface.owners import Operation
 from agent.documents.interface.scans import id_scans
@@ -40,6 +41,8 @@ class Count(Struct, frozen=True, array_like=True):
     lost: int = 0
     uncounted: int = 0
     """The chats, documents and emptied names, which `users` leaves out."""
+    has_erasures: bool = False
+    """The cell is closed, and has accepted erasures that it has yet to distribute or repeat."""
 
 
 class Cursor(Struct, frozen=True, array_like=True):
@@ -88,6 +91,10 @@ def _read_listed(replica: Replica, key: DocumentKey) -> _Listed:
     name = public(key.id)
     is_placed = records.read_tenancy(replica, name).is_placed
     return _Listed(name, records.read(replica, key), records.read_revocation(replica, key), is_placed)
+
+
+def _has_erasures(replica: Replica) -> bool:
+    return bool(intents.read(replica.store))
 
 
 class Census:
@@ -173,6 +180,8 @@ class Census:
         status["headroom"] = max(member.capacity - count.users, 0)
         status["moving"] = count.moving
         status["problem"] = count.problem
+        if count.has_erasures:
+            status["pending_erasures"] = True
         if count.lost and count.problem in ("", _COMPARING):
             status["problem"] = f"it lacks the data of {count.lost:,} who moved in; see `cell_arrival_lost` in its log"
         return status
@@ -197,7 +206,10 @@ class Census:
         is_failing = any(share.is_failing for share in shares)
         uncounted = sum(share.uncounted for share in shares)
         lost = sum(share.lost for share in shares)
-        return Count(sum(share.users for share in shares), sum(share.moving for share in shares), problem, is_failing, lost, uncounted)
+        users = sum(share.users for share in shares)
+        moving = sum(share.moving for share in shares)
+        has_erasures = any(share.has_erasures for share in shares)
+        return Count(users, moving, problem, is_failing, lost, uncounted, has_erasures)
 
     async def _count_share(self, partitions: list[int], peer: str) -> Count:
         summaries = await asyncio.gather(*(records.load_summary(self._cell.service, partition) for partition in partitions))
@@ -211,7 +223,9 @@ class Census:
         uncounted = sum(summary.uncounted for summary in summaries)
         users = sum(summary.residents for summary in summaries) - uncounted
         lost = sum(summary.lost for summary in summaries)
-        return Count(users, self._moving(), problem, is_failing, lost, uncounted)
+        is_closed = not self._cell.config.members[self._cell.name].capacity
+        has_erasures = is_closed and await service.on_replica(partitions[0], _has_erasures, fresh=True)
+        return Count(users, self._moving(), problem, is_failing, lost, uncounted, has_erasures)
 
     async def _list_here(self, cursor: Cursor, peer: str) -> RecordPage:
         cell = self._cell

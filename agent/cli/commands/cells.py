@@ -91,6 +91,8 @@ def _print_status(status: dict[str, Any], *, as_json: bool) -> int:
         name = cell["name"] + (" (directory)" if cell["name"] == status["directory"] else "")
         counts = ["-"] * 3 if cell["users"] is None else [f"{cell[field]:,}" for field in ("users", "headroom", "moving")]
         verdict = "ok, safe to remove" if _is_removable(cell, status) else "ok"
+        if cell.get("pending_erasures"):
+            verdict = "ok, but it has erasures to finish"
         rows.append([name, plain(cell["region"]), *counts, plain(cell["problem"]) or verdict])
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     lines = ["  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]

@@ -36,3 +36,17 @@ def test_restricted_collection_is_listed_in_its_region(eu, us):
     with patch.object(DocumentsConfig, "allows", lambda _, collection, region: collection != "notes" or region == "eu"):
         assert [one["id"] for one in eu.request("GET", "documents/notes")["documents"]] == ["ann"]
         assert us.attempt("GET", "documents/notes").status == 403
+
+
+def test_closed_cell_reports_the_erasures_that_it_must_repeat(world, eu, us):
+    def pending():
+        return [one["name"] for one in eu.request("GET", "cells")["cells"] if one.get("pending_erasures")]
+
+    eu.put("ann")
+    us.reload(us=0)
+    us.request("DELETE", "subjects/ann")
+    assert pending() == []
+    us.request("DELETE", "subjects/ann", repeat_after="30s")
+    assert pending() == ["us"]
+    world.sleep(40)
+    assert pending() == []
