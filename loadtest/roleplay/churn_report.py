@@ -9,7 +9,10 @@ from loadtest.harness.growth import Trend, trend
 from loadtest.proxy.plot import HOW_TO_GET
 
 KEPT_KIB_MAX = 8
-"""For each erased user: the erasure's record, and the IDs of their documents."""
+"""What the tables keep for each erased user, so that a restore or a returning replica revives nothing.
+
+That is the erasure's record in partition 0, one archive row with the other partitions' copies, and the tombstones of three documents.
+"""
 SERIES = {
     "memory_mib": ("Memory, MiB", 0.05),
     "descriptors": ("Descriptors", 0.2),
