@@ -173,3 +173,14 @@ def test_traffic_and_faults_cause_no_report(world):
         nodes[0].transact(nodes[0].engine.collect)
         world.run(0.2)
         assert not any(map(differences, nodes))
+
+
+def test_progress_of_a_comparison_goes_with_its_replica(world):
+    eu = world.nodes["eu/1"]
+    (known,) = eu.replicator.roster.active()
+    peers = (known.label(), "ap/gone for good")
+    idle = next(number for number in eu.store.owned if not eu.store.owned[number].clocks)
+    eu.transact(lambda: [findings.save_cursor(eu.store, idle, peer, KEY) for peer in peers])
+    world.run(2)
+    cursors = eu.transact(lambda: [findings.read_cursor(eu.store, idle, peer) for peer in peers])
+    assert cursors == [KEY, findings.START]

@@ -140,10 +140,11 @@ class Comparer:
                     yield Counterpart(number, known.label(), owner)
 
     def _publish(self, roster: Roster) -> list[Difference]:
-        """Show all owners' differences in the status, and drop those from replicas that are gone."""
+        """Show all owners' differences in the status, and drop what concerns replicas that are gone."""
         store = self._store
         remembered = {known.label() for known in roster.replicas.values()}
         active = {known.label() for known in roster.active()}
+        findings.drop_cursors(store, store.owned, remembered)
         current = []
         for difference in findings.read(store):
             if difference.peer in active:

@@ -1,5 +1,6 @@
 """Stores the differences and the comparison's progress as flags, which survive restarts and reach every owner. All calls block."""
 
+from collections.abc import Container
 from typing import Final, Literal
 
 from msgspec import Struct
@@ -80,6 +81,15 @@ def save_cursor(store: Store, partition: int, peer: str, cursor: tuple[str, str]
         store.clear_flag(_cursor_flag(partition, peer))
     else:
         store.set_flag(_cursor_flag(partition, peer), encode(cursor).decode())
+
+
+def drop_cursors(store: Store, owned: Container[int], remembered: Container[str]) -> None:
+    """Delete the owned partitions' cursors of the replicas that are no longer remembered."""
+    prefix = FlagPrefix.COMPARED
+    for (flag,) in store.query("SELECT name FROM @flags WHERE name > ? AND name < ?", prefix, prefix + "~"):
+        partition, _, peer = flag.removeprefix(prefix).partition(" ")
+        if peer not in remembered and int(partition) in owned:
+            store.clear_flag(flag)
 
 
 def _cursor_flag(partition: int, peer: str) -> str:
