@@ -60,16 +60,17 @@ def _load(name: str, keys: list[DocumentKey], after: EntryId, sent: dict[Documen
         if rest is not None or is_full:
             break
     clocks = {parcel.key: replica.clock(parcel.key.collection).seen for parcel in loaded if parcel.is_first}
-    return _Load(loaded, rest, clocks, _erasures(replica, name, loaded), replica.log_end)
+    return _Load(loaded, rest, clocks, erasures_of(replica, name, loaded), replica.log_end)
 
 
 def _load_update(name: str, key: DocumentKey, messages: list[str], since: int, replica: Replica) -> _Load:
     update = parcels.pack_update(replica, key, messages)
     loaded = [parcels.with_requests(replica, update, since)]
-    return _Load(loaded, None, {}, _erasures(replica, name, loaded), replica.log_end)
+    return _Load(loaded, None, {}, erasures_of(replica, name, loaded), replica.log_end)
 
 
-def _erasures(replica: Replica, name: str, loaded: list[Parcel]) -> dict[str, float]:
+def erasures_of(replica: Replica, name: str, loaded: list[Parcel]) -> dict[str, float]:
+    """Return when each subject of the parcels was last erased here. Raises EditError."""
     subjects = {name, *(subject for parcel in loaded for subject in parcel.oldest_stamps(name))}
     if not subjects.isdisjoint(replica.erasing):
         raise EditError("conflict", "an erasure has yet to complete")
@@ -117,7 +118,7 @@ class Copy:
     async def seal(self) -> None:
         def last_shipment(replica: Replica) -> Shipment:
             tenancy = records.read_tenancy(replica, self._attempt.name)
-            erasures = _erasures(replica, tenancy.owner, []) if tenancy.owner else {}
+            erasures = erasures_of(replica, tenancy.owner, []) if tenancy.owner else {}
             return Shipment(self._attempt, self._shipments + 1, [], erasures, tenancy)
 
         await self._call(target.SEAL, await self._cell.service.on_replica(self._attempt.partition, last_shipment))

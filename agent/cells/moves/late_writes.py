@@ -15,21 +15,22 @@ from agent.cells.directory import records
 from agent.cells.directory.records import Record
 from agent.cells.directory.tenancy import Role
 from agent.cells.moves import parcels
-from agent.cells.moves.copy import CALL_S
+from agent.cells.moves.copy import CALL_S, erasures_of
 from agent.cells.moves.late_scenes import EventId, event_id, request_for
 from agent.cells.moves.parcels import START, Parcel
 from agent.cells.moves.removal import needs_of
+from agent.cells.moves.target import repeat_erasures
 from agent.cells.names import narrowest_name
 from agent.cells.routing.router import Routed, Router, Use
 from agent.cells.routing.scenes import SCENE, parse_response
-from agent.core.clocks.hybrid import physical_ms
 from agent.core.crdt.document import Document
 from agent.core.crdt.editor import EditError
 from agent.core.crdt.entries import Entry, EntryId, Kind
 from agent.core.replication.partitions import partition_of
+from agent.documents.erasure.ownership import share_of
+from agent.documents.erasure.records import extents_of
 from agent.documents.interface.jobs import Need, Replica
 from agent.documents.interface.owners import Operation
-from agent.documents.interface.subjects import erasure_state
 from agent.documents.keys import DocumentKey
 from agent.runtime.api.errors import ApiError
 from agent.scenes.model import SceneState
@@ -42,6 +43,8 @@ class _Late(Struct, frozen=True, array_like=True):
     parcel: Parcel
     turn_s: float = 0.0
     """With a scene's event."""
+    erasures: dict[str, float] = {}
+    """When the sender last erased each subject of the parcel."""
 
 
 _MERGE: Final = Operation("cells.move.merge", _Late, bool)
@@ -72,18 +75,24 @@ async def send_role(cell: Cell, name: str, record: Record) -> None:
         await cell.call(record.target, partition_of(name), MERGE_ROLE, request, cell.now() + CALL_S)
 
 
+async def _send(cell: Cell, home: str, operation: Operation[_Late, bool], late: _Late) -> None:
+    partition = late.parcel.key.partition
+    erasures = await cell.service.on_replica(partition, partial(erasures_of, name=late.name, loaded=[late.parcel]))
+    await cell.call(home, partition, operation, replace(late, erasures=erasures), cell.now() + CALL_S)
+
+
 async def _send_event(cell: Cell, name: str, event: EventId, home: str, writer: str) -> None:
     head, _, _ = await cell.service.inspect(event.head, head_of)
     stored, _, _ = await cell.service.inspect(event.key, lambda document: list(document.entries.values()))
     entries = [entry for entry in stored if entry.kind == Kind.REGISTER and entry.id[0].startswith(writer)]
     if entries and event.generation == head.generation:
         late = _Late(name, Parcel(event.key, [max(entries, key=Entry.order)]), head.scene.turn_s)
-        await cell.call(home, event.key.partition, _MERGE_EVENT, late, cell.now() + CALL_S)
+        await _send(cell, home, _MERGE_EVENT, late)
 
 
 async def _send_document(cell: Cell, name: str, key: DocumentKey, home: str, writer: str) -> None:
     async def send(parcel: Parcel) -> None:
-        await cell.call(home, key.partition, _MERGE, _Late(name, parcel), cell.now() + CALL_S)
+        await _send(cell, home, _MERGE, _Late(name, parcel))
 
     has_late_writes = False
     after: EntryId | None = START
@@ -112,8 +121,10 @@ def _is_erased(replica: Replica, late: _Late, entry: Entry) -> bool:
     for subject, stamp in Parcel(late.parcel.key, [entry]).oldest_stamps(late.name).items():
         if subject in replica.erasing:
             raise EditError("conflict", "an erasure has yet to complete")
-        if physical_ms(stamp) / 1000 <= erasure_state(replica, subject).requested_at:
-            return True
+        for extent in extents_of(replica, subject):
+            share = share_of(replica, subject, late.parcel.key, user_only=extent.user_only)
+            if stamp < extent.stamp and share.includes(subject, entry.subject):
+                return True
     return False
 
 
@@ -146,6 +157,7 @@ class LateWrites:
         late = _decode_late(payload)
         event = event_id(late.parcel.key)
         assert event is not None
+        await self._cell.commit(event.key.partition, partial(repeat_erasures, erasures=late.erasures))
         find = partial(_scene_lacking, late, event.in_group(self._cell.scene_group))
         state = await self._cell.service.on_replica(event.key.partition, find, fresh=True)
         if state is None or (request := request_for(event, late.parcel.entries[0], state, late.turn_s)) is None:
@@ -168,6 +180,7 @@ class LateWrites:
         residency = self._cell.service.residency
         assert residency is not None
         residency.check_write(replica, parcel.key, late.name)
+        repeat_erasures(replica, late.erasures)
         missing = replica.inspect(parcel.key, partial(_missing, parcel.entries))
         entries = [entry for entry in missing if not _is_erased(replica, late, entry)]
         parcels.install(replica, replace(parcel, entries=entries))

@@ -5,13 +5,13 @@ A copy keeps its stamp, and so its place in its log and on its branch. Each job 
 
 from collections.abc import AsyncIterator, Iterator
 from functools import partial
-from itertools import groupby, islice
+from itertools import accumulate, groupby, islice
 from typing import Final, NamedTuple
+from urllib.parse import unquote
 
 from msgspec import Struct
 from msgspec.structs import replace
 
-from agent.cells import names
 from agent.cells.directory import records
 from agent.chat.conversations.conversation_model import MESSAGES, as_announced
 from agent.chat.personas import ids
@@ -29,7 +29,7 @@ from agent.documents.erasure.scrubbing import scrub_document
 from agent.documents.interface.changes import delivered_entries
 from agent.documents.interface.jobs import Replica, Write, decode_entry
 from agent.documents.interface.service import DocumentService
-from agent.documents.keys import FIRST_PUBLIC, DocumentKey
+from agent.documents.keys import FIRST_PUBLIC, DocumentKey, public
 from agent.documents.replica import decode_change
 from agent.scenes.records import COLLECTION as SCENES
 from agent.scenes.records import log_outcome, outcome_entry
@@ -46,6 +46,11 @@ _REQUESTS: Final = (
     "SELECT data FROM $changes WHERE {scope} AND document = ? AND request > ? AND collection || '' = ? AND revision + 0 > ? "
     "ORDER BY request LIMIT ?"
 )
+
+
+def _prefixes(identifier: str) -> Iterator[str]:
+    """Yield `a`, `a/b` and `a/b/c` for the last. A subject's name may have slashes too."""
+    return accumulate(identifier.split("/"), "{}/{}".format)
 
 
 class Parcel(Struct, frozen=True, array_like=True):
@@ -66,9 +71,9 @@ class Parcel(Struct, frozen=True, array_like=True):
 
     def oldest_stamps(self, name: str) -> dict[str, int]:
         """For each subject whose erasure would remove some of the entries, when the first of those was written."""
-        owners = {name}
-        if self.key.collection == PERSONAS:
-            owners |= {names.name_in(name), names.without_persona(name), ids.parse(self.key.id).persona}
+        owners = {name, *_prefixes(public(self.key.id)), *_prefixes(ids.conversation_name(self.key))}
+        if self.key.collection != PERSONAS:
+            owners.add(unquote(name))  # the ID of a LangGraph item escapes its user
         oldest: dict[str, int] = {}
         for entry in filter(is_content, self.entries):
             for subject in {*owners, entry.subject}:

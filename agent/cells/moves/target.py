@@ -84,11 +84,19 @@ def _lacks_data(record: Record, attempt: Attempt) -> bool:
     return record.lost_at > 0 and record.home.epoch == attempt.source.epoch + 1
 
 
+def repeat_erasures(replica: Replica, erasures: dict[str, float]) -> None:
+    """Apply the sender's erasures before its entries. Arriving later, they would remove what was written since."""
+    for subject, time in erasures.items():
+        repeat_erasure(replica, subject, time)
+
+
 def _check_erasures(shipment: Shipment, replica: Replica) -> None:
     """Refuse entries that an erasure has overtaken on their way. The source tries again, and by then has erased them itself."""
     erased_here = {subject: erasure_state(replica, subject).requested_at for subject in shipment.erasures}
     for parcel in shipment.parcels:
         for subject, stamp in parcel.oldest_stamps(shipment.attempt.name).items():
+            if subject not in erased_here:  # version 0.6 reports fewer subjects
+                continue
             is_missed = erased_here[subject] > shipment.erasures[subject] and physical_ms(stamp) / 1000 <= erased_here[subject]
             if is_missed or subject in replica.erasing:
                 raise EditError("conflict", "an erasure has yet to complete")
@@ -158,7 +166,7 @@ class MoveTarget:
         if record.received != shipment.number - 1:
             raise EditError("conflict", "the target has lost a shipment")
         name = shipment.attempt.name
-        repeat_erasure(replica, name, shipment.erasures.get(name, 0.0))  # arriving later, it would remove what was written since
+        repeat_erasures(replica, shipment.erasures)
         _check_erasures(shipment, replica)
         for parcel in shipment.parcels:
             parcels.install(replica, parcel)

@@ -280,6 +280,8 @@ class SubjectApi:
                         user_only=query.user_only,
                         repeats=query.repeats,
                     )
+                elif query.time is not None:  # the partition's erasure may have spared a persona
+                    erasure.replay_erasure(replica, query.subject, erasure.Extent(query.time, query.user_only))
 
         await self._in_steps(query, request, Phase.WRITE)
         return True

@@ -165,7 +165,10 @@ def request_erasure(
 
 
 def repeat_erasure(replica: Replica, subject: str, time: float) -> None:
-    """Replay another cell's erasure of a user. The time 0 stands for none."""
+    """Replay another cell's erasure of a user. The time 0 stands for none.
+
+    When the request itself arrives, it spares what has been written since, and adds a persona with that name.
+    """
     if time:
         replay_erasure(replica, subject, Extent(time, user_only=True))
 

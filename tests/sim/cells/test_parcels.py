@@ -184,12 +184,13 @@ def test_only_delivered_messages_are_marked_so_that_webhooks_skip_them(world, eu
     assert [entry.kind for entry in set(delivered.entries) - set(undelivered.entries)] == [Kind.LOG]
 
 
-@pytest.mark.parametrize(("collection", "owners"), [("personas", ["ann", "mira"]), ("notes", ["ann"]), ("tables", ["ann"])])
-def test_a_parcel_tells_whose_erasure_would_remove_its_entries(collection, owners):
+@pytest.mark.parametrize("collection", ["personas", "notes"])
+def test_a_parcel_tells_whose_erasure_would_remove_its_entries(collection):
     written = [("bob", 7, 1), ("", 0, 5), ("bob", 9, 1), (" ", 8, 1)]
     entries = [Entry(START, Kind.REGISTER, ("a",), "", b"1", stamp, since, subject) for subject, stamp, since in written]
     stamps = Parcel(DocumentKey(collection, "mira/conversations/ann"), entries).oldest_stamps("ann")
-    assert stamps == {"bob": 7, " ": 8, **dict.fromkeys(owners, 5)}
+    prefixes = ["mira", "mira/conversations", "mira/conversations/ann"]
+    assert stamps == {"bob": 7, " ": 8, **dict.fromkeys(["ann", *prefixes], 5)}
 
 
 def test_an_installation_loads_only_the_events_that_it_replaces():
