@@ -48,7 +48,7 @@ async def _remove_if_abandoned(cell: Cell, name: str) -> None:
     if (at_home.copy_epoch, at_home.step) < (record.home.epoch, record.attempt):  # its backup is older than this copy
         await send_late_writes(cell, name, replace(record, target=at_home.home.cell, is_duplicate=True))
     record = await change_record(cell, name, record, replace(record, stage=Stage.ARRIVING))
-    await remove_documents(cell, await cell.documents_of(name), partial(check_unchanged, name, record))
+    await remove_documents(cell, name, await cell.documents_of(name), partial(check_unchanged, name, record))
     await change_record(cell, name, record, Record(max(at_home.home, record.home)))
 
 

@@ -8,13 +8,14 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from agent.cells.cell import Cell
+from agent.cells.cell import Cell, unless_too_old
 from agent.cells.directory import records
 from agent.cells.directory.detached import send_detached_chats
-from agent.cells.moves import parcels, scene_keys, target
+from agent.cells.moves import memory_ids, parcels, scene_keys, target
 from agent.cells.moves.parcels import PARCEL_BYTES, PARCEL_ENTRIES, START, Parcel
 from agent.cells.moves.removal import STEP_DOCUMENTS, needs_of
 from agent.cells.moves.target import Attempt, Shipment
+from agent.cells.names import is_memory
 from agent.chat.conversations.changes import touched_between
 from agent.chat.conversations.conversation_model import MESSAGES
 from agent.chat.personas import ids
@@ -23,7 +24,7 @@ from agent.core.crdt.editor import EditError
 from agent.core.crdt.entries import EntryId
 from agent.core.crdt.partial import Selection
 from agent.documents.interface.jobs import Need, Replica
-from agent.documents.interface.owners import Operation, Q
+from agent.documents.interface.owners import Operation, Q, R
 from agent.documents.interface.subjects import erasure_state
 from agent.documents.keys import DocumentKey
 
@@ -97,8 +98,19 @@ class Copy:
     async def begin(self) -> None:
         await self.tell(target.RESET)
         await send_detached_chats(self._cell, self._attempt.name, self._to)
+        with unless_too_old():
+            await self._rename_memories()
 
-    async def _call(self, operation: Operation[Q, bool], query: Q) -> bool:
+    async def _rename_memories(self) -> None:
+        """Rename the memories that would replace other users' at the target."""
+        cell = self._cell
+        name = self._attempt.name
+        memories = list(filter(is_memory, await cell.documents_of(name)))
+        for start in range(0, len(memories), PARCEL_ENTRIES):
+            for key in await self._call(target.TAKEN, (name, memories[start : start + PARCEL_ENTRIES])):
+                await cell.commit(key.partition, partial(memory_ids.rename, key=key, name=name), [Need(key)])
+
+    async def _call(self, operation: Operation[Q, R], query: Q) -> R:
         return await self._cell.call(self._to, self._attempt.partition, operation, query, self._cell.now() + CALL_S)
 
     async def _ship(self, loaded: list[Parcel], erasures: dict[str, float]) -> None:

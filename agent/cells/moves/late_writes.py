@@ -14,7 +14,7 @@ from agent.cells.cell import Cell, unless_too_old
 from agent.cells.directory import records
 from agent.cells.directory.records import Record
 from agent.cells.directory.tenancy import Role
-from agent.cells.moves import parcels
+from agent.cells.moves import memory_ids, parcels
 from agent.cells.moves.copy import CALL_S, erasures_of
 from agent.cells.moves.late_scenes import EventId, event_id, request_for
 from agent.cells.moves.parcels import START, Parcel
@@ -183,4 +183,7 @@ class LateWrites:
         repeat_erasures(replica, late.erasures)
         missing = replica.inspect(parcel.key, partial(_missing, parcel.entries))
         entries = [entry for entry in missing if not _is_erased(replica, late, entry)]
+        if entries and memory_ids.is_taken(replica, parcel.key, late.name):
+            memory_ids.install_renamed(replica, replace(parcel, entries=entries))
+            entries = []
         parcels.install(replica, replace(parcel, entries=entries))

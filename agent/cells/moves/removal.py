@@ -8,7 +8,7 @@ from typing import Final
 from agent.cells.cell import Cell
 from agent.cells.directory import records
 from agent.cells.directory.records import Stage
-from agent.cells.moves import parcels
+from agent.cells.moves import memory_ids, parcels
 from agent.cells.names import has_prefix
 from agent.core.crdt.partial import Selection
 from agent.core.replication.partitions import partition_of
@@ -32,19 +32,24 @@ def needs_of(keys: list[DocumentKey]) -> list[Need]:
     return [Need(key, Selection()) for key in keys]
 
 
-async def remove_documents(cell: Cell, keys: list[DocumentKey], guard: Callable[[Replica], object]) -> None:
-    """`guard` raises EditError to stop. It runs in each transaction, so a delayed step cannot remove a later copy."""
+async def remove_documents(cell: Cell, name: str, keys: list[DocumentKey], guard: Callable[[Replica], object]) -> None:
+    """Remove those of the documents that do not hold another user's memory.
+
+    `guard` raises EditError to stop. It runs in each transaction, so a delayed step cannot remove a later copy.
+    """
     for group in in_steps(keys):
         while group:
-            removed = await cell.commit(group[0].partition, partial(_remove_some, group, guard), needs_of(group))
+            removed = await cell.commit(group[0].partition, partial(_remove_some, name, group, guard), needs_of(group))
             del group[:removed]
 
 
-def _remove_some(keys: list[DocumentKey], guard: Callable[[Replica], object], replica: Replica) -> int:
+def _remove_some(name: str, keys: list[DocumentKey], guard: Callable[[Replica], object], replica: Replica) -> int:
     """Returns how many of the documents are gone."""
     guard(replica)
     events = 0
     for index, key in enumerate(keys):
+        if memory_ids.is_taken(replica, key, name):
+            continue
         is_step_full = events >= parcels.PARCEL_ENTRIES
         events += sum(replica.load(key).event_counts.values())
         if is_step_full or not parcels.remove_some(replica, key):

@@ -293,7 +293,7 @@ class MoveSource:
             await send_late_writes(self._cell, name, replace(record, is_duplicate=merges_all))
             await send_role(self._cell, name, record)
         keys = await self._cell.documents_of(name)
-        await remove_documents(self._cell, keys, partial(check_unchanged, name, record))
+        await remove_documents(self._cell, name, keys, partial(check_unchanged, name, record))
         if is_newer:
             await copy.tell(target.MERGED)
         if not has_prefix(name):  # for a user's memories that were forgotten earlier

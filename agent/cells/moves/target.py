@@ -4,6 +4,7 @@ The record names the source's latest attempt and shipment. Each transaction chec
 """
 
 from functools import partial
+from itertools import compress
 from typing import Final
 
 from msgspec import Struct
@@ -13,7 +14,7 @@ from agent.cells.cell import Cell
 from agent.cells.directory import records
 from agent.cells.directory.records import OUTGOING, Home, Record, Stage
 from agent.cells.directory.tenancy import Tenancy
-from agent.cells.moves import parcels, scene_keys
+from agent.cells.moves import memory_ids, parcels, scene_keys
 from agent.cells.moves.parcels import Parcel
 from agent.cells.moves.recent import RecentMoves
 from agent.cells.moves.removal import in_steps, needs_of, remove_documents
@@ -56,6 +57,8 @@ class Shipment(Struct, frozen=True, array_like=True):
 
 RESET: Final = Operation("cells.move.reset", Attempt, bool)
 """Begins an attempt, and removes what earlier ones have left."""
+TAKEN: Final = Operation("cells.move.taken", tuple[str, list[DocumentKey]], list[DocumentKey])
+"""Selects those of a name's memories whose documents hold other users' memories here."""
 INSTALL: Final = Operation("cells.move.install", Shipment, bool)
 SYNC: Final = Operation("cells.move.sync", Attempt, bool)
 SEAL: Final = Operation("cells.move.seal", Shipment, bool)
@@ -103,11 +106,13 @@ def _check_erasures(shipment: Shipment, replica: Replica) -> None:
 
 
 def _check_shipment(shipment: Shipment, replica: Replica) -> Record:
-    """Like `_current`, and keep a restored source from replacing a chat that has been detached since its backup."""
+    """Like `_current`, and refuse to replace another user's memory, or a chat that has been detached since the source's backup."""
     name = shipment.attempt.name
     for parcel in shipment.parcels:
         if records.name_with_home(replica, parcel.key, name) != name:
             raise EditError("conflict", f"{narrowest_name(parcel.key)} has a home of its own")
+        if parcel.entries and memory_ids.is_taken(replica, parcel.key, name):
+            raise memory_ids.conflict(parcel)  # the source's next attempt renames it
     return _current(shipment.attempt, replica, shipment.number)
 
 
@@ -121,6 +126,7 @@ class MoveTarget:
         self._cell = cell
         self._arrivals = recent.arrivals
         cell.forwarder.handle(RESET, self._reset)
+        cell.forwarder.handle(TAKEN, self._select_taken)
         cell.forwarder.handle(INSTALL, self._install)
         cell.forwarder.handle(SYNC, self._sync)
         cell.forwarder.handle(SEAL, self._seal)
@@ -132,7 +138,8 @@ class MoveTarget:
         cell = self._cell
         cell.require_authority()
         await cell.commit(attempt.partition, partial(self._begin, attempt))
-        await remove_documents(cell, await cell.documents_of(attempt.name), partial(_current, attempt, before_shipment=1))
+        keys = await cell.documents_of(attempt.name)
+        await remove_documents(cell, attempt.name, keys, partial(_current, attempt, before_shipment=1))
         return True
 
     def _begin(self, attempt: Attempt, replica: Replica) -> None:
@@ -148,6 +155,11 @@ class MoveTarget:
         repeat_erasure(replica, attempt.name, attempt.source.erased_at)
         records.store(replica, self._cell.name, attempt.name, Record(attempt.source, stage=Stage.ARRIVING, attempt=attempt.number))
 
+    async def _select_taken(self, query: tuple[str, list[DocumentKey]], peer: str) -> list[DocumentKey]:
+        name, keys = query
+        found = await self._cell.service.inspect_each(keys, partial(memory_ids.is_taken, name=name))
+        return list(compress(keys, found.value))
+
     async def _install(self, shipment: Shipment, peer: str) -> bool:
         cell = self._cell
         cell.require_authority()
@@ -156,7 +168,7 @@ class MoveTarget:
         renamed = [replace(parcel, key=scene_keys.incoming(parcel.key, cell.scene_group)) for parcel in shipment.parcels]
         shipment = replace(shipment, parcels=renamed)
         replaced = [parcel.key for parcel in shipment.parcels if parcel.is_first]
-        await remove_documents(cell, replaced, partial(_check_shipment, shipment))
+        await remove_documents(cell, shipment.attempt.name, replaced, partial(_check_shipment, shipment))
         needs = [Need(parcel.key, parcels.selection_of(parcel)) for parcel in shipment.parcels]
         await cell.commit(shipment.attempt.partition, partial(self._store, shipment), needs)
         return True

@@ -208,7 +208,7 @@ def test_each_step_of_a_removal_is_bounded_and_checks_its_guard(world, eu, limit
     for key, events in zip(keys, ("a", "b", "cde", "f", "ghijk", "l"), strict=True):
         write(eu, key, "append", events)
     write(eu, keys[4], "add", "m")
-    world.run(removal.remove_documents(eu.cell, keys, note_sizes))
+    world.run(removal.remove_documents(eu.cell, "ann", keys, note_sizes))
     eu.commit("ann", note_sizes)
     assert steps == [[1, 1, 3, 1, 6, 1], [0, 0, 3, 1, 6, 1], [0, 0, 0, 1, 6, 1], [0, 0, 0, 0, 3, 1], [0, 0, 0, 0, 0, 1], [0] * 6]
 
