@@ -17,6 +17,7 @@ _TAGGED_BELOW: Final = (
     "AND collection || '' = ? AND CASE WHEN {scope} THEN 1 END = 1"
 )
 """The expressions leave the engine only the index of subjects. SQLite would otherwise read the whole partition."""
+_LOGGED: Final = "SELECT DISTINCT document || '' FROM $changes WHERE {scope} AND subject = ? AND collection || '' = ?"
 
 
 def name_in(identifier: str) -> str:
@@ -101,6 +102,12 @@ def documents_of(reader: Reader, name: str, collections: Iterable[str]) -> list[
             keys.add(DocumentKey(collection, segment))
         keys.update(DocumentKey(collection, found) for found in id_scans.between(reader, collection, *range_below(segment)))
     return sorted(keys)
+
+
+def logged_memories(reader: Reader, user: str) -> set[DocumentKey]:
+    """Return the user's memories that the change log still has, including forgotten ones. Blocks."""
+    keys = (DocumentKey(PERSONAS, document) for (document,) in reader.query(_LOGGED, user, PERSONAS))
+    return {key for key in keys if is_memory(key) and is_spread(key.id)}
 
 
 def _persona_documents(reader: Reader, name: str) -> list[DocumentKey]:

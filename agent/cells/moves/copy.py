@@ -15,7 +15,7 @@ from agent.cells.moves import memory_ids, parcels, scene_keys, target
 from agent.cells.moves.parcels import PARCEL_BYTES, PARCEL_ENTRIES, START, Parcel
 from agent.cells.moves.removal import STEP_DOCUMENTS, needs_of
 from agent.cells.moves.target import Attempt, Shipment
-from agent.cells.names import is_memory
+from agent.cells.names import is_memory, logged_memories
 from agent.chat.conversations.changes import touched_between
 from agent.chat.conversations.conversation_model import MESSAGES
 from agent.chat.personas import ids
@@ -127,12 +127,23 @@ class Copy:
                 await self._ship([page], {})
             self._requests_sent[parcel.key] = load.log_end
 
+    async def _send_keys_of_forgotten(self) -> None:
+        """Send the idempotency keys of the user's former memories, which a retry would store again."""
+        service = self._cell.service
+        partition = self._attempt.partition
+        (logged,) = await self._cell.scanner.run([partition], partial(logged_memories, user=self._attempt.name))
+        for key in sorted(logged - self._clocks.keys()):
+            read = partial(parcels.with_requests, parcel=Parcel(key, [], is_first=False), since=0)
+            parcel = await service.on_replica(partition, read, fresh=True)
+            await self._install(_Load([parcel], None, {}, {}, 0))
+
     async def seal(self) -> None:
         def last_shipment(replica: Replica) -> Shipment:
             tenancy = records.read_tenancy(replica, self._attempt.name)
             erasures = erasures_of(replica, tenancy.owner, []) if tenancy.owner else {}
             return Shipment(self._attempt, self._shipments + 1, [], erasures, tenancy)
 
+        await self._send_keys_of_forgotten()
         await self._call(target.SEAL, await self._cell.service.on_replica(self._attempt.partition, last_shipment))
 
     async def send_changed(self, keys: list[DocumentKey]) -> None:

@@ -77,3 +77,17 @@ def test_merge_keeps_both_memories_and_can_be_repeated(world, eu, us):
     for sent in world.take("cells.move.merge"):
         us.call("cells.move.merge", sent.query)
     assert (memories(us, "ann"), memories(us, OTHER)) == ({"ann/birthday": "in May"}, {"birthday": "in June"})
+
+
+def test_a_retry_after_a_move_does_not_store_a_forgotten_memory_again(world, eu, us):
+    def remember():
+        memory = {"user": "ann", "content": "Has diabetes"}
+        return eu.request("POST", "personas/mira/memories", memory, "Idempotency-Key: first\r\n")
+
+    eu.say("ann/1", "hello")
+    eu.request("DELETE", "personas/mira/memories", id=remember()["id"])
+    assert eu.move("ann", "us")["complete"]
+    remember()
+    assert "us" not in world.holders("Has diabetes")
+    eu.remember("Likes tea", user="ann")
+    assert world.holders("Likes tea") == {"us"}
