@@ -40,6 +40,12 @@ def without_persona(name: str) -> str:
     return name.rpartition(PERSONA_MARK)[0] or name
 
 
+def key_of_chat(name: str) -> DocumentKey:
+    """Return the stored key of the chat with this `chat_name`."""
+    chat_id, _, persona = name.rpartition(PERSONA_MARK)
+    return ids.spread(ids.conversation_id(persona, chat_id), chat_id)
+
+
 def has_names(collection: str) -> bool:
     """Whether the collection's documents can have a home."""
     return collection != CHARACTERS and not collection.startswith("_")
@@ -89,8 +95,7 @@ def stored_name(replica: Replica, key: DocumentKey, subject: str = "") -> str:
 def documents_of(reader: Reader, name: str, collections: Iterable[str]) -> list[DocumentKey]:
     """The name's documents, including deleted ones and a prefix's detached chats. Blocks."""
     if has_prefix(name):
-        chat_id, _, persona = name.rpartition(PERSONA_MARK)
-        key = ids.spread(ids.conversation_id(persona, chat_id), chat_id)
+        key = key_of_chat(name)
         return [key] if id_scans.has_stored(reader, *key) else []
     segment = name.removesuffix("/")
     keys: set[DocumentKey] = set()

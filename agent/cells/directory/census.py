@@ -107,6 +107,7 @@ class Census:
         self._failing: set[str] = set()
         """The other cells whose last count has shown that their storage fails."""
         self._counted_at: dict[str, float] = {}
+        self._has_lost = False
         cell.forwarder.handle(_COUNT_CELL, self._count_cell)
         cell.forwarder.handle(_COUNT_SHARE, self._count_share)
         cell.forwarder.handle(RECORDS, self._list_here)
@@ -154,6 +155,8 @@ class Census:
             self._set_failing(name, is_failing=error.code == "storage_unavailable")
             raise
         self._users[name] = count.users
+        if name == cell.name:
+            self._has_lost = count.lost > 0
         self._set_failing(name, is_failing=count.is_failing)
         return count
 
@@ -163,6 +166,16 @@ class Census:
             self._failing.add(name)
         else:
             self._failing.discard(name)
+
+    async def may_lack_data(self, timeout_s: float) -> bool:
+        """Return whether a restore has lost any of this cell's names, or may turn out to have."""
+        count = await self._count_cell(timeout_s, "")
+        return count.lost > 0 or count.problem == _COMPARING
+
+    async def has_recently_lost(self) -> bool:
+        """Return whether this cell had lost names at a recent count."""
+        await self._recent_users(self._cell.name)
+        return self._has_lost
 
     async def statuses(self, timeout_s: float) -> list[CellStatus]:
         return list(await asyncio.gather(*(self._status_of(name, timeout_s) for name in self._cell.config.members)))

@@ -18,7 +18,7 @@ from agent.cells.directory.homes import Homes
 from agent.cells.directory.records import Home, Record, Stage
 from agent.cells.directory.started import started_cells
 from agent.cells.directory.tenancy import Role, Tenancy
-from agent.cells.names import name_in
+from agent.cells.names import key_of_chat, name_in
 from agent.core.crdt.editor import EditError
 from agent.core.replication.partitions import partition_of
 from agent.documents.interface.jobs import Need, Replica
@@ -128,12 +128,22 @@ class DetachedChats:
         partition, homes = request
         own = self._cell.name
 
-        def store_missing(replica: Replica) -> None:
+        def store_missing(replica: Replica) -> list[str]:
+            """Return the chats that this cell has served as part of their prefix."""
+            strays = []
             for chat, home in homes.items():
-                if home.cell != own and records.read(replica, records.key_of(chat)) is None:
+                if home.cell == own or records.read(replica, records.key_of(chat)) is not None:
+                    continue
+                prefix = records.read(replica, records.key_of(name_in(chat)))
+                if prefix is not None and prefix.home.cell == own and replica.load(key_of_chat(chat)).exists:
+                    strays.append(chat)
+                else:
                     records.store(replica, own, chat, Record(home))
+            return strays
 
-        await self._cell.commit(partition, store_missing, [Need(records.key_of(chat)) for chat in homes])
+        needs = [Need(records.key_of(chat)) for chat in homes]
+        for chat in await self._cell.commit(partition, store_missing, needs):
+            await self._homes.return_strays(chat, homes[chat])
         return True
 
     async def _check_owners(self, timeout_s: float, peer: str) -> bool:

@@ -17,7 +17,9 @@ from agent.cells.cell import Cell
 from agent.cells.directory import records
 from agent.cells.directory.records import Home, Record, Stage
 from agent.cells.directory.started import meet
-from agent.cells.names import has_prefix
+from agent.cells.names import has_prefix, name_in
+from agent.core.crdt.editor import EditError
+from agent.core.crdt.partial import Selection
 from agent.core.replication.partitions import partition_of
 from agent.documents.erasure.records import erasure_state, repeat_erasure
 from agent.documents.interface.jobs import Need, Replica, Write
@@ -159,6 +161,38 @@ class Homes:
             return False
         event = "cell_second_home" if merges_all else "cell_departure_repeated"
         self._service.log.warning(event, user=name, cell=home.cell)
+        self.resume_move(name)
+        return True
+
+    async def return_strays(self, name: str, home: Home) -> bool:
+        """Merge documents that this cell stores without a record of them into their name's home.
+
+        A prefix's home accepts such writes if a restore has kept it from knowing of a detached chat.
+        Returns False if there are none. Call it at the name's owner.
+        """
+        cell = self._cell
+        partition = partition_of(name)
+        record = await records.load(self._service, name)
+        if record is not None and (record.stage != Stage.SETTLED or record.home.cell == cell.name):
+            return False
+        keys = await cell.documents_of(name)
+        found = await self._service.inspect_each(keys, lambda replica, key: replica.load(key).exists, Selection())
+        if not any(found.value):
+            return False
+        store = self._service.state.id
+        summary = await records.load_summary(self._service, partition)
+        left = replace(records.departed(home, store, 0), is_duplicate=summary.compared == store)
+
+        def leave(replica: Replica) -> None:
+            if records.is_part_of_move(replica, name):
+                raise EditError("conflict", f"{name_in(name)} is moving")
+            is_outdated = record is not None and record.home.epoch > home.epoch
+            if is_outdated or records.read(replica, records.key_of(name)) != record:
+                raise EditError("conflict", f"the home of {name} has changed")
+            records.store(replica, cell.name, name, left)
+
+        await cell.commit(partition, leave)
+        self._service.log.warning("cell_second_home", user=name, cell=home.cell)
         self.resume_move(name)
         return True
 

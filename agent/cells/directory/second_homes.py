@@ -2,7 +2,8 @@
 
 The directory compares each cell's residents with its own records, once for each store. The home that has
 moved less often merges into the other, and among equals the directory's choice merges into the earlier one,
-unless a backend has placed the user only there. A restored cell can also bring back a name that was forgotten since.
+unless a backend has placed the user, or the name's owner, only there. A restored cell can also bring back a name
+that was forgotten since. If that has a new owner, it stays hers. `late_writes` keeps two owners' documents apart.
 """
 
 from functools import partial
@@ -21,6 +22,14 @@ _MERGE: Final = Operation("cells.merge_home", tuple[str, Home, bool], bool)
 """Runs `Homes.give_up` in the cell that may be a second home."""
 _REGISTER: Final = Operation("cells.register_home", tuple[str, Home], bool)
 DESCRIBE: Final = Operation("cells.author", str, Author)
+OWNER_OF: Final = Operation("cells.private.user", str, str)
+
+
+async def owner_in(cell: Cell, other: str, name: str) -> str:
+    """Return the owner of a cell's copy of a name. Empty unless that is private."""
+    with unless_too_old():
+        return await cell.call(other, partition_of(name), OWNER_OF, name, cell.now() + PAGE_S)
+    return ""
 
 
 class SecondHomes:
@@ -50,7 +59,7 @@ class SecondHomes:
     async def _register_here(self, request: tuple[str, Home], peer: str) -> bool:
         name, home = request
         await self._homes.claim(name, home.cell, self._cell.now() + PAGE_S)
-        await self._compare(name, home)
+        await self._compare(name, home, is_restored=True)
         return True
 
     async def search(self, partition: int, cells: set[str]) -> None:
@@ -69,7 +78,7 @@ class SecondHomes:
                 await cell.commit(partition, mark)
         self._searched[store, partition] = cells
 
-    async def _compare(self, name: str, claimed: Home) -> None:
+    async def _compare(self, name: str, claimed: Home, *, is_restored: bool = False) -> None:
         cell = self._cell
         record = await records.load(cell.service, name)
         if record is None or record.home.cell == claimed.cell or record.home.cell not in cell.config.members:
@@ -77,10 +86,19 @@ class SecondHomes:
         older, newer = sorted((record.home, claimed), key=lambda home: home.epoch)
         is_duplicate = older.epoch == newer.epoch
         if is_duplicate:
-            if await self._is_placed(name, older) and not await self._is_placed(name, newer):
+            if await self._directory_wins(name, record.home, claimed, is_restored=is_restored):
                 older, newer = newer, older
             newer = Home(newer.epoch + 1, newer.cell)  # corrects every cell that has learned of the other
         await cell.call(older.cell, partition_of(name), _MERGE, (name, newer, is_duplicate), cell.now() + PAGE_S)
+
+    async def _directory_wins(self, name: str, chosen: Home, claimed: Home, *, is_restored: bool) -> bool:
+        """Return whether the home that the directory has chosen keeps a name, although the claimed one is earlier."""
+        owner = await owner_in(self._cell, chosen.cell, name)
+        earlier_owner = await owner_in(self._cell, claimed.cell, name)
+        if is_restored and owner not in ("", earlier_owner):
+            return not await self._is_placed(name, claimed)
+        is_placed = await self._is_placed(owner or name, chosen)
+        return is_placed and not await self._is_placed(earlier_owner or name, claimed)
 
     async def _is_placed(self, name: str, home: Home) -> bool:
         with unless_too_old():

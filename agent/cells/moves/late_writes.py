@@ -1,10 +1,11 @@
 """Delivers what a restored cell has written to a name before it learned that the name had moved away.
 
 The entries keep their stamps, so the name's home merges them like concurrent writes from another region.
+If the name is another user's there, they go to `OWNER/recovered/ID` instead, in their owner's cell.
 """
 
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec import Struct
 from msgspec.msgpack import Decoder, encode
@@ -13,16 +14,18 @@ from msgspec.structs import replace
 from agent.cells.cell import Cell, unless_too_old
 from agent.cells.directory import records
 from agent.cells.directory.records import Record
-from agent.cells.directory.tenancy import Role
+from agent.cells.directory.second_homes import owner_in
+from agent.cells.directory.tenancy import Role, digest
 from agent.cells.moves import memory_ids, parcels
 from agent.cells.moves.copy import CALL_S, erasures_of
 from agent.cells.moves.late_scenes import EventId, event_id, request_for
 from agent.cells.moves.parcels import START, Parcel
 from agent.cells.moves.removal import needs_of
 from agent.cells.moves.target import repeat_erasures
-from agent.cells.names import narrowest_name
+from agent.cells.names import chat_name, key_of_chat, name_in, narrowest_name
 from agent.cells.routing.router import Routed, Router, Use
 from agent.cells.routing.scenes import SCENE, parse_response
+from agent.chat.personas import ids
 from agent.core.crdt.document import Document
 from agent.core.crdt.editor import EditError
 from agent.core.crdt.entries import Entry, EntryId, Kind
@@ -47,6 +50,15 @@ class _Late(Struct, frozen=True, array_like=True):
     """When the sender last erased each subject of the parcel."""
 
 
+class _Destination(NamedTuple):
+    cell: str
+    """It routes the entries to the name's home."""
+    name: str
+    key: DocumentKey
+
+
+LABEL_MAX: Final = 64
+"""A digest replaces a longer name in a recovered ID, which must not exceed the limit of IDs."""
 _MERGE: Final = Operation("cells.move.merge", _Late, bool)
 _MERGE_EVENT: Final = Operation("cells.move.merge_event", _Late, bool)
 MERGE_ROLE: Final = Operation("cells.move.merge_role", tuple[str, Role, str], bool)
@@ -58,11 +70,43 @@ async def send_late_writes(cell: Cell, name: str, record: Record) -> None:
     """Send the name's late entries to its home. It can be repeated."""
     writer = "" if record.is_duplicate else record.late_writer
     keys = await cell.documents_of(name)
+    owner = await _displaced_owner(cell, name, record)
+    is_item = (await records.load_tenancy(cell.service, name)).role <= Role.ITEM
     for key in keys:
-        if key.collection != SCENES:
-            await _send_document(cell, name, key, record.target, writer)
+        if key.collection == SCENES:
+            continue
+        if owner and (is_item or ids.conversation_name(key) == name):
+            destination = _Destination(cell.name, owner, _recovered_key(key, owner))
+        else:
+            destination = _Destination(record.target, name, key)
+        if await _send_document(cell, name, key, destination, writer) and destination.key != key:
+            cell.service.log.warning("cell_name_reused", user=owner, former_id=name)
     for event in sorted(filter(None, map(event_id, keys))):
         await _send_event(cell, name, event, record.target, writer)
+
+
+async def _displaced_owner(cell: Cell, name: str, record: Record) -> str:
+    """Return the owner of this cell's copy, or a stand-in for an erased one, if the name's home has another."""
+    owner = await owner_in(cell, cell.name, name)
+    tenancy = await records.load_tenancy(cell.service, name)
+    if not owner and record.is_duplicate and tenancy.is_astray and not tenancy.is_shared:
+        owner = f"erased-{digest(name, cell.name)}"  # the persona's replies to her remain
+    if not owner:
+        return ""
+    # The user whom a chat's prefix names takes it over by writing in it. It is still the same chat.
+    is_same = await owner_in(cell, record.target, name) in ("", owner, name_in(name))
+    return "" if is_same or owner == name_in(name) else owner
+
+
+def _recovered_key(key: DocumentKey, owner: str) -> DocumentKey:
+    chat_id = ids.conversation_name(key)
+    former = chat_id or key.id
+    first = name_in(former)
+    label = first if len(first) <= LABEL_MAX else digest(first, owner)
+    recovered = f"{owner}/recovered/{label}{former.removeprefix(first)}"
+    if chat_id:
+        return key_of_chat(chat_name(recovered, ids.parse(key.id).persona))
+    return DocumentKey(key.collection, recovered)
 
 
 async def send_role(cell: Cell, name: str, record: Record) -> None:
@@ -90,9 +134,11 @@ async def _send_event(cell: Cell, name: str, event: EventId, home: str, writer: 
         await _send(cell, home, _MERGE_EVENT, late)
 
 
-async def _send_document(cell: Cell, name: str, key: DocumentKey, home: str, writer: str) -> None:
+async def _send_document(cell: Cell, name: str, key: DocumentKey, to: _Destination, writer: str) -> bool:
+    """Send a document's late entries, and return whether it has any."""
+
     async def send(parcel: Parcel) -> None:
-        await _send(cell, home, _MERGE, _Late(name, parcel))
+        await _send(cell, to.cell, _MERGE, _Late(to.name, replace(parcel, key=to.key)))
 
     has_late_writes = False
     after: EntryId | None = START
@@ -105,6 +151,7 @@ async def _send_document(cell: Cell, name: str, key: DocumentKey, home: str, wri
             await send(replace(parcel, entries=entries, is_first=False))
             async for page in parcels.further_requests(cell.service, parcel, since=0):
                 await send(page)
+    return has_late_writes
 
 
 def _content(entry: Entry) -> Entry:

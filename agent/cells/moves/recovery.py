@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from agent.cells.cell import Cell
 from agent.cells.directory import records
 from agent.cells.directory.census import RecordPage, homes_in, pages_in
+from agent.cells.directory.detached import send_detached_chats
 from agent.cells.directory.homes import Homes
 from agent.cells.directory.records import Home, Record, Stage
 from agent.cells.directory.second_homes import SecondHomes
@@ -204,6 +205,21 @@ class Recovery:
             homes |= page.homes
         if other == cell.config.directory:
             await self._second_homes.register(partition, homes)
+        if cell.is_directory:
+            for prefix in sorted(set(map(name_in, filter(has_prefix, homes)))):
+                await self._restore_prefix(prefix)
+
+    async def _restore_prefix(self, prefix: str) -> None:
+        """Give a prefix a home that knows its detached chats, since other cells reach them only through it."""
+        cell = self._cell
+        record = await records.load(self._service, prefix)
+        known = record.home if record else None
+        home = await self._homes.search(prefix, beyond=known) or known
+        if home is None or (known is None and not home.epoch):
+            wanted = home.cell if home and home.cell in cell.others else cell.name
+            home = await self._homes.claim(prefix, wanted, cell.now() + LOOKUP_S)
+        if home.cell in cell.others:
+            await send_detached_chats(cell, prefix, home.cell)
 
     async def _learn_placements(self, page: RecordPage) -> None:
         """Store which users have been placed since the backup."""

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from agent.cells.cell import Cell
 from agent.cells.directory import records
+from agent.cells.directory.homes import Homes
 from agent.cells.directory.records import OUTGOING, Home, Record, Stage
 from agent.cells.directory.tenancy import Tenancy
 from agent.cells.moves import memory_ids, parcels, scene_keys
@@ -122,8 +123,9 @@ def _touch(keys: list[DocumentKey], replica: Replica) -> None:
 
 
 class MoveTarget:
-    def __init__(self, cell: Cell, recent: RecentMoves) -> None:
+    def __init__(self, cell: Cell, homes: Homes, recent: RecentMoves) -> None:
         self._cell = cell
+        self._homes = homes
         self._arrivals = recent.arrivals
         cell.forwarder.handle(RESET, self._reset)
         cell.forwarder.handle(TAKEN, self._select_taken)
@@ -137,6 +139,7 @@ class MoveTarget:
     async def _reset(self, attempt: Attempt, peer: str) -> bool:
         cell = self._cell
         cell.require_authority()
+        await self._homes.return_strays(attempt.name, attempt.source)  # the attempt fails until they have left
         await cell.commit(attempt.partition, partial(self._begin, attempt))
         keys = await cell.documents_of(attempt.name)
         await remove_documents(cell, attempt.name, keys, partial(_current, attempt, before_shipment=1))

@@ -11,6 +11,7 @@ from agent.cells.directory import records
 from agent.cells.directory.detached import DetachedChats
 from agent.cells.directory.placements import Placements
 from agent.cells.directory.records import Stage
+from agent.cells.directory.second_homes import OWNER_OF
 from agent.cells.directory.tenancy import Author, Role, Tenancy
 from agent.cells.ownership.contents import authors_of, contents_of, speaks_for_name, users_in_each, with_contents
 from agent.cells.ownership.recording import replace_tenancy
@@ -34,7 +35,6 @@ class _OwnerSearch(Struct, frozen=True, array_like=True):
     partitions: list[int]
 
 
-_USER_OF: Final = Operation("cells.private.user", str, str)
 _SEARCH_CELL: Final = Operation("cells.private.search", _CellSearch, list[str])
 _SEARCH_OWNER: Final = Operation("cells.private.scan", _OwnerSearch, list[str])
 _OWNS_IN_CELL: Final = Operation("cells.private.owns_data", _CellSearch, bool)
@@ -66,7 +66,7 @@ class PrivateNames:
         self._users = users
         self._placements = placements
         self._detached = detached
-        cell.forwarder.handle(_USER_OF, self._user_here)
+        cell.forwarder.handle(OWNER_OF, self._user_here)
         cell.forwarder.handle(_SEARCH_CELL, self._search_cell)
         cell.forwarder.handle(_SEARCH_OWNER, self._search_owner)
         cell.forwarder.handle(_OWNS_IN_CELL, self._owns_in_cell)
@@ -74,7 +74,7 @@ class PrivateNames:
 
     async def user_of(self, name: str, home: str, deadline: float) -> str:
         """Empty unless the name is private."""
-        return await self._cell.call(home, partition_of(name), _USER_OF, name, deadline)
+        return await self._cell.call(home, partition_of(name), OWNER_OF, name, deadline)
 
     async def stored_in(self, cell: str, user: str, deadline: float) -> list[str]:
         search = _CellSearch(user, deadline - self._cell.now())

@@ -15,6 +15,7 @@ from msgspec.msgpack import encode
 from msgspec.structs import replace
 
 from agent.cells.cell import Cell, unless_too_old
+from agent.cells.directory.census import Census
 from agent.cells.directory.detached import has_detached_chats
 from agent.cells.directory.homes import Homes
 from agent.cells.directory.records import Home
@@ -58,10 +59,13 @@ class _Gathered(Struct, frozen=True, array_like=True):
     departures: set[tuple[str, Home]]
     has_detached: bool = False
     """Some chats below the name of a token's user may be in any cell."""
+    has_lost: bool = False
+    """A restore has lost some of the cell's names, which may be the private chats of any of its users."""
 
 
 _GATHER: Final = Operation("cells.gather", _Gather, _Gathered)
 _JOINED_LATER: Final = Operation("cells.joined_after_erasure", str, bool)
+_CHAT_LISTS: Final = ("chats.recent", "chats.search")
 _ByCell = dict[str, _Gathered | ApiError]
 
 
@@ -91,7 +95,8 @@ def _has_joined_after_erasure(subject: str, replica: Replica) -> bool:
 
 
 class Gathering:
-    def __init__(self, cell: Cell, homes: Homes, router: Router, recent: RecentMoves) -> None:
+    def __init__(self, cell: Cell, homes: Homes, router: Router, recent: RecentMoves, census: Census) -> None:
+        self._census = census
         self._recent = recent
         self._cell = cell
         self._homes = homes
@@ -115,8 +120,10 @@ class Gathering:
             if isinstance(failure := by_cell[name], ApiError):
                 raise failure
         home = homes.get(user or exported)
-        has_moved_in = home is not None and home.epoch > 0 and isinstance(by_cell[home.cell], _Gathered)
-        if has_moved_in and await self._may_be_lost(user or exported, deadline):
+        at_home = by_cell[home.cell] if home else None
+        has_moved_in = home is not None and home.epoch > 0 and isinstance(at_home, _Gathered)
+        may_lack_chats = isinstance(at_home, _Gathered) and at_home.has_lost
+        if may_lack_chats or (has_moved_in and await self._may_be_lost(user or exported, deadline)):
             UNREACHABLE.get(set()).add(homes[user or exported].cell)
         if operation.name == CHECK_ERASURE:
             return self._erasure_parts(operation, by_cell)
@@ -284,7 +291,7 @@ class Gathering:
         deadline = began + request.timeout_s
         await cell.service.wait_joined(deadline)
         cell.refuse_earlier_data()
-        is_behind = request.operation == EXPORT and not await self._catch_up(request.timeout_s / 4)
+        is_behind = request.operation == EXPORT and not await self._has_all_data(request.timeout_s / 4)
         operation, _ = cell.forwarder.handler_of(request.operation)
         query = operation.decode_query(request.query)
         share_of = partial(_for_partitions, query)
@@ -313,14 +320,20 @@ class Gathering:
         encoded = [Raw(encode(part)) for part in parts]
         has_token = getattr(query, "scope", None) is not None
         has_detached = has_token and await has_detached_chats(cell, cell.name, name_in(query.user), deadline)
-        return _Gathered(encoded, homes | departures, is_behind, set(departures.items()), has_detached)
+        has_lost = request.operation in _CHAT_LISTS and await self._census.has_recently_lost()
+        return _Gathered(encoded, homes | departures, is_behind, set(departures.items()), has_detached, has_lost)
 
     async def _joined_later_here(self, subject: str, peer: str) -> bool:
         return await self._cell.service.on_replica(partition_of(subject), partial(_has_joined_after_erasure, subject))
 
-    async def _catch_up(self, timeout_s: float) -> bool:
-        """Whether this replica has what the cell's others have written so far."""
+    async def _has_all_data(self, timeout_s: float) -> bool:
+        """Return whether this replica has what the cell's others have written so far, and no name is lost.
+
+        No record tells who had written under a lost name, so it may hold any user's text.
+        """
         cell = self._cell
+        if await self._census.may_lack_data(timeout_s):
+            return False
         since = cell.service.now()
         status = cell.requests.status
         return await cell.service.wait_for(lambda: not status.unsynced_in_any(since), cell.now() + timeout_s)
