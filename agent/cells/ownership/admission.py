@@ -3,10 +3,14 @@
 Before a placed user's first write to her private name, its home moves it to her cell. A chat that shares its
 name with other users' data is detached first. A *namesake* is a chat whose whole ID is also a prefix, as of its
 attachments. They move together.
+
+The rule reads the authors from stored documents. So new authors are admitted one at a time, and each write is stored
+before the next is considered. An author who has been considered waits for nothing.
 """
 
 import asyncio
 from contextlib import suppress
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -21,9 +25,24 @@ from agent.cells.ownership.contents import Contents, authors_of, contents_of, sp
 from agent.cells.ownership.guests import Guests
 from agent.cells.ownership.recording import replace_tenancy
 from agent.cells.ownership.users import LOOKUP_S, Users
-from agent.cells.routing.router import REPORT_S, Routed, Router, Use
+from agent.cells.routing.router import REPORT_S, Handle, Routed, Router, Use
 from agent.core.replication.partitions import partition_of
 from agent.runtime.api.errors import NO, ApiError
+
+HEAD_START_S: Final = 0.5
+"""Time for a write to reach the cell to which it has moved its chat. A waiting one that overtook it could move the chat back."""
+
+
+def _role_of(write: Routed) -> Role:
+    if write.use != Use.WRITE:
+        return Role.USER
+    return role_of_write(write.name, write.authors, is_whole_name=write.is_whole_name)
+
+
+def _scope_of(write: Routed, tenancy: Tenancy) -> str:
+    """Return the chat or the name whose owner a write may decide. The chats of a shared prefix are independent."""
+    may_take_name = write.is_whole_name and tenancy.role < Role.USER and not tenancy.is_shared
+    return write.name if may_take_name else write.chat or write.name
 
 
 class Admission:
@@ -34,28 +53,67 @@ class Admission:
         self._users = users
         self._detached = detached
         self.guests = Guests(cell.service)
-        router.admit_writer = self._admit
-        router.on_refusal = self._on_refusal
+        self._deciding: dict[str, asyncio.Event] = {}
+        """The scopes with a new author's write in flight. The event is set when that write ends."""
+        router.admit_writer = self._run
 
-    async def _admit(self, write: Routed) -> bool:
-        """Record what a request shows about its name. Returns False if it must be routed again."""
+    async def _run(self, write: Routed, handle: Handle) -> bytes | None:
+        """Admit a request and handle it. Returns None if it must be routed again."""
+        tenancy = await records.load_tenancy(self._cell.service, write.name)
+        if tenancy.covers(write.name, _role_of(write), write.authors) and not self._has_new_guest(write, tenancy):
+            return await self._handle(write, handle)
+        if not write.authors:
+            return await self._admit(write, handle)
+        scope = _scope_of(write, tenancy)
+        if scope in self._deciding:
+            await self._await_decision(write, self._deciding[scope])
+            return None
+        self._deciding[scope] = asyncio.Event()
+        try:
+            return await self._admit(write, handle)
+        finally:
+            self._deciding.pop(scope).set()
+
+    async def _await_decision(self, write: Routed, decided: asyncio.Event) -> None:
+        """Wait for another author's write, which may move or detach the chat."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(write.timeout_s):
+                await decided.wait()
+                record = await records.load(self._cell.service, write.name)
+                if record is not None and record.home.cell != self._cell.name:
+                    await asyncio.sleep(HEAD_START_S)
+
+    def _has_new_guest(self, write: Routed, tenancy: Tenancy) -> bool:
+        """Return whether an author may own the write's chat apart from its name."""
+        if not write.chat or not self.guests.unknown(write.chat, write.authors):
+            return False
+        return tenancy.may_have_guests or not tenancy.covers(write.name, Role.ITEM, write.authors)
+
+    async def _admit(self, write: Routed, handle: Handle) -> bytes | None:
+        """Record what a request shows about its name, and handle it unless it must be routed again."""
         # A chat that leaves must not make its name shared first. One below a name must make that a prefix.
         steps = (self._admit_guests, self._admit_name) if write.is_whole_name else (self._admit_name, self._admit_guests)
         for admit in steps:
             if not await admit(write):
-                return False
+                return None
+        return await self._handle(write, handle)
+
+    async def _handle(self, write: Routed, handle: Handle) -> bytes:
         if write.deletes_chat:
             await self._reconsider(write)
-        return True
+        try:
+            return await handle(write)
+        except ApiError as error:
+            if error.status < 500:
+                await self._on_refusal(write)
+            raise
 
     async def _admit_guests(self, write: Routed) -> bool:
         """Detach a chat that the write makes a placed user's, or move a namesake. Returns False if it has."""
         cell = self._cell
         chat = write.chat
-        if not chat or not self.guests.unknown(chat, write.authors):
-            return True
         tenancy = await records.load_tenancy(cell.service, write.name)
-        if not tenancy.may_have_guests and tenancy.covers(write.name, Role.ITEM, write.authors):
+        if not self._has_new_guest(write, tenancy):
             return True
         earlier = await authors_of(cell, chat)
         authors = earlier | write.authors
@@ -119,9 +177,7 @@ class Admission:
 
     async def _admit_name(self, write: Routed) -> bool:
         name = write.name
-        role = Role.USER
-        if write.use == Use.WRITE:
-            role = role_of_write(name, write.authors, is_whole_name=write.is_whole_name)
+        role = _role_of(write)
         stored = await records.load_tenancy(self._cell.service, name)
         if stored.covers(name, role, write.authors):
             return True

@@ -31,6 +31,7 @@ from agent.runtime.api.errors import NO, ApiError
 
 Serve = Callable[[bytes, float], Awaitable[bytes]]
 """Handles a request's payload, and may wait for a change for the given seconds."""
+Handle = Callable[["Routed"], Awaitable[bytes]]
 REPORT_S: Final = 0.3
 """Another cell gives up this much earlier than its caller, so that its reason arrives."""
 ARRIVAL_S: Final = 2.0
@@ -106,10 +107,8 @@ class Router:
     def __init__(self, cell: Cell, homes: Homes, census: Census, recovery: Recovery, placements: Placements) -> None:
         self.handlers: dict[str, Serve] = {CONFIRM: _confirm}
         """By kind."""
-        self.admit_writer: Callable[[Routed], Awaitable[bool]] | None = None
-        """Runs at the home before a write or a placement. If it returns False, the write is routed again."""
-        self.on_refusal: Callable[[Routed], Awaitable[None]] | None = None
-        """Runs at the home after an admitted write has been refused."""
+        self.admit_writer: Callable[[Routed, Handle], Awaitable[bytes | None]] | None = None
+        """Admits a write or a placement at the home, and handles it. If it returns None, the write is routed again."""
         self._cell = cell
         self._service = cell.service
         self._homes = homes
@@ -195,12 +194,11 @@ class Router:
             return Answer(home, is_redirect=True)
         if record is not None and record.lost_at and request.needs_data:
             await self._recovery.refuse_lost(request.name)
-        if request.use == Use.WRITE:
-            if self.admit_writer and not await self.admit_writer(request):
-                return Answer(home, is_redirect=True)
-            return Answer(home, await self._write(request))  # its transaction checks the record again
+        if request.use == Use.WRITE:  # its transaction checks the record again
+            result = await (self.admit_writer(request, self._handle) if self.admit_writer else self._handle(request))
+            return Answer(home, result or b"", is_redirect=result is None)
         if request.use == Use.WATCH and request.kind == CONFIRM and self.admit_writer:
-            await self.admit_writer(request)
+            await self.admit_writer(request, self._handle)
         return await self._read(request, home, changed)
 
     async def _is_forgotten(self, request: Routed, home: Home) -> bool:
@@ -220,14 +218,6 @@ class Router:
 
     async def _handle(self, request: Routed) -> bytes:
         return await self.handlers[request.kind](request.payload, request.wait_s) if request.kind else b""
-
-    async def _write(self, request: Routed) -> bytes:
-        try:
-            return await self._handle(request)
-        except ApiError as error:
-            if self.on_refusal and error.status < 500:
-                await self.on_refusal(request)
-            raise
 
     async def _first_home(self, request: Routed) -> Home | None:
         cell = self._cell
