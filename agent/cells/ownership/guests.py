@@ -5,7 +5,6 @@ from typing import Final
 
 from agent.cells.names import name_in
 from agent.documents.interface.service import Changed, DocumentService, State
-from agent.documents.keys import public
 from agent.documents.replica import ERASURES
 
 GUESTS_MAX: Final = 50_000
@@ -38,9 +37,6 @@ class Guests:
             self._chats.get(author, set()).discard(chat)
 
     def _on_changes(self, changed: Changed | None, before: State) -> None:
-        """Forget an erased author, who may sign up again and be placed."""
-        if changed is None:
+        """Forget all guests after an erasure. That of an author, a prefix or a persona can leave a chat to one user."""
+        if changed is None or any(key.collection == ERASURES for key in changed):
             self._chats.clear()
-        for key in changed or ():
-            if key.collection == ERASURES:
-                self._chats.pop(public(key.id), None)

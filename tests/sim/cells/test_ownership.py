@@ -278,6 +278,18 @@ def test_id_of_a_deleted_group_chat_can_become_private(world, us, chat):
     assert world.holders("secret") == {"ap"}
 
 
+@pytest.mark.parametrize(("chat", "erased"), [("acme/1", "acme"), ("acme/1", "mira"), ("f3a9", "mira"), ("acme/1", "bob")])
+def test_group_chat_that_an_erasure_leaves_to_her_becomes_private(world, us, chat, erased):
+    place(us, "ann", "ap")
+    us.put("bob/profile")
+    for author in ("bob", "ann", "ann"):
+        us.say(chat, "toast", author)
+    us.request("DELETE", f"subjects/{erased}")
+    us.say(chat, "secret")
+    world.sleep(1)
+    assert world.holders("secret") == {"ap"}
+
+
 @pytest.mark.parametrize(("chat", "name"), [("f3a9", "f3a9"), ("chats/1", "chats/1/@mira")])
 def test_only_a_stored_message_makes_a_group_chat(us, chat, name):
     place(us, "ann", "ap")
