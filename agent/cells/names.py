@@ -70,9 +70,9 @@ def narrowest_name(key: DocumentKey) -> str:
 def is_whole_name(key: DocumentKey) -> bool:
     """Return whether the ID has nothing after its name, as a random ID does."""
     if key.collection != PERSONAS:
-        return "/" not in key.id
+        return name_in(key.id) == key.id
     _, section, rest = ids.parse(key.id)
-    return section == ids.CONVERSATIONS and "/" not in rest
+    return section == ids.CONVERSATIONS and name_in(rest) == rest
 
 
 def is_memory(key: DocumentKey) -> bool:

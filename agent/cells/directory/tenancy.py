@@ -72,6 +72,8 @@ class Tenancy(Struct, frozen=True, array_like=True):
     """Its first authors were read from the data of 0.6, which did not store who is placed."""
     is_astray: bool = False
     """Its owner was erased or could not be recorded, so it may not be in her cell. It follows even one who is not placed."""
+    group_chat: str = ""
+    """The `digest` of the chat whose own authors have made it shared. Empty if they wrote to different chats or documents."""
 
     @property
     def is_placed(self) -> bool:

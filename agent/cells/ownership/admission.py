@@ -19,7 +19,7 @@ from agent.cells.cell import Cell
 from agent.cells.directory import records
 from agent.cells.directory.detached import DetachedChats
 from agent.cells.directory.records import Stage
-from agent.cells.directory.tenancy import Author, Role, Tenancy, role_of_write
+from agent.cells.directory.tenancy import Author, Role, Tenancy, digest, role_of_write
 from agent.cells.moves.source import MOVE, MoveQuery
 from agent.cells.ownership.contents import Contents, authors_of, contents_of, speaks_for_name, with_contents
 from agent.cells.ownership.guests import Guests
@@ -172,7 +172,7 @@ class Admission:
         if write.chat and stored.may_have_guests:
             self.guests.discard(write.chat, await authors_of(self._cell, write.chat))
         if stored.role <= Role.ITEM and not stored.owner:
-            reopened = replace(stored, authors=frozenset(), is_shared=False)
+            reopened = replace(stored, authors=frozenset(), is_shared=False, group_chat="")
             await self._store_for_write(write.name, stored, reopened)
 
     async def _admit_name(self, write: Routed) -> bool:
@@ -198,6 +198,8 @@ class Admission:
         timeout_s = min(write.timeout_s / 2, LOOKUP_S)
         candidates, failures = await self._users.describe_candidates(name, before, authors, timeout_s)
         tenancy = before.with_authors(name, authors, candidates)
+        if tenancy.is_shared and write.chat and contents.authors <= await authors_of(self._cell, write.chat):
+            tenancy = replace(tenancy, group_chat=digest(name, write.chat))
         owner = next((one for one in candidates if one.name == tenancy.owner), Author(""))
         # Only a chat follows its owner. A document may be another's, such as a profile.
         writes_abroad = write.is_chat and owner.name in write.authors and owner.cell != self._cell.name

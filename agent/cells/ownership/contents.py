@@ -5,7 +5,7 @@ from typing import Final, NamedTuple
 
 from agent.cells import names
 from agent.cells.cell import Cell
-from agent.cells.directory.tenancy import Role, Tenancy, role_of_write
+from agent.cells.directory.tenancy import Role, Tenancy, digest, role_of_write
 from agent.chat.personas import ids
 from agent.chat.personas.model import COLLECTION as PERSONAS
 from agent.core.replication.partitions import partition_of
@@ -73,4 +73,6 @@ async def speaks_for_name(cell: Cell, chat: str, tenancy: Tenancy, authors: set[
     name = names.name_in(chat)
     if names.without_persona(chat) != name or tenancy.role >= Role.USER:
         return False
+    if tenancy.is_shared and not tenancy.is_inferred and tenancy.group_chat != digest(name, chat):
+        return False  # the name stays shared after the others' data has gone, and would keep the chat from its owner
     return await authors_of(cell, name) <= authors

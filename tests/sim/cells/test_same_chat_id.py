@@ -69,6 +69,36 @@ def test_later_chat_of_an_unplaced_user_does_not_take_hers(world, ap, us, moved,
     assert [world.holders("secret"), world.holders("unplaced")] == holders
 
 
+@pytest.mark.parametrize(
+    "removal",
+    [("DELETE", "documents/notes/main"), ("DELETE", "subjects/bob")],
+    ids=["deleted", "erased"],
+)
+def test_her_chat_moves_with_her_after_his_document_with_its_id_has_gone(world, eu, removal):
+    eu.say("main", "secret")
+    eu.put("main", subject="bob")
+    eu.request(*removal)
+    move_user(world["ap"], "ann", "eu")
+    assert world.holders("secret") == {"eu"}
+
+
+def test_chat_from_before_his_placement_moves_with_him_after_hers_has_left(world, ap, us):
+    us.put("cy/profile")
+    us.say("main", "her secret")
+    us.say("main", "his secret", "cy", "luna")
+    place(us, "cy", "us")
+    move_user(ap, "ann", "eu")
+    assert us.request("GET", "users/cy/names", cell="ap")["names"] == ["main/@luna"]
+    move(ap, "main/@luna", "us")
+    assert (world.holders("her secret"), world.holders("his secret")) == ({"eu"}, {"us"})
+
+
+def test_chat_whose_id_is_a_slash_moves_with_her(world, ap):
+    ap.say("/", "secret")
+    move_user(ap, "ann", "eu")
+    assert world.holders("secret") == {"eu"}
+
+
 def test_chat_of_an_earlier_release_leaves_with_his_next_message(world, ap):
     ap.say("main", "her secret")
     with patch.object(ap.router, "admit_writer", None):
