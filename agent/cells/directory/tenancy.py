@@ -106,6 +106,10 @@ class Tenancy(Struct, frozen=True, array_like=True):
         """Return what is left after the owner's erasure."""
         return Tenancy(self.role, self.is_empty, is_astray=True) if self.owner else self
 
+    def reopened(self) -> "Tenancy":
+        """Return a tenancy that considers every author again."""
+        return replace(self, authors=frozenset(), is_shared=False, group_chat="")
+
     def candidates(self, name: str, authors: Collection[str]) -> list[str]:
         """Return the owner and the new authors. The others have been found not to be users."""
         rejected = self.authors - {digest(name, self.owner)}

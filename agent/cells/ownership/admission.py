@@ -84,7 +84,9 @@ class Admission:
                     await asyncio.sleep(HEAD_START_S)
 
     def _has_new_guest(self, write: Routed, tenancy: Tenancy) -> bool:
-        """Return whether an author may own the write's chat apart from its name."""
+        """Return whether an author may own the write's chat although its name's tenancy does not show that."""
+        if names.has_prefix(write.name):
+            return tenancy.is_shared and self.guests.unknown(write.name, write.authors)
         if not write.chat or not self.guests.unknown(write.chat, write.authors):
             return False
         return tenancy.may_have_guests or not tenancy.covers(write.name, Role.ITEM, write.authors)
@@ -115,6 +117,8 @@ class Admission:
         tenancy = await records.load_tenancy(cell.service, write.name)
         if not self._has_new_guest(write, tenancy):
             return True
+        if not chat:
+            return await self._admit_to_detached_group(write, tenancy)
         earlier = await authors_of(cell, chat)
         authors = earlier | write.authors
         moves_whole = await speaks_for_name(cell, chat, tenancy, authors)
@@ -124,6 +128,13 @@ class Admission:
         if moves_whole and not tenancy.is_shared and (tenancy.role <= Role.ITEM or not write.is_chat):
             return True
         return await self._lead_to_owner(write, earlier, is_namesake=moves_whole and not tenancy.is_shared)
+
+    async def _admit_to_detached_group(self, write: Routed, tenancy: Tenancy) -> bool:
+        """Let a detached group chat become private again if an erasure has emptied it."""
+        if not await authors_of(self._cell, write.name):
+            return await self._store_for_write(write.name, tenancy, tenancy.reopened())
+        self.guests.add(write.name, write.authors)
+        return True
 
     async def _lead_to_owner(self, write: Routed, earlier: set[str], *, is_namesake: bool) -> bool:
         """Start a chat on its way to its owner, if she is placed. Returns False if the write must be routed again."""
@@ -172,8 +183,7 @@ class Admission:
         if write.chat and stored.may_have_guests:
             self.guests.discard(write.chat, await authors_of(self._cell, write.chat))
         if stored.role <= Role.ITEM and not stored.owner:
-            reopened = replace(stored, authors=frozenset(), is_shared=False, group_chat="")
-            await self._store_for_write(write.name, stored, reopened)
+            await self._store_for_write(write.name, stored, stored.reopened())
 
     async def _admit_name(self, write: Routed) -> bool:
         name = write.name

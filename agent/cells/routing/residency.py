@@ -73,7 +73,7 @@ class CellResidency:
         authors = [names.name_in(subject)] if subject and not is_persona else []
         chat = names.narrowest_name(key)
         tenancy = records.read_tenancy(replica, name)
-        if chat not in ("", name) and tenancy.may_have_guests and self._guests.unknown(chat, authors):
+        if names.has_prefix(chat) and tenancy.may_have_guests and self._guests.unknown(chat, authors):
             return True
         role = role_of_write(name, authors, is_whole_name=names.has_prefix(name) or names.is_whole_name(key))
         return not tenancy.covers(name, role, authors)

@@ -290,6 +290,17 @@ def test_group_chat_that_an_erasure_leaves_to_her_becomes_private(world, us, cha
     assert world.holders("secret") == {"ap"}
 
 
+@pytest.mark.parametrize(("erased", "home"), [("acme", "ap"), ("mira", "ap"), ("cy", "us")])
+def test_detached_group_chat_becomes_private_once_an_erasure_empties_it(world, us, erased, home):
+    place(us, "ann", "ap")
+    place(us, "bob", "us")
+    for author in ("bob", "ann", "ann"):
+        us.say("acme/1", "toast", author)
+    us.request("DELETE", f"subjects/{erased}")
+    us.say("acme/1", "secret")
+    assert world.holders("secret") == {home}
+
+
 @pytest.mark.parametrize(("chat", "name"), [("f3a9", "f3a9"), ("chats/1", "chats/1/@mira")])
 def test_only_a_stored_message_makes_a_group_chat(us, chat, name):
     place(us, "ann", "ap")
