@@ -94,7 +94,10 @@ class Admission:
     async def _admit(self, write: Routed, handle: Handle) -> bytes | None:
         """Record what a request shows about its name, and handle it unless it must be routed again."""
         # A chat that leaves must not make its name shared first. One below a name must make that a prefix.
-        steps = (self._admit_guests, self._admit_name) if write.is_whole_name else (self._admit_name, self._admit_guests)
+        if write.is_whole_name:
+            steps = (self._admit_guests, self._admit_name)
+        else:
+            steps = (self._admit_name, self._admit_guests)
         for admit in steps:
             if not await admit(write):
                 return None
