@@ -60,8 +60,7 @@ def new_cluster(name, *images):
         yield
     finally:
         save_logs(name)
-        control_node("down")
-        control_node("up")
+        control_node("reset")
 
 
 def save_logs(name):

@@ -104,9 +104,19 @@ END
   done | kubectl apply --filename -
 }
 
+# Importing the full image takes most of a minute, so containerd keeps what an earlier cluster of this run imported.
+import_images() {
+  local present missing=()
+  present=$(ctr --namespace k8s.io images list --quiet | sed 's|^docker.io/library/||')
+  for image in "$@"; do
+    grep --quiet --line-regexp --fixed-strings "$image" <<< "$present" || missing+=("$image")
+  done
+  [ ${#missing[@]} = 0 ] || docker save "${missing[@]}" | ctr --namespace k8s.io images import -
+}
+
 mkdir -p /state/k8s
 cd /state/k8s
-docker save registry.example/pause:1 "$@" | ctr --namespace k8s.io images import -
+import_images registry.example/pause:1 "$@"
 [ -f admin.conf ] || write_credentials
 start_control_plane
 start_kubelet

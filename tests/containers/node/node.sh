@@ -2,6 +2,7 @@
 # A machine for Docker and a kubelet: new namespaces with no route out, whose files are all in $STATE. Run fetch.sh first.
 #   node.sh up | exec COMMAND... | down    down keeps only Docker's images and the logs
 #   node.sh power-cut                      kills every process at once, and starts the node again with its files
+#   node.sh reset                          starts the node again without its cluster and containers, but with all images
 #   node.sh run COMMAND...                 starts the node, runs the command outside it, and removes the node
 # In the node, the checkout is at /src, read-only, and $STATE is at /state.
 set -euo pipefail
@@ -151,14 +152,28 @@ power_off() {
 }
 
 # Deleting the unpacked images can take minutes on a busy disk, so it goes on in the background.
-down() {
-  power_off
+discard() {
   local trash
   trash=$(mktemp -d trash.XXXXXX)
-  for path in k8s root/etc/cni root/var/lib/{docker/containers,docker/volumes,docker/network,containerd,kubelet,cni}; do
+  for path in "$@"; do
     [ ! -e "$path" ] || mv "$path" "$trash/${path//\//-}"
   done
   rm -rf "$trash" < /dev/null > /dev/null 2>&1 &
+}
+
+discard_cluster() { discard k8s root/etc/cni root/var/lib/{docker/containers,docker/volumes,docker/network,kubelet,cni}; }
+
+down() {
+  power_off
+  discard_cluster
+  discard root/var/lib/containerd
+}
+
+# containerd also keeps the records of the dead pods, which the next kubelet removes.
+reset() {
+  power_off
+  discard_cluster
+  up
 }
 
 run() {
@@ -170,8 +185,8 @@ run() {
 }
 
 case ${1:-} in
-  up | boot | down | run) "$@" ;;
+  up | boot | down | reset | run) "$@" ;;
   power-cut) power_off; up ;;
   exec) in_node "${@:2}" ;;
-  *) sed -n '2,6s/^# //p' "$SELF" >&2; exit 2 ;;
+  *) sed -n '2,7s/^# //p' "$SELF" >&2; exit 2 ;;
 esac
