@@ -1,4 +1,4 @@
-"""The game and its issued tokens keep working while a production region of 0.5.0 is upgraded and gets strict `access.members`."""
+"""The game and its issued tokens keep working while a production region is upgraded."""
 
 import pytest
 
@@ -8,8 +8,6 @@ from tests.containers.game import GRANTS, IN_GAME, MANIFEST, Player, deploy_game
 from tests.containers.region import STORES, printing
 from tests.containers.shell import build, eventually, run
 
-RELEASED = {"repository": "registry.example/released", "tag": "0.5.0"}
-RELEASED_GAME = "registry.example/roleplay:0.5.0"
 SENTENCE = "Remember me."
 READ_AS_USER = """
 import sys
@@ -18,22 +16,25 @@ for listener in ("127.0.0.1:15031", "pilotfish-rooms.pilotfish.svc"):
     url = f"http://{listener}/v1/personas/innkeeper/messages?conversation=cleo/first"
     print(urlopen(Request(url, headers={"Authorization": f"Bearer {sys.argv[1]}"}), timeout=30).read())
 """
-STEPS = (
-    {"image": region.SMALL["image"]},
-    {"access": {"members": {"mode": "permissive"}}},
-    {"access": {"members": {"mode": "strict"}}},
-)
+NEW_IMAGE = {"image": region.SMALL["image"]}
+STRICT_MEMBERS = ({"access": {"members": {"mode": "permissive"}}}, {"access": {"members": {"mode": "strict"}}})
+UPGRADES = [
+    pytest.param("0.6.0", [NEW_IMAGE], id="0.6.0"),
+    pytest.param("0.5.0", [NEW_IMAGE, *STRICT_MEMBERS], id="0.5.0", marks=pytest.mark.nightly),
+]
 
 
 @pytest.fixture
-def player():
-    build("full", "stores", "release-0.5")
-    with new_cluster("upgrade-from-0.5", FULL, RELEASED_GAME, "{repository}:{tag}".format(**RELEASED), *STORES):
+def player(version):
+    image = {"repository": "registry.example/released", "tag": version}
+    released_game = f"registry.example/roleplay:{version}"
+    build("full", "stores", f"release-{version}", f"game-{version}")
+    with new_cluster(f"production-{version}", FULL, released_game, "{repository}:{tag}".format(**image), *STORES):
         region.start_stores()
-        values = {"image": RELEASED, "access": {"grants": GRANTS}, "platform": {"replicas": 2}}
-        region.install(values, chart="/state/release-0.5/charts/pilotfish")
+        values = {"image": image, "access": {"grants": GRANTS}, "platform": {"replicas": 2}}
+        region.install(values, chart=f"/state/release-{version}/charts/pilotfish")
         region.create_tables()
-        deploy_game(MANIFEST, RELEASED_GAME)
+        deploy_game(MANIFEST, released_game)
         player = Player()
         player.start()
         try:
@@ -50,13 +51,14 @@ def assert_works(player, token):
     assert restart_counts() == {}
 
 
-def test_the_game_and_its_tokens_work_after_each_step(player):
+@pytest.mark.parametrize(("version", "steps"), UPGRADES)
+def test_the_game_and_its_tokens_work_after_each_step(player, steps):
     write = f"sidecar.persona('innkeeper').add_message('cleo/first', 'cleo', {SENTENCE!r}, id='cleo/1')"
     eventually(f"{IN_GAME} -", stdin=printing(write))
     issue = "sidecar.user_token('cleo', conversations={'innkeeper': 'write'}, ttl_s=3600)"
     token = run(f"{IN_GAME} -", printing(issue)).strip()
     assert_works(player, token)
-    for values in STEPS:
+    for values in steps:
         region.upgrade(values)
         assert_works(player, token)  # through the sidecar of the step before
         if "access" in values:

@@ -1,4 +1,4 @@
-"""A player keeps talking through an upgrade from 0.4.0 and through failures. The tests share one cluster, and run in order."""
+"""A player keeps talking through an upgrade and through failures. The tests share one cluster, and run in order."""
 
 import json
 
@@ -9,20 +9,21 @@ from tests.containers.cluster import FULL, GAME, GAME_VALUES, RESTRICTED, SLIM, 
 from tests.containers.game import MANIFEST, Player, deploy_game
 from tests.containers.shell import attempt, build, control_node, eventually, run
 
-RELEASED_AGENT = "registry.example/released:0.4.0"
-RELEASED_GAME = "registry.example/roleplay:released"
 
-
-@pytest.fixture(scope="module")
-def player():
-    build("full", "slim", "game", "release")
-    with cluster.new_cluster("upgrade", FULL, SLIM, GAME, RELEASED_AGENT, RELEASED_GAME):
+@pytest.fixture(scope="module", params=["0.6.0", pytest.param("0.4.0", marks=pytest.mark.nightly)])
+def player(request):
+    version = request.param
+    source = f"/state/release-{version}"
+    released_agent = f"registry.example/released:{version}"
+    released_game = f"registry.example/roleplay:{version}"
+    build("full", "slim", "game", f"release-{version}", f"game-{version}")
+    with cluster.new_cluster(f"upgrade-from-{version}", FULL, SLIM, GAME, released_agent, released_game):
         run("kubectl create namespace pilotfish")
         cluster.create_keyring()
         values = f"--values {GAME_VALUES} --values /state/k8s/values.json --set region=eu,image.repository=registry.example/released"
-        run(f"cd /state/release && helm --namespace pilotfish install pilotfish charts/pilotfish --wait {TIMEOUT} {values}")
-        manifest = run("cat /state/release/examples/roleplay/deploy/app.yaml")
-        deploy_game(manifest, RELEASED_GAME)
+        run(f"cd {source} && helm --namespace pilotfish install pilotfish charts/pilotfish --wait {TIMEOUT} {values}")
+        manifest = run(f"cat {source}/examples/roleplay/deploy/app.yaml")
+        deploy_game(manifest, released_game)
         player = Player()
         player.start()
         try:

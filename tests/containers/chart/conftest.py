@@ -5,15 +5,15 @@ import json
 import pytest
 
 from tests.containers import cluster
-from tests.containers.chart.kubernetes import CHART, IMAGE, RELEASED_0_2, helm, kubectl
+from tests.containers.chart.kubernetes import CHART, IMAGE, helm, kubectl
 from tests.containers.cluster import FULL, TIMEOUT
 from tests.containers.shell import build
 
 
 @pytest.fixture(scope="package", autouse=True)
 def shared_cluster():
-    build("full", "stores", "release-0.2")
-    with cluster.new_cluster("chart", FULL, RELEASED_0_2, "postgres:17-alpine", "redis:7.4-alpine"):
+    build("full", "stores")
+    with cluster.new_cluster("chart", FULL, "postgres:17-alpine", "redis:7.4-alpine"):
         yield
 
 

@@ -8,7 +8,6 @@ from tests.harness.wait import wait_until
 
 CHART = "charts/pilotfish"
 IMAGE = {"repository": REPOSITORY, "tag": "local"}
-RELEASED_0_2 = "registry.example/released:0.2.0"
 HELM_3 = "/state/helm3/bin/helm"
 
 

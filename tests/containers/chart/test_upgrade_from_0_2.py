@@ -2,10 +2,11 @@
 
 import json
 
+import pytest
+
 from tests.containers.chart.kubernetes import (
     CHART,
     IMAGE,
-    RELEASED_0_2,
     create_namespace,
     helm,
     kubectl,
@@ -14,8 +15,11 @@ from tests.containers.chart.kubernetes import (
 )
 from tests.containers.chart.pods import IDLE, SERVER, deployment, injectors, pods, served_by, service
 from tests.containers.cluster import TIMEOUT, apply
+from tests.containers.shell import build, run
 from tests.harness.access import token
 
+pytestmark = pytest.mark.nightly
+RELEASED_0_2 = "registry.example/released:0.2.0"
 VALUES = {
     "region": "eu",
     "image": dict(zip(("repository", "tag"), RELEASED_0_2.split(":"), strict=True)),
@@ -39,8 +43,10 @@ def upgrade(**values):
 
 
 def test_upgrade_keeps_data_values_and_traffic(install):
+    build("release-0.2.0")
+    run(f"docker save {RELEASED_0_2} | ctr --namespace k8s.io images import -")
     create_namespace("before")
-    install(VALUES, chart=f"/state/release-0.2/{CHART}")
+    install(VALUES, chart=f"/state/release-0.2.0/{CHART}")
     apply("before", service("api", "api"), *deployment("api", SERVER), *deployment("web", IDLE))
     rolled_out("before", "api", "web")
     scaling_policy("PUT", {"max_replicas": 9})

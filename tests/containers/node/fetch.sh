@@ -5,10 +5,11 @@
 #   repo/  the Debian packages and wheels that the Dockerfiles install
 #   env/   Kubernetes, etcd, CoreDNS and Helm
 #   helm3/ Helm 3
-#   release/, release-0.2/, release-0.5/  the source of releases 0.4.0, 0.2.0 and 0.5.0, from which the tests upgrade
+#   release-VERSION/  the source of each release from which the tests upgrade
 set -euo pipefail
 : "${STATE:?}" "${PYTHON:?}"
 CHECKOUT=$(realpath "$(dirname "$0")/../../..")
+declare -A RELEASES=([0.2.0]=8a582d2c [0.4.0]=f5518d06 [0.5.0]=6312b054 [0.6.0]=35b31fd9)
 
 in_root() {
   unshare --mount --pid --fork --mount-proc="$1/proc" chroot "$1" env -i PATH=/usr/sbin:/usr/bin DEBIAN_FRONTEND=noninteractive "${@:2}"
@@ -49,9 +50,9 @@ END
 
 fetch_wheels() {
   download_requirements "$CHECKOUT" postgres ml qdrant kafka rabbitmq age
-  download_requirements release
-  download_requirements release-0.2
-  download_requirements release-0.5 postgres
+  for version in "${!RELEASES[@]}"; do
+    download_requirements "release-$version" postgres
+  done
   # BusyBox's httpd lists no directories.
   (cd repo/wheels && for file in *.whl; do echo "<a href=\"$file\">$file</a>"; done > index.html)
 }
@@ -75,11 +76,11 @@ check_tools
   { echo "The container tests need a Python 3.11 with a prefix of its own, such as pyenv's." >&2; exit 1; }
 mkdir -p "$STATE"
 cd "$STATE"
-rm -rf base root repo env helm3 release release-0.2 release-0.5
-mkdir -p repo/{debs,wheels} release release-0.2 release-0.5
-git -C "$CHECKOUT" archive f5518d06 | tar -x -C release
-git -C "$CHECKOUT" archive 8a582d2c | tar -x -C release-0.2
-git -C "$CHECKOUT" archive 6312b054 | tar -x -C release-0.5
+rm -rf base root repo env helm3 release-*
+mkdir -p repo/{debs,wheels}
+for version in "${!RELEASES[@]}"; do
+  git -C "$CHECKOUT" archive --prefix "release-$version/" "${RELEASES[$version]}" | tar -x
+done
 fetch_debian
 fetch_wheels
 add_python_to_base

@@ -1,5 +1,5 @@
 #!/bin/bash
-# Runs in the node: builds images from the downloads. Usage: images.sh PILOTFISH_COMPILE [full|slim|game|release|release-0.2|release-0.5|stores]...
+# Runs in the node: builds images from the downloads. Usage: images.sh PILOTFISH_COMPILE [full|slim|game|release-VERSION|game-VERSION|stores]...
 set -euo pipefail
 COMPILE=$1
 
@@ -16,11 +16,17 @@ build() {
   docker build --network host --tag "$@" > /state/log/build.log 2>&1 || { tail -n 40 /state/log/build.log; return 1; }
 }
 
-# build_release VERSION SOURCE [EXTRAS]. The Dockerfile of 0.2.0 has no argument that skips compilation.
+# The Dockerfile of 0.2.0 has no argument that skips compilation.
 build_release() {
+  local source=/state/release-$1
   printf 'FROM python:3.11-slim-trixie\nENV PILOTFISH_COMPILE=0\n' | build interpreting-base -
-  build "registry.example/released:$1" --file "$2/docker/Dockerfile" --build-arg BASE=interpreting-base --build-arg "EXTRAS=${3:-}" \
-    --build-arg PILOTFISH_COMPILE=0 "$2"
+  build "registry.example/released:$1" --file "$source/docker/Dockerfile" --build-arg BASE=interpreting-base \
+    --build-arg "EXTRAS=[postgres]" --build-arg PILOTFISH_COMPILE=0 "$source"
+}
+
+build_released_game() {
+  local source=/state/release-$1
+  build "registry.example/roleplay:$1" --file "$source/examples/roleplay/Dockerfile" "$source"
 }
 
 docker image inspect python:3.11-slim-trixie > /dev/null 2>&1 || import_bases
@@ -29,15 +35,8 @@ for name in "${@:2}"; do
     full) build registry.example/pilotfish:local --file docker/Dockerfile --build-arg "PILOTFISH_COMPILE=$COMPILE" . ;;
     slim) build registry.example/pilotfish:local-slim --file docker/Dockerfile --build-arg "PILOTFISH_COMPILE=$COMPILE" --target slim . ;;
     game) build registry.example/roleplay:local --file examples/roleplay/Dockerfile . ;;
-    release)
-      build_release 0.4.0 /state/release
-      build registry.example/roleplay:released --file /state/release/examples/roleplay/Dockerfile /state/release
-      ;;
-    release-0.2) build_release 0.2.0 /state/release-0.2 ;;
-    release-0.5)
-      build_release 0.5.0 /state/release-0.5 "[postgres]"
-      build registry.example/roleplay:0.5.0 --file /state/release-0.5/examples/roleplay/Dockerfile /state/release-0.5
-      ;;
+    release-*) build_release "${name#release-}" ;;
+    game-*) build_released_game "${name#game-}" ;;
     stores)
       build postgres:17-alpine tests/containers/stand_ins/postgres
       build redis:7.4-alpine tests/containers/stand_ins/redis
