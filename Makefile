@@ -57,7 +57,7 @@ mutation: test-tools .cache/mutation/.installed ## plant bugs in the code that g
 	touch $@
 
 test-kubernetes: $(VENV)/.dev .cache/conda.stamp .cache/kubernetes/bin .cache/release-48ef6099/.installed ## test linked clusters and NetworkPolicies on a stand-in kubelet (needs root)
-	$(BIN)/python -m pytest tests/kubernetes --strict-skips --timeout 900 -rP $(ARGS)
+	$(BIN)/python -m pytest $(or $(TESTS),tests/kubernetes) --strict-skips --timeout 900 -rP $(ARGS)
 
 NODE_STATE ?= $(CURDIR)/.cache/node
 WITH_NODE = STATE="$(NODE_STATE)" COMPILE=$(COMPILE) tests/containers/node/node.sh run

@@ -11,7 +11,7 @@ from tests.release.runner import REPORT, ReleaseCheck
 from tests.release.stages import STAGES
 
 UNIT, GUIDE, REUSE = "tests/unit/test_a.py", "tests/integration/test_guide.py", "tests/new/test_reuse.py"
-IMAGES = "tests/containers/test_images.py"
+PODS, IMAGES = "tests/kubernetes/test_pods.py", "tests/containers/test_images.py"
 MAKEFILE = f"""
 .PHONY: {" ".join(STAGES)}
 {" ".join(STAGES)}:
@@ -29,12 +29,14 @@ FILES = {
     "docs/results.md": "",
     "loadtest/proxy.py": "",
     IMAGES: "",
-    "tests/kubernetes/test_pods.py": "",
+    "tests/containers/node.sh": "",
+    PODS: "",
+    "tests/compat/test_formats.py": "",
     UNIT: "",
     GUIDE: "PAGE = 'docs/guide.md'",
     REUSE: "from tests.unit import test_a\nimport loadtest",
 }
-EVERYTHING = ["static", "site", "dist", UNIT, "test-released", GUIDE, REUSE, "test-kubernetes", IMAGES]
+EVERYTHING = ["site", "dist", UNIT, "test-released", GUIDE, REUSE, PODS, IMAGES]
 
 
 @pytest.fixture
@@ -56,10 +58,11 @@ def run(root, stages=STAGES, paths=()):
 @pytest.mark.parametrize(
     ("changed", "repeated"),
     [
-        ("docs/results.md", ["static", "site", "test-released"]),
-        ("docs/guide.md", ["static", "site", "test-released", GUIDE]),
-        (UNIT, ["static", "site", UNIT, "test-released", REUSE]),
-        ("loadtest/proxy.py", ["static", "site", REUSE]),
+        ("docs/results.md", ["site"]),
+        ("docs/guide.md", ["site", GUIDE]),
+        (UNIT, ["site", UNIT, "test-released", REUSE]),
+        ("loadtest/proxy.py", ["site", REUSE]),
+        ("tests/containers/node.sh", ["site", IMAGES]),
         ("dist/wheel", ["dist"]),
         ("agent/main.py", EVERYTHING),
         ("agent/new.py", EVERYTHING),
@@ -72,7 +75,7 @@ def test_a_change_repeats_only_the_checks_that_it_affects(root, changed, repeate
     assert run(root) == (True, [])
 
 
-@pytest.mark.parametrize(("failing", "remaining"), [("dist", EVERYTHING[2:]), (GUIDE, [GUIDE, "test-kubernetes", IMAGES])])
+@pytest.mark.parametrize(("failing", "remaining"), [("dist", EVERYTHING[1:]), (GUIDE, [GUIDE, PODS, IMAGES])])
 def test_a_failed_run_resumes(root, monkeypatch, failing, remaining):
     monkeypatch.setenv("FAILING", failing)
     assert run(root)[0] is False
@@ -96,12 +99,25 @@ def test_an_edit_during_a_stage_invalidates_its_pass(root, monkeypatch):
     assert ReleaseCheck(root).pending("test-all") == [UNIT]
 
 
+def run_pytest(folder, *options):
+    """Returns the exit status and the modules that were reported as passed."""
+    plugins = ["-p", "xdist.plugin", "-p", "tests.release.passed_modules", "--passed-modules=passed"]
+    environ = {**os.environ, "PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_ADDOPTS": ""}
+    status = subprocess.call([sys.executable, "-m", "pytest", *plugins, *options], cwd=folder, env=environ)
+    return status, (folder / "passed").read_text().split()
+
+
 @pytest.mark.parametrize("workers", ["-n0", "-n1"])
 def test_only_modules_that_passed_whole_are_reported(tmp_path, workers):
     endings = {"a_passes": "pass", "b_fails": "assert False", "c_skips": "pytest.skip('no server')", "d_stops": "pytest.exit('stop')"}
     for name, ending in endings.items():
         (tmp_path / f"test_{name}.py").write_text(f"import pytest\ndef test_first(): pass\ndef test_last(): {ending}")
-    plugins = ["-p", "xdist.plugin", "-p", "tests.release.passed_modules"]
-    environ = {**os.environ, "PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_ADDOPTS": ""}
-    subprocess.run([sys.executable, "-m", "pytest", *plugins, workers, "--passed-modules=passed"], cwd=tmp_path, env=environ, check=False)
-    assert (tmp_path / "passed").read_text() == "test_a_passes.py\n"
+    assert run_pytest(tmp_path, workers)[1] == ["test_a_passes.py"]
+
+
+@pytest.mark.parametrize("workers", ["-n0", "-n1"])
+def test_a_module_without_selected_tests_passes_unless_it_was_skipped(tmp_path, workers):
+    (tmp_path / "test_left_out.py").write_text("def test_quick(): assert False")
+    (tmp_path / "test_skipped.py").write_text("import pytest\npytest.importorskip('no_such_package')")
+    status, passed = run_pytest(tmp_path, workers, "-m", "slow", "test_left_out.py", "test_skipped.py")
+    assert (status, passed) == (0, ["test_left_out.py"])

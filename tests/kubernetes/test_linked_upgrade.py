@@ -14,7 +14,7 @@ from tests.kubernetes.manifests import IDLE, deployment, results_of
 from tests.kubernetes.node import Node
 from tests.kubernetes.old_player import REGIONAL, REPLICATED
 
-pytestmark = pytest.mark.timeout(2400)
+pytestmark = [pytest.mark.nightly, pytest.mark.timeout(2400)]
 OLD_CHART = PREVIOUS_RELEASE / "charts" / "pilotfish"
 OLD_PLAYER = [str(PREVIOUS_RELEASE / ".venv/bin/python"), "-m", "tests.kubernetes.old_player"]
 KINDS = (*REGIONAL, *REPLICATED)

@@ -12,6 +12,8 @@ PAGE = re.compile(r"(docs/.*|[^/]*)\.md|docs/images/.*\.(png|svg)")
 TEST_MODULE = re.compile(r"tests/.*/test_\w+\.py")
 READS_ANY_PAGE = re.compile(r"""[*}"']\.md\b|mkdocs""")
 """A pattern or a computed name, where other tests spell the page's name out."""
+SEPARATE_FOLDERS = ("loadtest/", "tests/containers/", "tests/kubernetes/")
+"""The files of these folders count only for the modules that are in the folder or mention its name."""
 
 
 class Checkout:
@@ -26,8 +28,9 @@ class Checkout:
         self.files = set(self._contents)
         self.modules = set(filter(TEST_MODULE.fullmatch, self.files))
         self._pages = set(filter(PAGE.fullmatch, self.files))
-        self._benchmarks = {name for name in self.files if name.startswith("loadtest/")}
-        self._shared = self._with_imports(self.files - self._pages - self.modules - self._benchmarks)
+        support = self.files - self._pages - self.modules
+        self._separate = {name for name in support if name.startswith(SEPARATE_FOLDERS)}
+        self._shared = self._with_imports(support - self._separate)
 
     def digest(self, files: Iterable[str]) -> str:
         lines = [platform.python_version(), platform.machine()]
@@ -35,15 +38,16 @@ class Checkout:
         return hashlib.sha256("\n".join(lines).encode()).hexdigest()
 
     def inputs_of(self, module: str) -> set[str]:
-        """Return every file, except the test modules, pages and benchmarks that this module does not use."""
+        """Return every file, except the test modules, pages and separate folders that this module does not use."""
         if module.startswith("tests/architecture/"):
             return self.files
         sources = self._with_imports({module})
         text = "".join(self._contents[name].decode() for name in sources)
         reads_any = READS_ANY_PAGE.search(text)
         pages = {page for page in self._pages if reads_any or Path(page).name in text}
-        benchmarks = self._benchmarks if "loadtest" in text else set()
-        return self._shared | sources | pages | benchmarks
+        used = tuple(folder for folder in SEPARATE_FOLDERS if Path(folder).name in module + text)
+        separate = {name for name in self._separate if name.startswith(used)}
+        return self._shared | sources | pages | separate
 
     def _with_imports(self, files: set[str]) -> set[str]:
         """Adds the files under tests/ that these import, directly or not."""

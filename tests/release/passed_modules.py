@@ -34,6 +34,10 @@ class Recorder:
         for test in tests:
             self._unfinished[test.partition("::")[0]].add(test)
 
+    def pytest_collectreport(self, report: pytest.CollectReport) -> None:
+        if report.failed or unexpected_skip(report):
+            self._failed.add(report.nodeid.partition("::")[0])
+
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         module = report.nodeid.partition("::")[0]
         if report.failed or unexpected_skip(report):
@@ -42,5 +46,18 @@ class Recorder:
             return
         self._unfinished[module].discard(report.nodeid)
         if not self._unfinished[module]:
-            with self._file.open("a") as file:
-                print(module, file=file)
+            self._record(module)
+
+    def pytest_sessionfinish(self, session: pytest.Session) -> None:
+        """Record the named modules of which `-m` selected no test, so that they do not stay pending."""
+        if session.exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED:
+            session.exitstatus = pytest.ExitCode.OK
+        if session.exitstatus != pytest.ExitCode.OK:
+            return
+        named = set(session.config.option.file_or_dir)
+        for module in sorted(named - self._unfinished.keys() - self._failed):
+            self._record(module)
+
+    def _record(self, module: str) -> None:
+        with self._file.open("a") as file:
+            print(module, file=file)

@@ -8,10 +8,11 @@ import time
 from pathlib import Path
 
 from tests.release.inputs import Checkout
-from tests.release.stages import BY_MODULE, STAGES, checks_of
+from tests.release.stages import MARKERS, STAGES, checks_of
 
 STATE = Path(".cache/release-check")
 REPORT = STATE / "passed-modules.txt"
+PYTEST_OPTIONS = f"--durations=40 -p tests.harness.strict_skips -p tests.release.passed_modules --passed-modules={REPORT}"
 OVERRIDES = ("MAKEFLAGS", "ARGS", "TESTS", "COMPILE", "PYTHONPATH", "PYTEST_ADDOPTS", "PILOTFISH_OPTIMIZE", "PILOTFISH_NATIVE")
 """These variables could make a stage pass with fewer tests, or on another build."""
 
@@ -40,7 +41,7 @@ class ReleaseCheck:
         return all(self._run_stage(stage) for stage in STAGES if stage in stages)
 
     def _is_partial(self, stage: str) -> bool:
-        return bool(self._paths) and stage in BY_MODULE
+        return bool(self._paths) and stage in MARKERS
 
     def _checks(self, stage: str) -> dict[str, str]:
         checks = checks_of(stage, self._checkout)
@@ -73,16 +74,14 @@ class ReleaseCheck:
         report = self._root / REPORT
         report.write_text("")
         command = ["make", stage]
-        if stage in BY_MODULE:
-            command += [
-                f"TESTS={' '.join(checks)}",
-                f"ARGS=--durations=40 -p tests.harness.strict_skips -p tests.release.passed_modules --passed-modules={REPORT}",
-            ]
+        if stage in MARKERS:
+            command.append(f"TESTS={' '.join(checks)}")
+            command.append(f"ARGS=-m '{MARKERS[stage]}' {PYTEST_OPTIONS}")
         try:
             succeeded = subprocess.call(command, cwd=self._root, env=environ) == 0
         except KeyboardInterrupt:
             succeeded = False  # the modules that have finished still count
-        if stage in BY_MODULE:
+        if stage in MARKERS:
             return succeeded, report.read_text().split()
         return succeeded, checks if succeeded else []
 

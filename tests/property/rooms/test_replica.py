@@ -16,10 +16,10 @@ from agent.core.yjs.messages import Kind, decode, encode
 from agent.core.yjs.replica import Replica, load
 from agent.core.yjs.restore import restoring
 from agent.core.yjs.update import merge, parse
-from tests.harness.budget import sampled
+from tests.harness.budget import sampled_seeds
 from tests.harness.rooms.yjs import Yjs
 
-SEEDS = sampled(range(1, 13))
+SEEDS = sampled_seeds(range(1, 13))
 
 
 @pytest.fixture(scope="module")

@@ -15,7 +15,7 @@ from agent.core.pbft.evidence import PROOFS
 from agent.core.pbft.replica_state import Diverged
 from agent.tools.sim.byzantine.adversaries import ADVERSARIES
 from agent.tools.sim.byzantine.oracle import Violation
-from tests.harness.budget import sampled
+from tests.harness.budget import sampled_seeds
 from tests.harness.consensus.byzantine_swarm import ByzantineScenario, Swarm, simulate
 
 SEEDS = int(os.environ.get("PILOTFISH_SIM_SEEDS", "2"))
@@ -49,7 +49,7 @@ def check(swarm: Swarm) -> None:
 
 
 @pytest.mark.parametrize("kind", ["nobody", *ADVERSARIES])
-@pytest.mark.parametrize("seed", sampled(range(1, SEEDS + 1)))
+@pytest.mark.parametrize("seed", sampled_seeds(range(1, SEEDS + 1)))
 def test_tolerates_one_byzantine_node_of_four(kind: str, seed: int) -> None:
     check(simulate(ByzantineScenario(seed, adversaries=() if kind == "nobody" else (kind,))))
 

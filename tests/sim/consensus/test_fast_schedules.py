@@ -20,7 +20,7 @@ from agent.tools.sim.consensus.swarm import ConsensusSwarm
 from agent.tools.sim.disk import DiskConfig
 from agent.tools.sim.engine import Engine
 from agent.tools.sim.network import NetworkConfig
-from tests.harness.budget import sampled
+from tests.harness.budget import sampled_seeds
 from tests.harness.consensus.fast_swarm import CrashAfterFastCommit, FastService, FastSwarm, fast
 from tests.sim.consensus.fast_mutants import MUTANTS
 
@@ -37,7 +37,7 @@ def played(plan: ConsensusScenario, swarm: type[FastSwarm], kind: type[Raft] = R
     return service.fast
 
 
-@pytest.mark.parametrize("chunk", sampled(range(2)))
+@pytest.mark.parametrize("chunk", sampled_seeds(range(2)))
 def test_invariants_hold_under_random_faults(chunk: int) -> None:
     plans = [
         ConsensusScenario(seed=seed, clients=ClientsConfig(count=4, keys=3)) for seed in range(1 + chunk * CHUNK, 1 + (chunk + 1) * CHUNK)

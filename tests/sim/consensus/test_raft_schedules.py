@@ -15,7 +15,7 @@ from agent.tools.sim.consensus.cores import raft
 from agent.tools.sim.consensus.failover import measure
 from agent.tools.sim.consensus.nemesis import FEATURES
 from agent.tools.sim.consensus.run import ConsensusScenario, Report, simulate
-from tests.harness.budget import sampled
+from tests.harness.budget import sampled_seeds
 
 ROOT = Path(__file__).resolve().parents[3]
 CHUNK = 150
@@ -39,7 +39,7 @@ def run(plan: ConsensusScenario) -> Report:
         raise
 
 
-@pytest.mark.parametrize("chunk", sampled(range(CHUNKS)))
+@pytest.mark.parametrize("chunk", sampled_seeds(range(CHUNKS)))
 def test_invariants_hold_under_random_faults(chunk: int, no_cycles: None) -> None:
     """Each run checks invariants at every step, the client histories, and final recovery."""
     reports = [run(ConsensusScenario(seed)) for seed in range(1 + chunk * CHUNK, 1 + (chunk + 1) * CHUNK)]

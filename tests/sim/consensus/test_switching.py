@@ -18,7 +18,7 @@ from agent.tools.sim.byzantine.node import Node
 from agent.tools.sim.byzantine.oracle import Violation
 from agent.tools.sim.mode_switching import RAFT, Group, SwitchingScenario, simulate
 from agent.tools.sim.network import NetworkConfig
-from tests.harness.budget import sampled
+from tests.harness.budget import sampled_seeds
 
 SEEDS = int(os.environ.get("PILOTFISH_SIM_SEEDS", "4"))
 WAYS = (
@@ -46,7 +46,7 @@ def check(group: Group) -> None:
 
 
 @pytest.mark.parametrize(("liar", "modes"), WAYS)
-@pytest.mark.parametrize("seed", sampled(range(1, SEEDS + 1)))
+@pytest.mark.parametrize("seed", sampled_seeds(range(1, SEEDS + 1)))
 def test_mode_switches_keep_invariants(liar: str, modes: tuple[int, ...], seed: int) -> None:
     check(simulate(SwitchingScenario(seed, modes, liar=liar)))
 
@@ -86,7 +86,7 @@ class Reading(Group):
         self.places.setdefault(entry.data, entry.index)
 
 
-@pytest.mark.parametrize("seed", sampled(range(1, SEEDS + 1)))
+@pytest.mark.parametrize("seed", sampled_seeds(range(1, SEEDS + 1)))
 def test_reads_are_linearizable_in_every_mode(seed: int) -> None:
     plan = SwitchingScenario(seed, (FAST, ORDERED, BYZANTINE, FAST, BYZANTINE), every_s=1.0, commands=200, good_s=15.0, partitions=8)
     group = simulate(plan, Reading)
@@ -132,7 +132,7 @@ def test_lagging_member_catches_up_across_epochs() -> None:
     check(group)
 
 
-@pytest.mark.parametrize("seed", sampled(range(1, SEEDS + 1)))
+@pytest.mark.parametrize("seed", sampled_seeds(range(1, SEEDS + 1)))
 def test_model_proposals_cannot_break_safety(seed: int) -> None:
     """Proposes invalid, minimum and maximum values, with voters so distant that the minimum is below a round trip."""
     random = Random(seed)

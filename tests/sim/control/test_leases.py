@@ -3,11 +3,11 @@
 import pytest
 
 from agent.core.control import lease
-from tests.harness.budget import sampled
+from tests.harness.budget import sampled_seeds
 from tests.sim.control.world import World
 
 
-@pytest.mark.parametrize("first", sampled(range(0, 60, 20)))
+@pytest.mark.parametrize("first", sampled_seeds(range(0, 60, 20)))
 def test_lease_expires_before_the_agent_is_declared_dead(first: int) -> None:
     deaths = 0
     for seed in range(first, first + 20):

@@ -8,7 +8,7 @@ from agent.documents.keys import DocumentKey
 from agent.documents.replication.comparison import checksums, findings
 from agent.documents.storage.database import PARTITIONED
 from pilotfish import Update
-from tests.harness.budget import sampled
+from tests.harness.budget import sampled_seeds
 from tests.harness.documents.edits import random_edit
 from tests.sim.documents.test_collection import count_up
 from tests.sim.documents.test_replication import erase
@@ -155,7 +155,7 @@ def test_removed_rows_that_return_are_not_spread(world, is_erased):
     assert us.read(KEY) == eu.read(KEY) == ({} if is_erased else {"count": 3})
 
 
-@pytest.mark.parametrize("world", sampled(range(6)), indirect=True)
+@pytest.mark.parametrize("world", sampled_seeds(range(6)), indirect=True)
 def test_traffic_and_faults_cause_no_report(world):
     world.start("ap/1")
     random, nodes = world.random, list(world.nodes.values())

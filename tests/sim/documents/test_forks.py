@@ -8,7 +8,7 @@ from agent.documents.erasure.records import request_erasure, unconfirmed
 from agent.documents.keys import DocumentKey
 from agent.documents.storage.database import PARTITIONED, UNPARTITIONED
 from pilotfish import Update
-from tests.harness.budget import sampled
+from tests.harness.budget import sampled_seeds
 from tests.harness.documents.edits import random_edit
 from tests.sim.documents.world import World
 
@@ -108,7 +108,7 @@ def test_erasures_of_both_branches_are_carried_out(tmp_path):
 
 
 @FORMATS
-@pytest.mark.parametrize("seed", sampled(range(12)))
+@pytest.mark.parametrize("seed", sampled_seeds(range(12)))
 def test_three_regions_converge_under_faults(tmp_path, format, seed):
     keys = [CHAT, NOTE, DocumentKey("c", "bob/chat")]
     with World(tmp_path, seed, format=format, shared=("eu",)) as world:

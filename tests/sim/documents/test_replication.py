@@ -13,7 +13,7 @@ from agent.documents.replication import sender
 from agent.documents.storage import sqlite
 from agent.documents.storage.database import PARTITIONED, UNPARTITIONED
 from pilotfish import Update
-from tests.harness.budget import examples, sampled
+from tests.harness.budget import examples, sampled_seeds
 from tests.harness.documents.edits import random_edit
 from tests.sim.documents.world import World
 
@@ -52,7 +52,7 @@ def format(request):
     return request.param
 
 
-@pytest.mark.parametrize("seed", sampled(range(16)))
+@pytest.mark.parametrize("seed", sampled_seeds(range(16)))
 def test_faults_lose_no_acknowledged_write(tmp_path, monkeypatch, seed, format):
     monkeypatch.setattr(sender, "BATCH_BYTES", 2000)
     with World(tmp_path, seed, format=format, history=2.0, collections={"private": DocumentCollection(regions=("eu", "us"))}) as world:
@@ -91,7 +91,7 @@ def test_faults_lose_no_acknowledged_write(tmp_path, monkeypatch, seed, format):
             assert node.rows() == [row for row in rows if name != "ap/1" or row[0] == "public"]
 
 
-@pytest.mark.parametrize("seed", sampled(range(6)))
+@pytest.mark.parametrize("seed", sampled_seeds(range(6)))
 def test_erasure_under_faults_spares_later_writes(tmp_path, seed, format):
     with World(tmp_path, seed, format=format, history=1.0) as world:
         for name in NAMES:

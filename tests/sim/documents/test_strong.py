@@ -14,7 +14,7 @@ from agent.documents.consistency.levels import Requirement
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import Write
 from agent.runtime.api.errors import ApiError
-from tests.harness.budget import sampled
+from tests.harness.budget import sampled_seeds
 from tests.sim.documents.services import Simulation
 from tests.sim.loop import SimulatedLoop
 
@@ -66,7 +66,7 @@ def simulate(folder, seed):
         return runner.run(sell(folder / str(seed), seed))
 
 
-@pytest.mark.parametrize("seed", sampled(range(1, 13)))
+@pytest.mark.parametrize("seed", sampled_seeds(range(1, 13)))
 def test_no_item_is_sold_twice(tmp_path, seed):
     sales = simulate(tmp_path, seed)
     assert 0 < len(sales) == len(set(sales))
