@@ -1,0 +1,41 @@
+# Runs the slow suites whole, including the tests marked `nightly`, which `make release-check` leaves out.
+name: nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+defaults:
+  run:
+    shell: bash # with pipefail
+
+jobs:
+  suites:
+    strategy:
+      fail-fast: false
+      matrix:
+        target: [test-all, test-kubernetes, test-containers]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 240
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          fetch-depth: 0 # the upgrade tests install earlier releases
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - name: Install micromamba and debootstrap
+        run: |
+          "$CONDA/bin/conda" create --yes --quiet --prefix "$RUNNER_TEMP/mamba" --override-channels --channel conda-forge micromamba
+          sudo install "$RUNNER_TEMP/mamba/bin/micromamba" /usr/local/bin/
+          sudo apt-get update
+          sudo apt-get install --yes debootstrap debian-archive-keyring dpkg-dev
+      # Tests need root for network namespaces, and run servers from the checkout as other users.
+      - run: |
+          chmod o+x "$HOME"
+          sudo env "PATH=$PATH" make system-packages ${{ matrix.target }}
