@@ -2,6 +2,7 @@
 
 import json
 import re
+from codecs import BOM_UTF8
 from typing import Any, Final
 
 from msgspec import MsgspecError, Struct
@@ -151,6 +152,12 @@ class ModelOutput:
         del buffer[:end]
         return events[:before_done], events[before_done:]
 
+    def read_last_event(self) -> bytes:
+        """Read and return a last event that lacks its blank line. Clients that read by line show it."""
+        event = bytes(self.unfinished_event)
+        self._read_event(event)
+        return event
+
     def read_body(self, body: bytes) -> None:
         self._read_completion(body)
         self.is_done = bool(self._latest.choices)
@@ -164,7 +171,8 @@ class ModelOutput:
         return b"data: %b\n\ndata: %b\n\n" % (encode({**chunk, "choices": [choice]}), _DONE)
 
     def _read_event(self, event: bytes) -> None:
-        data = b"\n".join(line.removeprefix(b"data:") for line in event.splitlines() if line.startswith(b"data:"))
+        lines = event.removeprefix(BOM_UTF8).splitlines()
+        data = b"\n".join(line.removeprefix(b"data:") for line in lines if line.startswith(b"data:"))
         if data.strip() == _DONE:
             self.is_done = True
         elif data:

@@ -1,6 +1,7 @@
 """Passes a model's response to the client, and to the turn's recorder."""
 
 import asyncio
+from codecs import BOM_UTF8
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
@@ -150,7 +151,10 @@ async def relay_body(call: Call, head: ResponseHead, body: bytes, turn: Turn, re
 async def has_events(response: LocalRequest) -> bool:
     """Clients also read a stream that its server has labelled as plain text or JSON. Raises ResponseError."""
     kind = response.head.get(b"content-type") or b""
-    return kind.lower().startswith(b"text/event-stream") or (await response.peek()).startswith((b"data:", b":"))
+    if kind.lower().startswith(b"text/event-stream"):
+        return True
+    start = await response.peek()
+    return start.removeprefix(BOM_UTF8).startswith((b"data:", b":"))
 
 
 async def read_start(response: LocalRequest, turn: Turn) -> bytes:
@@ -197,4 +201,4 @@ async def _relay_until_end(response: LocalRequest, stream: EventStream, recorder
             return output.stop_events()
         if not output.is_done:
             raise
-    return bytes(ending + output.unfinished_event)
+    return bytes(ending) + output.read_last_event()

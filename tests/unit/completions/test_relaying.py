@@ -41,6 +41,22 @@ async def test_a_stream_passes_unchanged_and_is_stored_before_it_ends(version, e
     assert endpoint.reply == ("Hello", "complete")
 
 
+@pytest.mark.parametrize("kind", [b"text/event-stream", b"text/plain"])
+@pytest.mark.parametrize(
+    "steps",
+    [
+        [b"\xef\xbb\xbf" + delta("Hel"), delta("lo"), DONE],
+        [delta("Hel"), event(choices=[{"delta": {"content": "lo"}, "finish_reason": "stop"}])[:-1]],
+    ],
+    ids=["byte order mark", "no last blank line"],
+)
+@in_virtual_time
+async def test_a_streams_first_and_last_tokens_are_stored(steps, kind):
+    endpoint = answering(stream(*steps, kind=kind))
+    assert (await endpoint.send()).body == b"".join(steps)
+    assert endpoint.reply == ("Hello", "complete")
+
+
 @in_virtual_time
 async def test_the_stream_never_waits_for_the_store_except_to_report_a_failure_at_its_end():
     endpoint, start = answering(stream(0.1, delta("a"), 0.1, delta("b"), DONE)), now()
