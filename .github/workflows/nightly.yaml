@@ -38,4 +38,4 @@ jobs:
       # Tests need root for network namespaces, and run servers from the checkout as other users.
       - run: |
           chmod o+x "$HOME"
-          sudo env "PATH=$PATH" make system-packages ${{ matrix.target }}
+          sudo env "PATH=$PATH" make system-packages ${{ matrix.target }} ARGS=--strict-skips
