@@ -6,6 +6,7 @@ A deleted one leaves them with the chat's last message.
 """
 
 import re
+from collections.abc import Collection
 from typing import Final
 from zlib import crc32
 
@@ -30,14 +31,14 @@ _NOT_LETTERS: Final = re.compile(r"[\W_]+")
 Trace = list[int]
 
 
-def _sentence_keys(text: str) -> list[int]:
+def sentence_keys(text: str) -> list[int]:
     sentences = _SENTENCE_END.split(without_reasoning(text))
     letters = (_NOT_LETTERS.sub("", one).casefold().encode() for one in sentences)
     return [crc32(one) for one in letters if len(one) >= SENTENCE_BYTES_MIN]
 
 
 def trace_of(text: str) -> Trace:
-    return [fingerprint(text), *_sentence_keys(text)[:SENTENCES_MAX]]
+    return [fingerprint(text), *sentence_keys(text)[:SENTENCES_MAX]]
 
 
 def read(metadata: Metadata, key: str) -> list[Trace]:
@@ -77,14 +78,20 @@ def erasing_edits(message: StoredMessage) -> list[MessageEdit]:
     return edits
 
 
-def is_copy(text: str, traces: list[Trace], *, exactly: bool = False) -> bool:
-    """Tell whether the text is a removed one, which the client may have trimmed or continued."""
+def is_copy(text: str, traces: list[Trace], *, exactly: bool = False, common: Collection[int] = ()) -> bool:
+    """Tell whether the text is a removed one, which the client may have trimmed or continued.
+
+    `common` has the keys of sentences that other messages have too, and which thus prove nothing.
+    """
     if not traces:
         return False
     if fingerprint(text) in (trace[0] for trace in traces):
         return True
-    keys = [] if exactly else _sentence_keys(text)
-    for _, *removed in traces:
+    if exactly:
+        return False
+    keys = [key for key in sentence_keys(text) if key not in common]
+    for trace in traces:
+        removed = [key for key in trace[1:] if key not in common]
         is_start = bool(keys) and keys == removed[: len(keys)]
         if is_start or 2 * len(set(keys).intersection(removed)) > len(set(removed)):
             return True
@@ -99,7 +106,7 @@ def split_after_copy(text: str, traces: list[Trace]) -> list[str]:
     paragraphs = text.rstrip().split("\n\n", SENTENCES_MAX)
     for end in range(1, len(paragraphs)):
         start = "\n\n".join(paragraphs[:end])
-        if is_copy(start, traces, exactly=True) and _sentence_keys(start):
+        if is_copy(start, traces, exactly=True) and sentence_keys(start):
             return [start, "\n\n".join(paragraphs[end:])]
     return []
 

@@ -36,12 +36,12 @@ def storable_payload(payload: Payload, text: str) -> Payload | None:
     if len(encode(payload)) <= PAYLOAD_BYTES_MAX:
         return payload
     kept = {name: value for name, value in payload.items() if name in ("role", "name", "tool_call_id", "tool_calls")}
-    if checksum := _attachments_checksum(payload):
+    if checksum := attachments_checksum(payload):
         kept[_ATTACHMENTS] = checksum
     return {**kept, "truncated": True}
 
 
-def _attachments_checksum(payload: Payload) -> object:
+def attachments_checksum(payload: Payload) -> object:
     """Identify a message's photos, recordings and files. Returns None if it has none."""
     content = payload.get("content")
     parts = [part for part in content if isinstance(part, dict)] if isinstance(content, list) else []
@@ -55,7 +55,7 @@ def is_other_message(sent: Payload, stored: Payload) -> bool:
         return False
     if "name" in sent and "name" in stored and sent["name"] != stored["name"]:
         return True
-    return _attachments_checksum(sent) not in (None, _attachments_checksum(stored))
+    return attachments_checksum(sent) not in (None, attachments_checksum(stored))
 
 
 def text_of(payload: Payload) -> str:

@@ -42,7 +42,7 @@ class Continuation:
         messages = joined_messages.separate(messages, max(len(messages) - compared, 0), history)
         messages = self.messages = roles.with_stored_roles(messages, max(len(messages) - compared, 0), history)
         self.newest = newest_start(messages)
-        self.history = [kept.with_resent_text(messages, self.newest) for kept in history]
+        self.history = [kept.with_resent_text(messages, self.newest, history) for kept in history]
         self.is_whole = is_whole
         self.is_named = is_named
         self._keeps_history = keeps_history

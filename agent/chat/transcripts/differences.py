@@ -1,13 +1,14 @@
 """Turns the differences between a transcript and the stored messages before its end into changes."""
 
 from collections.abc import Collection
+from itertools import pairwise
 from typing import Final, NamedTuple
 
 from msgspec import UNSET
 from msgspec.structs import replace
 
 from agent.chat.conversations import branches, forgetting
-from agent.chat.conversations.payloads import text_of
+from agent.chat.conversations.payloads import attachments_checksum, text_of
 from agent.chat.personas.model import Payload
 from agent.chat.scoring.fingerprints import fingerprint
 from agent.chat.transcripts import matching, omissions, revisions, scaffolding
@@ -105,7 +106,23 @@ class Differences:
         self.rewrites += [Rewrite(kept, kept.text, kept.text) for kept in verdict.restored if not kept.traces]
         if not self._place.abandoned:
             steady = [one for one in stretches if one.messages[0].message.id not in verdict.notes]
-            self.erased = [kept for one in steady for kept in one.messages if kept.payload.get(DELETED)]
+            self.erased = [kept for one in steady for kept in self._deleted_attachments(one)]
+            self.erased += [kept for one in steady for kept in one.messages if kept.payload.get(DELETED)]
+
+    def _deleted_attachments(self, stretch: Stretch) -> list[KeptMessage]:
+        """Find the photos and files without a caption that were deleted with the next message.
+
+        One that is missing by itself stays, since clients leave those out to save tokens.
+        """
+        deleted = []
+        for kept, following in pairwise(stretch.messages):
+            if kept.text or not following.payload.get(DELETED):
+                continue
+            checksum = attachments_checksum(kept.payload)
+            resent = (attachments_checksum(sent.payload or {}) for sent in self._messages)
+            if checksum and checksum not in resent:
+                deleted.append(kept)
+        return deleted
 
     def _is_withdrawn(self, kept: KeptMessage) -> bool:
         """Tell whether a missing message was only the client's instruction."""
@@ -213,8 +230,9 @@ class Differences:
 
     def _restore(self, sent: SentMessage, kept: KeptMessage) -> None:
         """Bring back a resent message. Version 0.6 hid forgotten ones alike, but without a note."""
-        if kept.is_deleted and kept.traces:
+        if kept.is_deleted and (kept.traces or not kept.text):
             self.rewrites.append(Rewrite(kept, self._without_passing_note(sent), sent.text, payload=sent.payload))
+            return
         if kept.content or kept.traces:
             return
         noted = {key for one in self._history for key in one.notes.removed + one.notes.unconfirmed}

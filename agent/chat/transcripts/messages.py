@@ -124,7 +124,7 @@ class KeptMessage:
         self.speech = quoting.speech_of(self.content, self.metadata) if speech is None else speech
         self.text = self.speech or self.content or resent or forgetting.hidden_text(self.payload or {"content": message.content})
         self.traces = forgetting.held_by(message, forgetting.FORGOTTEN)
-        self.is_set_aside = bool(self.text or self.traces) and not self.speech
+        self.is_set_aside = bool(self.text or self.traces or DELETED in self.payload) and not self.speech
         self.is_deleted = self.is_set_aside and DELETED in self.payload
         self.identity = identity_of(self.role, self.text, self.payload)
         self.wording = Wording(_spoken(self.role, self.text))
@@ -140,14 +140,22 @@ class KeptMessage:
     def with_speech(self, speech: str) -> "KeptMessage":
         return KeptMessage(self.message, self._user, speech)
 
-    def with_resent_text(self, transcript: list[SentMessage], newest: int) -> "KeptMessage":
+    def with_resent_text(self, transcript: list[SentMessage], newest: int, history: list["KeptMessage"]) -> "KeptMessage":
         """Lend a forgotten message the text of the client's copy, so that it keeps its place."""
-        if self.traces and not self.text:
-            for exactly, candidates in ((True, transcript), (False, transcript[:newest])):
-                for sent in candidates:
-                    if sent.role == self.role and forgetting.is_copy(sent.text, self.traces, exactly=exactly):
-                        return KeptMessage(self.message, self._user, resent=sent.text)
+        if self.text or not self.traces:
+            return self
+        for sent in transcript:
+            if sent.role == self.role and forgetting.is_copy(sent.text, self.traces, exactly=True):
+                return KeptMessage(self.message, self._user, resent=sent.text)
+        common = stored_sentences(history, self.role)
+        for sent in transcript[:newest]:
+            if sent.role == self.role and forgetting.is_copy(sent.text, self.traces, common=common):
+                return KeptMessage(self.message, self._user, resent=sent.text)
         return self
+
+    @cached_property
+    def sentence_keys(self) -> list[int]:
+        return forgetting.sentence_keys(self.content)
 
     @cached_property
     def lines(self) -> list[str]:
@@ -183,6 +191,11 @@ class KeptMessage:
     def has(self, sent: SentMessage) -> bool:
         has_text = sent.identity in self.versions or self.shows(sent)
         return has_text and (bool(self.traces) or not is_other_message(sent.payload or {}, self.payload))
+
+
+def stored_sentences(history: list[KeptMessage], role: str) -> set[int]:
+    """Return the keys of the sentences that one side's messages still have."""
+    return {key for kept in history if kept.role == role for key in kept.sentence_keys}
 
 
 def newest_start(transcript: list[SentMessage]) -> int:

@@ -24,6 +24,7 @@ from agent.chat.transcripts.wording import DISTINCTIVE_LETTERS, line_key
 from agent.chat.turns.calls import PersonaCalls
 from agent.chat.turns.exact_resend import ALIGNED_END, is_exact_resend
 from agent.chat.turns.model import TurnRequest
+from agent.chat.turns.removed_text import RemovedText, traces_in
 
 T = TypeVar("T")
 DEPTH_MARGIN: Final = 16
@@ -64,6 +65,18 @@ def _resends_whole(place: Continuation) -> bool:
     return all(kept.role != USER for kept in place.history[place.matches[-1].kept + 1 :])
 
 
+def _is_source(place: Continuation) -> bool:
+    """Tell whether the transcript comes from this chat of another story."""
+    return bool(place.anchors or _resends_whole(place)) and place.is_same_chat(is_current=False)
+
+
+def _may_change_start(place: Continuation) -> bool:
+    """Tell whether the messages before the first known reply could replace or edit stored ones."""
+    if place.follows_lone_message:
+        return True
+    return place.is_whole and place.matches[0].sent > 0 and place.matches[0].kept > 0
+
+
 def _with_forgotten_apart(prompt: Prompt, history: list[KeptMessage]) -> Prompt:
     """Separate each forgotten message from the next one, to which the client has joined it."""
     traces = [trace for kept in history if not kept.is_deleted for trace in kept.traces]
@@ -96,32 +109,57 @@ class Recognition:
         self._single = prompt.single
         self._sent = prompt.messages
         self._histories: dict[str, list[KeptMessage]] = {}
+        self._logs: dict[str, list[KeptMessage]] = {}
+        """The messages of all branches, for the chats that needed them."""
 
     async def find(self, candidates: list[SimilarChat]) -> Chat:
-        """Find the prompt's chat. Of a chat from another story, only the newest messages count."""
-        own = [one for one in candidates if story_of(one.conversation) == self._request.own_story]
-        chat = await self._find_among(own)
-        newest = self.transcript.messages[newest_start(self.transcript.messages) :]
-        if chat.alignment.place.anchors:
-            return chat
-        for other in candidates:
-            if other not in own and other.depth:
-                place = (await self._compare(other)).alignment.place
-                if (place.anchors or _resends_whole(place)) and place.is_same_chat(is_current=False):
-                    self.transcript = self.transcript._replace(messages=newest, opening=[])
-                    self._single = None
-                    return await self._find_among(own)
+        """Find the prompt's chat, and read what is needed to store the prompt in it."""
+        chat = await self._find_in_story(candidates)
+        if not self._request.dry_run and self._request.store != "never":
+            await self._read_distant_traces(chat)
         return chat
 
-    def traces(self, chat: Chat) -> list[forgetting.Trace]:
-        """Return what is left of the removed messages of this chat, and of those that it copies."""
-        traces = []
+    async def _find_in_story(self, candidates: list[SimilarChat]) -> Chat:
+        """Find the chat in the request's story, and drop the messages that come from another."""
+        own = [one for one in candidates if story_of(one.conversation) == self._request.own_story]
+        chat = await self._find_among(own)
+        place = chat.alignment.place
+        if place.anchors and not _may_change_start(place):
+            return chat
+        messages = place.messages if place.anchors else self.transcript.messages
+        own_start = place.anchors[0].sent if place.anchors else newest_start(messages)
+        for other in candidates:
+            if other in own or not other.depth:
+                continue
+            foreign = (await self._compare(other)).alignment.place
+            if _is_source(foreign) and (not place.anchors or foreign.matches[0].sent < own_start):
+                self.transcript = self.transcript._replace(messages=messages[own_start:], opening=[])
+                self._single = None
+                return await self._find_among(own)
+        return chat
+
+    async def _read_distant_traces(self, chat: Chat) -> None:
+        """Read all branches if a fork, or a return to an earlier point, stores resent messages.
+
+        Their traces may be older than the compared messages, or on another branch.
+        """
+        place = chat.alignment.place
+        if len(place.added) <= len(place.messages) - place.newest:
+            return
+        goes_back = bool(place.abandoned or chat.selections)
         for conversation, history in self._histories.items():
-            left = [trace for kept in history if not kept.is_deleted for trace in kept.traces]
-            left += [trace for kept in history for trace in forgetting.held_by(kept.message, forgetting.DELETED)]
-            if left and (conversation == chat.conversation or self._copies(history, left)):
-                traces += left
-        return traces
+            is_needed = goes_back if conversation == chat.conversation else self._copies(history)
+            if is_needed:
+                log = await self._calls.all_branches(conversation, DEPTH_MAX)
+                self._logs[conversation] = self._kept([placed.message for placed in log])
+
+    def removed_text(self, chat: Chat) -> RemovedText:
+        """Return what is left of the removed messages of this chat, and of those that it copies."""
+        stored = []
+        for conversation, history in (self._histories | self._logs).items():
+            if conversation == chat.conversation or (traces_in(history) and self._copies(history)):
+                stored += history
+        return RemovedText(chat.alignment.place.messages, stored)
 
     def regenerates_forgotten(self, text: str) -> bool:
         """Tell whether a new message was forgotten after the same reply, as in a fork's original."""
@@ -136,10 +174,10 @@ class Recognition:
                     return True
         return False
 
-    def _copies(self, history: list[KeptMessage], traces: list[forgetting.Trace]) -> bool:
+    def _copies(self, history: list[KeptMessage]) -> bool:
         """Tell whether the transcript has a distinctive message of another chat, as a fork does."""
         stored = {forgetting.fingerprint_of(kept.message) for kept in history[1:]}  # not the greeting
-        stored.update(trace[0] for trace in traces)
+        stored.update(trace[0] for trace in traces_in(history))
         texts = (sent.text for sent in self.transcript.messages)
         return any(len(text.encode()) >= DISTINCTIVE_LETTERS and fingerprint(text) in stored for text in texts)
 

@@ -2,7 +2,6 @@
 
 import time
 from hashlib import blake2b
-from itertools import groupby
 from typing import Any, Final
 
 from msgspec import UNSET, to_builtins
@@ -15,7 +14,7 @@ from agent.chat.conversations.stored_message import StoredMessage
 from agent.chat.personas.model import IMPORT_MESSAGES_MAX, ConversationEdit, ImportedMessage, MessageEdit, MessageImport, NewMessage
 from agent.chat.transcripts.closings import Purpose
 from agent.chat.transcripts.differences import Rewrite, Switch
-from agent.chat.transcripts.messages import ASSISTANT, DELETED, GENERATED_BY, NOTES, USER, Identity, KeptMessage, SentMessage
+from agent.chat.transcripts.messages import ASSISTANT, DELETED, GENERATED_BY, NOTES, USER, KeptMessage, SentMessage
 from agent.chat.transcripts.wording import DISTINCTIVE_LETTERS
 from agent.chat.turns.calls import PersonaCalls
 from agent.chat.turns.model import OpenReply, TurnRequest
@@ -36,17 +35,6 @@ def _can_change(kept: KeptMessage) -> bool:
 def _is_erasable(kept: KeptMessage) -> bool:
     """Tell speech from tool calls and results, which clients leave out by themselves."""
     return kept.role in (USER, ASSISTANT) and not kept.identity.tool_calls
-
-
-def _removed_pieces(messages: list[SentMessage], traces: list[forgetting.Trace]) -> set[Identity]:
-    """Find the pieces of forgotten or deleted replies that the client shows as several messages."""
-    removed: set[Identity] = set()
-    for role, run in groupby(messages if traces else (), key=lambda sent: sent.role):
-        pieces = [sent.identity for sent in run]
-        text = "".join(piece.text for piece in pieces)
-        if role == ASSISTANT and forgetting.is_copy(text, traces, exactly=True):
-            removed.update(pieces)
-    return removed
 
 
 def _derived_id(*origin: object) -> str:
@@ -76,9 +64,9 @@ def _edit_for(rewrite: Rewrite) -> MessageEdit:
     """Return the edit that applies a rewrite. The payload keeps the content that it replaces."""
     kept = rewrite.kept
     metadata = quoting.marked(kept.metadata, rewrite.content, rewrite.speech)
-    if rewrite.content == kept.content:
+    if rewrite.content == kept.content and not rewrite.payload:
         return MessageEdit(metadata=metadata)
-    if metadata.pop(forgetting.FORGOTTEN, None):  # the client had only hidden it
+    if metadata.pop(forgetting.FORGOTTEN, None) or rewrite.payload:  # the client had only hidden it
         return MessageEdit(rewrite.content, metadata, rewrite.payload or UNSET)
     payload = {name: value for name, value in kept.payload.items() if name != DELETED}
     payload = payload or {"role": kept.role, "content": kept.content}
@@ -109,8 +97,7 @@ class ChatWriter:
         self._request = request
         self._recognition = recognition
         self._chat = chat
-        self._traces = recognition.traces(chat)
-        self._removed_pieces = _removed_pieces(chat.alignment.place.messages, self._traces)
+        self._removed = recognition.removed_text(chat)
 
     def _may_keep_original(self) -> bool:
         return self._chat.alignment.place.may_keep_original(self._recognition.device)
@@ -237,7 +224,11 @@ class ChatWriter:
         if alignment.purpose() is Purpose.EXTENSION and alignment.place.last is not None and _can_change(alignment.place.last):
             replaced = alignment.place.last
             prefill = alignment.extended_text()
-        if not alignment.place.added and replaced is not None and replaced.role == ASSISTANT and _can_change(replaced):
+        added = alignment.place.added
+        if self._retries_empty_reply():
+            replaced = alignment.place.last
+            added = []
+        if not added and replaced is not None and replaced.role == ASSISTANT and _can_change(replaced):
             messages = []
             reply = replace(reply, author=replaced.message.author, alternative_to=replaced.message.id, branch=True)
         elif messages := self._new_messages():
@@ -252,15 +243,29 @@ class ChatWriter:
         for batch in earlier:
             await self._calls.add_batch(self._chat.conversation, batch)
         await self._calls.add_turn(last, reply)
-        return opened(reply, "" if forgetting.is_copy(prefill, self._traces) else prefill)
+        return opened(reply, "" if forgetting.is_copy(prefill, self._removed.traces) else prefill)
 
-    def _is_retry(self) -> bool:
+    def _is_retry(self, history: list[KeptMessage]) -> bool:
         """Tell whether a client that sends only new messages repeats those that got no reply."""
         place = self._chat.alignment.place
-        if not place.is_appended or len(place.added) > len(place.history):
+        if not place.is_appended or len(place.added) > len(history):
             return False
-        unanswered = place.history[-len(place.added) :]
+        unanswered = history[-len(place.added) :]
         return unanswered[-1].role != ASSISTANT and all(map(KeptMessage.has, unanswered, place.added))
+
+    def _retries_empty_reply(self) -> bool:
+        """Tell whether the client repeats a request whose reply was opened, but never written.
+
+        That follows a storage timeout. While the reply may still come, a short line is a new
+        message, since people send those twice.
+        """
+        place = self._chat.alignment.place
+        if not (place.added and self._is_retry(place.history[:-1])):
+            return False
+        reply = place.history[-1].message
+        if any(one.content or one.parts or not one.is_unfinished for one in reply.versions()):
+            return False
+        return not reply.is_streaming or len(place.added[-1].text) >= DISTINCTIVE_LETTERS
 
     def _new_messages(self) -> list[ImportedMessage]:
         """If the client has abandoned messages, the first new one starts a branch, or else a copy of the last common one does.
@@ -268,7 +273,7 @@ class ChatWriter:
         The copy also starts a branch far back, which the client may keep beside the other. Only a message's selected version is indexed.
         """
         alignment = self._chat.alignment
-        added = [] if self._is_retry() else alignment.place.added
+        added = [] if self._is_retry(alignment.place.history) else alignment.place.added
         messages = []
         if alignment.place.abandoned:
             replaced = alignment.place.abandoned[0]
@@ -301,13 +306,13 @@ class ChatWriter:
     def _is_resent_after_removal(self, sent: SentMessage) -> bool:
         """Tell a removed message from one that the user has just typed again."""
         place = self._chat.alignment.place
-        if self._traces and any(sent is newest for newest in place.messages[place.newest :]):
+        if self._removed.traces and any(sent is newest for newest in place.messages[place.newest :]):
             if not place.history and self._recognition.regenerates_forgotten(sent.text):
                 return True
             follows_deletion = place.last is not None and forgetting.DELETED in place.last.metadata
             is_swipe = (follows_deletion and not place.is_named) or any(kept.role == ASSISTANT for kept in place.abandoned[:1])
-            return is_swipe and forgetting.is_copy(sent.text, self._traces, exactly=True)
-        return sent.identity in self._removed_pieces or forgetting.is_copy(sent.text, self._traces)
+            return is_swipe and forgetting.is_copy(sent.text, self._removed.traces, exactly=True)
+        return self._removed.has(sent)
 
     def _alternative(self, stored: StoredMessage, sent: SentMessage, *, branch: bool) -> ImportedMessage:
         return replace(self._message(sent, _state_of(stored)), author=stored.author, alternative_to=stored.id, branch=branch)

@@ -71,6 +71,16 @@ class MemoryStore:
         for edit in forgetting.erasing_edits(message):
             self._edit(name, message.id, edit)
 
+    def delete(self, name, place):
+        """Delete a message, as a backend does."""
+        message = merge_versions(self._events(name)[place])
+        self._write(name, lambda editor: conversation.delete_for_good(editor, message.id, time.time()))
+
+    def export(self):
+        """Return the JSON of every message, with all its versions and on any branch."""
+        events = [one for name in self._documents for one in self._events(name, all_branches=True)]
+        return encode(list(map(conversation.render, events))).decode()
+
     async def _complete(self, messages, steps, chat="", store="unless_background", **options):
         request = TurnRequest(self.user, messages=messages, conversation=chat and f"{self.user}/{chat}", bytes=1, store=store, **options)
         start = await begin(PersonaCalls(self._route, PERSONA, b"", 60.0), request)

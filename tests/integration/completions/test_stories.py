@@ -111,6 +111,15 @@ def test_a_message_under_the_wrong_story_copies_no_chat(model, ann, headers):
     assert ann.message_counts() == [4, 10]
 
 
+@pytest.mark.parametrize("is_edit", [True, False])
+def test_a_second_start_under_the_wrong_story_copies_no_chat(ann, is_edit):
+    headers = {"Pilotfish-Chat": "inn"}
+    winter = ann.say([], "My horse is called Frost.", "It rains.", model="mira/winter", extra_headers=headers)
+    first = ann.say(winter if is_edit else [], "It snows.", model="mira/summer", extra_headers=headers)
+    second = ann.say(winter, "It hails.", "It thaws.", "It blooms.", model="mira/summer", extra_headers=headers)
+    assert ann.stored() == first[-2:] + second[4:]
+
+
 @pytest.mark.parametrize("headers", [{}, {"Pilotfish-Chat": "inn"}])
 def test_a_stale_device_hides_no_turn_of_the_other(model, ann, headers):
     start = ann.say([], "Hello.", "It rains.", extra_headers=headers)

@@ -1,0 +1,75 @@
+"""A forgotten or deleted message stays away, and takes no other message with it."""
+
+import pytest
+
+from tests.harness.chat_clients.client import Client, user_says
+from tests.harness.chat_clients.memory_store import MemoryStore
+from tests.harness.chat_clients.notation import sentence, turns
+from tests.unit.completions.test_repeated_text import play, stored, texts
+
+SECRET = "u(Please remember this: PIN 4711.)"
+PILLS = "u(Please remember this: my dog needs her pills at noon.)"
+
+
+def photo(url):
+    return [{"type": "image_url", "image_url": {"url": url}}]
+
+
+@pytest.mark.parametrize("chat", ["day", "fork"])
+@pytest.mark.parametrize("forgotten", [f"{SECRET} g2", ""], ids=["resent", "deleted in the client"])
+@pytest.mark.parametrize("other", [PILLS, PILLS.replace("noon", "night")], ids=["unchanged", "corrected"])
+def test_a_message_that_shares_a_phrase_with_a_forgotten_one_is_kept(chat, forgotten, other):
+    store = MemoryStore()
+    start = f"u1 g1 {SECRET} g2"
+    store.forget(play(store, ["u1 g1", start, f"{start} {PILLS} g3"], "day"), 2)
+    resent = f"u1 g1 {forgotten} {other} g3 u4 g4"
+    play(store, [resent, f"{resent} u5 g5"], chat)
+    assert stored(store)[-1][-6:] == texts(f"{other} g3 u4 g4 u5 g5")
+    assert "4711" not in store.export()
+
+
+@pytest.mark.parametrize("chat", ["day", "fork"])
+@pytest.mark.parametrize("copy", ["a({g1} {g2})", "a({g1} {g2} {g3} {g4})"], ids=["trimmed", "continued"])
+def test_an_altered_copy_stays_forgotten_although_it_shares_a_phrase(chat, copy):
+    store = MemoryStore()
+    store.forget(play(store, ["u1 g1", "u1 g1 u2 g({g1} {g2} {g3})"], "day"), 3)
+    play(store, [f"u1 g1 u2 {copy} u5 g5"], chat)
+    assert sentence("g2") not in store.export()
+
+
+@pytest.mark.parametrize("remove", [MemoryStore.forget, MemoryStore.delete])
+@pytest.mark.parametrize("chat", ["day", "fork"])
+def test_a_message_that_was_removed_from_another_branch_stays_away(remove, chat):
+    store = MemoryStore()
+    remove(store, play(store, [turns(1), turns(2), turns(3)], "day"), 5)
+    play(store, ["u1 g1 u8 g8"], "day")
+    play(store, [turns(4)], chat)
+    assert list(filter(None, stored(store)[-1])) == texts("u1 g1 u2 g2 u3 u4 g4")
+    assert sentence("g3") not in store.export()
+
+
+def test_a_fork_of_a_long_chat_restores_no_early_message():
+    store = MemoryStore()
+    store.forget(play(store, [turns(1), turns(2), turns(40), turns(70)], "day"), 2)
+    play(store, [turns(71)], "fork")
+    assert stored(store)[-1] == texts(f"u1 g1 u() g2 {turns(69, first=3)}")
+
+
+@pytest.mark.parametrize("chat", ["", "day"])
+@pytest.mark.parametrize(("place", "url", "other"), [(2, "cat.png", "dog.png"), (4, "dog.png", "cat.png")])
+def test_a_deleted_photo_without_a_caption_is_erased_until_it_is_resent(chat, place, url, other):
+    client = Client(chat=chat)
+    whole = client.say([], "Hello.", photo("cat.png"), photo("dog.png"), "It rains.")
+    later = client.say(whole[:place] + whole[place + 2 :], "It snows.", "It thaws.", "It blooms.")
+    assert url not in client.service.export()
+    assert other in client.service.export()
+    client.say(whole + later[6:], "It hails.")
+    assert client.service.export().count(url) == 1
+
+
+def test_a_photo_stays_if_the_client_leaves_out_nothing_else():
+    client = Client()
+    transcript = client.say([], "Hello.", photo("cat.png"), "It rains.")
+    transcript.remove(user_says(photo("cat.png")))
+    client.say(transcript, "It snows.", "It thaws.", "It blooms.")
+    assert "cat.png" in client.service.export()
