@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
 from msgspec import MsgspecError
@@ -108,12 +109,22 @@ class Recorder:
             self._prefill = ""
             output.new_text.clear()
 
+    async def _delete(self, reply: OpenReply) -> None:
+        """Delete an empty reply, but not the version that a retry has added to it meanwhile."""
+        delete = partial(self._calls.call, "conversations.delete_message", conversation=self._conversation)
+        try:
+            await delete(id=reply.id, alternative=reply.alternative)
+        except ApiError as error:
+            if error.code != "conflict":
+                raise
+            await delete(id=reply.id)  # it is the only version
+
     async def _finish(self, writer: ReplyWriter, reply: OpenReply) -> None:
         """A reply without any output is removed. Interrupting does that for a regeneration."""
         calls = self.output.tool_calls
         is_empty = not (writer.text or writer.parts or calls)
         if is_empty and reply.alternative == reply.id:
-            await self._calls.call("conversations.delete_message", conversation=self._conversation, id=reply.id)
+            await self._delete(reply)
             writer.status = "deleted"
             return
         payload = None

@@ -7,6 +7,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 from msgspec.json import decode, encode
 
+from agent.chat.completions.recorder import Recorder
 from agent.chat.personas.context_model import Context, Passage, SimilarChat
 from agent.chat.replies.live import Replies
 from agent.chat.transcripts.prompts import read_prompt
@@ -431,3 +432,31 @@ async def test_the_erasure_fence_never_refuses_a_users_own_turn(tmp_path, monkey
         with pytest.raises(ApiError, match="eras"):
             await owner.say("Hello", author="mira", user="ann")
         assert (await owner.call("turns.begin", {"user": "ann", "question": "Hi", "conversation": "ann/inn"}))["reply"]
+
+
+@pytest.mark.parametrize(("first", "second", "is_retry"), [("u2", "u2", True), ("u2", "u3", False), ("u(lol)", "u(lol)", False)])
+@in_virtual_time
+async def test_a_retry_after_a_storage_timeout_takes_the_empty_replys_place(tmp_path, first, second, is_retry):
+    async with simulated_owner(tmp_path) as owner:
+        await owner.say("Good evening")
+        await owner.say("Welcome", author="mira", user="ann")
+        request = {"user": "ann", "conversation": "ann/inn"}
+        lost = await owner.call("turns.begin", {**request, "messages": payloads(first)})
+        retried = await owner.call("turns.begin", {**request, "messages": payloads(second)})
+        history = await owner.call("conversations.history", conversation="ann/inn")
+        assert (retried["reply"]["id"] == lost["reply"]["id"]) is is_retry
+        assert len(history["messages"]) == (4 if is_retry else 6)
+
+
+@pytest.mark.parametrize("retries", [0, 1])
+@in_virtual_time
+async def test_a_failed_request_deletes_only_its_own_empty_reply(tmp_path, retries):
+    async with simulated_owner(tmp_path) as owner:
+        request = TurnRequest("ann", messages=payloads("u1"), conversation="ann/inn")
+        calls = [PersonaCalls(owner._route, "mira", b"", 600.0) for _ in range(1 + retries)]
+        failed, *others = [await begin(one, request) for one in calls]
+        recorder = Recorder(calls[0])
+        recorder.end()
+        await recorder.record("ann/inn", failed.reply)
+        _, *replies = await calls[0].history("ann/inn", 10)
+        assert [one.id for reply in replies for one in reply.versions()] == [one.reply.alternative for one in others]
