@@ -499,6 +499,7 @@ def dump(url):
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(900)  # it takes a minute alone, and several beside other tests
 def test_dump_restores_into_one_server_and_into_shards(server, router, tmp_path):
     router.query(
         "CREATE TABLE IF NOT EXISTS late (id serial PRIMARY KEY, owner int); INSERT INTO late (owner) SELECT generate_series(1, 99)"
