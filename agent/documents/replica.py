@@ -91,11 +91,13 @@ def may_repeat(change: Change) -> bool:
     return bool(change.request) and any(entry.kind in _REPEATABLE for entry in change.adds)
 
 
-@lru_cache(maxsize=4096)
 def _scoped(statement: str, partition: int | None) -> str:
     if partition is None:
         return statement.replace("$", "@").format(scope="TRUE", part="")
     return statement.replace("$", "@partition_").format(scope=f"part = {partition}", part=f"{partition}, ")
+
+
+_cached_scoped: Final = lru_cache(maxsize=4096)(_scoped)
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
@@ -144,7 +146,13 @@ class Replica(ABC):
     # -- storage
 
     def sql(self, statement: str) -> str:
-        return _scoped(statement, self.partition)
+        """Fill in this replica's tables and scope.
+
+        A statement with a list is not cached, because each length would add an entry per partition.
+        """
+        if "IN (?, " in statement:
+            return _scoped(statement, self.partition)
+        return _cached_scoped(statement, self.partition)
 
     @abstractmethod
     def query(self, statement: str, *parameters: object) -> list[Row]:
