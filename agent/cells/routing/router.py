@@ -280,7 +280,12 @@ class Router:
             result = await self._wait(request, changed)
         finally:
             placement.cancel()
-        return Answer(None, result or b"", is_redirect=result is None)
+        if result is None:
+            return Answer(None, is_redirect=True)
+        record = await records.load(self._service, request.name)
+        if record is not None and record.home.cell != self._cell.name:  # the placement overtook it
+            return Answer(None, is_redirect=True)
+        return Answer(None, result)
 
     async def _has_left(self, request: Routed, home: Home, changed: asyncio.Event) -> bool:
         if not changed.is_set():
