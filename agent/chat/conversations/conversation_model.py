@@ -205,7 +205,7 @@ def _add_again(editor: Editor, persona: str, message_id: str, new: NewMessage, s
     if new.alternative_to:
         changed = branches.follow_selection(editor, stored, old, changed, starts=new.branch, awaits_answer=is_question)
     if new.metadata is not None:
-        changed = replace(changed, metadata=checked_metadata(new.metadata))
+        changed = _with_metadata(changed, new.metadata)
     _replace(editor, stored, old, changed, now, None if has_user else new.user)
 
 
@@ -250,8 +250,12 @@ def edit(editor: Editor, message_id: str, change: MessageEdit, now: float) -> No
     if content is not None or payload is not None:
         changed = _saying(changed, content, payload)
     if change.metadata is not UNSET:
-        changed = replace(changed, metadata=checked_metadata(change.metadata))
+        changed = _with_metadata(changed, change.metadata)
     _replace(editor, stored, old, changed, now)
+
+
+def _with_metadata(message: StoredMessage, metadata: Metadata) -> StoredMessage:
+    return replace(message, metadata=forgetting.with_traces(checked_metadata(metadata), message))
 
 
 def _may_mean_withdrawn(message: StoredMessage, change: MessageEdit) -> bool:
@@ -278,14 +282,19 @@ def delete(editor: Editor, message_id: str) -> None:
         remove(editor, message_id)
 
 
-def delete_for_good(editor: Editor, message_id: str, now: float) -> None:
-    """Delete a message and the title made from it, so that a resent transcript restores neither."""
+def delete_for_good(editor: Editor, message_id: str, now: float, streamed: str = "") -> None:
+    """Delete a message and the title made from it, so that a resent transcript restores neither.
+
+    `streamed` is the text of a live reply, which is ahead of its last checkpoint.
+    """
     stored = editor.document.find_event(MESSAGES, message_id)
     others = [event for event in editor.document.latest_events(MESSAGES, 2) if event.key != message_id]
     delete(editor, message_id)
     if not (stored and others):
         return
     deleted = merge_versions(stored)
+    if streamed:
+        deleted = deleted.with_version(replace(deleted.shown(), content=streamed))
     last = merge_versions(editor.document.find_event(MESSAGES, others[-1].key))
     if (noted := forgetting.after_deleting(deleted, last)) is None:
         return

@@ -1,6 +1,7 @@
 """Recognizes a forgotten or deleted message when a client resends it, without keeping its text.
 
 A *trace* is the text's fingerprint, followed by checksums of its first longer sentences.
+In a message without text, a checksum of its attachments or tool calls stands for the text.
 A forgotten message stays in its place with no content, and has its traces in its metadata.
 A deleted one leaves them with the chat's last message.
 """
@@ -13,7 +14,7 @@ from zlib import crc32
 from msgspec import ValidationError, convert
 
 from agent.chat.conversations import quoting
-from agent.chat.conversations.payloads import text_of
+from agent.chat.conversations.payloads import checksum_as_text, text_of
 from agent.chat.conversations.stored_message import Alternative, StoredMessage
 from agent.chat.personas.model import MessageEdit, Metadata, Payload
 from agent.chat.scoring.fingerprints import fingerprint, without_reasoning
@@ -58,6 +59,7 @@ def left_by(version: Alternative) -> list[Trace]:
     """Return the traces that stay when this version's text is removed."""
     content = version.content if isinstance(version.content, str) else ""
     text = quoting.speech_of(content, version.metadata) or content or hidden_text(version.payload or {})
+    text = text or checksum_as_text(version.payload or {})
     return [trace_of(text)] if text else read(version.metadata, FORGOTTEN)
 
 
@@ -115,7 +117,18 @@ def fingerprint_of(message: StoredMessage) -> int:
     """Return the fingerprint by which a resent copy finds its chat, even if the text is gone."""
     if isinstance(message.content, str) and message.content:
         return fingerprint(message.content)
-    return next((trace[0] for trace in left_by(message.shown())), fingerprint(""))
+    shown = message.shown()
+    if text := hidden_text(shown.payload or {}):
+        return fingerprint(text)
+    return next((trace[0] for trace in read(shown.metadata, FORGOTTEN)), fingerprint(""))
+
+
+def with_traces(metadata: Metadata, message: StoredMessage | Alternative) -> Metadata:
+    """Add a message's traces to the metadata that is about to replace its own."""
+    is_empty = not (message.content or message.payload)
+    keys = (DELETED, FORGOTTEN) if is_empty else (DELETED,)
+    kept = {key: traces for key in keys if (traces := read(message.metadata or {}, key))}
+    return kept | metadata
 
 
 def after_deleting(deleted: StoredMessage, last: StoredMessage) -> Metadata | None:

@@ -49,6 +49,15 @@ def attachments_checksum(payload: Payload) -> object:
     return crc32(encode(attached, order="sorted")) if attached else payload.get(_ATTACHMENTS)
 
 
+def checksum_as_text(payload: Payload) -> str:
+    """Identify a message without text by its attachments or tool calls. Return "" if it has none."""
+    calls = payload.get("tool_calls")
+    if calls and isinstance(calls, list):
+        known = [(call.get("id"), call.get("function")) for call in calls if isinstance(call, dict)]
+        return str(crc32(encode(known, order="sorted")))
+    return str(attachments_checksum(payload) or "")
+
+
 def is_other_message(sent: Payload, stored: Payload) -> bool:
     """Tell whether a user's message with a stored one's text has another speaker or attachment."""
     if sent.get("role") != "user":

@@ -24,7 +24,7 @@ from agent.chat.personas.erasure_fence import ErasureFence
 from agent.chat.personas.layout import ChatRequests
 from agent.chat.personas.request_names import new_id, persona_name, required_id
 from agent.chat.personas.routing import user_in
-from agent.chat.replies.live import Replies
+from agent.chat.replies.live import Replies, ReplyKey
 from agent.core.crdt.editor import EditError, Editor
 from agent.core.crdt.entries import Entry
 from agent.core.crdt.partial import Selection
@@ -248,12 +248,23 @@ class ConversationApi:
 
     async def delete_message(self, call: Call) -> Response:
         message_id = required_id(call, "a message's ID")
-        edit = partial(conversation.delete_for_good, message_id=message_id, now=time.time())
+        key = await self._key(call)
         if "alternative" in call.plan.parameters:
             alternative = check_name("alternative", call.plan.text("alternative"))
             edit = partial(conversation.delete_alternative, message_id=message_id, alternative_id=alternative, now=time.time())
+        else:
+            streamed = await self._streamed_text(call, ReplyKey(key, message_id, ""))
+            edit = partial(conversation.delete_for_good, message_id=message_id, now=time.time(), streamed=streamed)
         selection = Selection().add(MESSAGES, keys=[message_id], newest=2)
-        return await self.commit(call, ConversationWrite(await self._key(call), edit, "", selection))
+        return await self.commit(call, ConversationWrite(key, edit, "", selection))
+
+    async def _streamed_text(self, call: Call, key: ReplyKey) -> str:
+        """Return all the text so far if the message is being streamed through this agent."""
+        reply = self._replies.get(key)
+        if reply is None or not reply.is_streaming:
+            return ""
+        await self._replies.catch_up(reply, call.plan.timeout_s / 2)
+        return reply.output.text
 
     async def pop_message(self, call: Call) -> Response:
         key = await self._key(call)

@@ -7,7 +7,7 @@ from msgspec import UNSET
 from msgspec.json import encode
 from msgspec.structs import replace
 
-from agent.chat.conversations import branches, deleted_branches
+from agent.chat.conversations import branches, deleted_branches, forgetting
 from agent.chat.conversations import conversation_model as conversation
 from agent.chat.conversations.conversation_model import MESSAGES
 from agent.chat.conversations.stored_message import INTERRUPTED, LEASE_S, STOPPED, STREAMING, Alternative, StoredMessage, merge_versions
@@ -98,7 +98,7 @@ def ended(version: Alternative, output: Output, last: ReplyTokens) -> Alternativ
     if version.status != STOPPED:
         version = replace(version, status=UNSET if last.end == "complete" else INTERRUPTED)
     if last.metadata is not None:
-        version = replace(version, metadata=last.metadata)
+        version = replace(version, metadata=forgetting.with_traces(last.metadata, version))
     if last.payload is not None:
         version = replace(version, payload=last.payload)
     return _closed(version)

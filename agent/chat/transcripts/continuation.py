@@ -24,6 +24,16 @@ def is_from_other_device(messages: list[KeptMessage], device: int) -> bool:
     return bool(device) and any(kept.notes.device not in (0, device) for kept in messages)
 
 
+def overtaken_messages(history: list[KeptMessage]) -> set[str | None]:
+    """Return the IDs of the turns that the next one lacked, because two devices wrote at once."""
+    overtaken: set[str | None] = set()
+    for first, second in pairwise(kept for kept in history if kept.is_generated):
+        has_same_start = 0 < first.notes.length == second.notes.length
+        if has_same_start and is_from_other_device([first], second.notes.device):
+            overtaken |= {first.message.reply_to, first.message.id}
+    return overtaken
+
+
 def _is_note(kept: KeptMessage) -> bool:
     return kept.role == ASSISTANT and kept.is_set_aside and not kept.is_generated
 
@@ -114,11 +124,18 @@ class Continuation:
 
     def _replaces_start(self) -> bool:
         """Tell whether that message has proved to be an edit of the first, and no bot's next one."""
-        if not (self.follows_lone_message and self.is_whole):
+        if not (self.follows_lone_message and self.is_whole and self._can_branch_at_start()):
             return False
         lone = [place for place, kept in enumerate(self.history) if kept.notes.appended]
         is_cut = any(kept.role == USER and kept.speech for kept in self.history[: self.matches[0].kept][-1:])
         return len(lone) <= RESTARTS_MAX and not is_cut and not self._is_windowed(lone[0])
+
+    def _can_branch_at_start(self) -> bool:
+        """Tell whether a new start has a message to follow or replace, which may have been removed."""
+        if any(match.sent == match.kept for match in self.matches):
+            return True
+        first_role = next((kept.role for kept in self.history if not kept.is_set_aside), None)
+        return first_role == self.messages[0].role
 
     def _is_windowed(self, end: int | None = None) -> bool:
         """Tell whether the last request before `end` had fewer messages than the chat."""

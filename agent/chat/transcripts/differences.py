@@ -1,6 +1,7 @@
 """Turns the differences between a transcript and the stored messages before its end into changes."""
 
 from collections.abc import Collection
+from functools import cached_property
 from itertools import pairwise
 from typing import Final, NamedTuple
 
@@ -12,7 +13,7 @@ from agent.chat.conversations.payloads import attachments_checksum, text_of
 from agent.chat.personas.model import Payload
 from agent.chat.scoring.fingerprints import fingerprint
 from agent.chat.transcripts import matching, omissions, revisions, scaffolding
-from agent.chat.transcripts.continuation import BEFORE_START, Continuation
+from agent.chat.transcripts.continuation import BEFORE_START, Continuation, overtaken_messages
 from agent.chat.transcripts.matching import Match
 from agent.chat.transcripts.messages import DELETED, USER, KeptMessage, SentMessage, latest_notes
 from agent.chat.transcripts.omissions import Stretch
@@ -154,8 +155,13 @@ class Differences:
                 self._compare(index, place)
         paired = {place for _, place in pairs}
         missing = [self._history[place] for place in places if place not in paired]
+        missing = [kept for kept in missing if kept.message.id not in self._overtaken]
         has_substitute = len(indexes) > len(pairs) or bool(self._messages[match.sent].instruction_before)
         return missing, has_substitute
+
+    @cached_property
+    def _overtaken(self) -> set[str | None]:
+        return overtaken_messages(self._history)
 
     def _is_altered_copy(self, index: int, place: int, *, is_alone: bool, is_start: bool) -> bool:
         """Several unlike messages in a row may be summaries, and one at the start may be a placeholder for those that were dropped."""

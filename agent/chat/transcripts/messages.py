@@ -6,7 +6,7 @@ from typing import Any, Final, NamedTuple
 from msgspec import UNSET, Struct, ValidationError, convert, field
 
 from agent.chat.conversations import forgetting, quoting
-from agent.chat.conversations.payloads import is_other_message
+from agent.chat.conversations.payloads import checksum_as_text, is_other_message
 from agent.chat.conversations.stored_message import Alternative, StoredMessage
 from agent.chat.scoring.fingerprints import without_reasoning
 from agent.chat.transcripts.wording import Wording, key_of, letters_of, line_key, lines_of
@@ -83,6 +83,11 @@ class SentMessage(Struct, frozen=True, array_like=True, dict=True):
     def content(self) -> str:
         """The text as the client sent it, which is what gets stored."""
         return self.original or self.text
+
+    @cached_property
+    def traced_text(self) -> str:
+        """Return what a trace of this message is made from."""
+        return self.text or checksum_as_text(self.payload or {})
 
     @cached_property
     def line_keys(self) -> set[int]:
@@ -190,7 +195,11 @@ class KeptMessage:
 
     def has(self, sent: SentMessage) -> bool:
         has_text = sent.identity in self.versions or self.shows(sent)
-        return has_text and (bool(self.traces) or not is_other_message(sent.payload or {}, self.payload))
+        if not has_text:
+            return False
+        if self.traces and (sent.text or forgetting.is_copy(sent.traced_text, self.traces)):
+            return True
+        return not is_other_message(sent.payload or {}, self.payload)
 
 
 def stored_sentences(history: list[KeptMessage], role: str) -> set[int]:

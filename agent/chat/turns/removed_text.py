@@ -31,7 +31,7 @@ class RemovedText:
         """Tell whether a resent message is a removed one, an altered copy, or a piece of one."""
         if not self.traces:
             return False
-        if sent.identity in self._pieces or forgetting.is_copy(sent.text, self.traces, exactly=True):
+        if sent.identity in self._pieces or forgetting.is_copy(sent.traced_text, self.traces, exactly=True):
             return True
         if not self._unmatched:
             return False

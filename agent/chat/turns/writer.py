@@ -295,7 +295,7 @@ class ChatWriter:
         name = sent.name[:NAME_LENGTH_MAX] if sent.role in (USER, ASSISTANT) else ""
         message = ImportedMessage(_derived_id(origin, sent.identity), author, time.time(), "", author_name=name or None)
         if self._is_resent_after_removal(sent):
-            return replace(message, metadata={forgetting.FORGOTTEN: [forgetting.trace_of(sent.text)]})
+            return replace(message, metadata={forgetting.FORGOTTEN: [forgetting.trace_of(sent.traced_text)]})
         metadata = quoting.marked({}, sent.content, sent.text if sent.is_quoted else "")
         place = self._chat.alignment.place
         if place.follows_lone_message and sent is place.messages[place.anchors[0].sent]:
@@ -307,12 +307,21 @@ class ChatWriter:
         """Tell a removed message from one that the user has just typed again."""
         place = self._chat.alignment.place
         if self._removed.traces and any(sent is newest for newest in place.messages[place.newest :]):
-            if not place.history and self._recognition.regenerates_forgotten(sent.text):
+            if not place.history and self._recognition.regenerates_forgotten(sent.traced_text):
                 return True
-            follows_deletion = place.last is not None and forgetting.DELETED in place.last.metadata
-            is_swipe = (follows_deletion and not place.is_named) or any(kept.role == ASSISTANT for kept in place.abandoned[:1])
-            return is_swipe and forgetting.is_copy(sent.text, self._removed.traces, exactly=True)
+            is_copy = forgetting.is_copy(sent.traced_text, self._removed.traces, exactly=True)
+            return is_copy and self._may_regenerate()
         return self._removed.has(sent)
+
+    def _may_regenerate(self) -> bool:
+        """Tell whether the request may ask for another reply to a message that was removed."""
+        place = self._chat.alignment.place
+        if any(kept.role == ASSISTANT for kept in place.abandoned[:1]):
+            return True
+        if not place.is_named:
+            return place.last is not None and forgetting.DELETED in place.last.metadata
+        has_question = any(kept.role == USER and not kept.is_set_aside for kept in place.history)
+        return not has_question and any(kept.is_generated for kept in place.history)
 
     def _alternative(self, stored: StoredMessage, sent: SentMessage, *, branch: bool) -> ImportedMessage:
         return replace(self._message(sent, _state_of(stored)), author=stored.author, alternative_to=stored.id, branch=branch)

@@ -1,15 +1,17 @@
 """A user sees, pins and forgets on the memory page."""
 
+import threading
+
 import httpx
 import pytest
 
 from agent.core.replication.partitions import partition_of
 from pilotfish import Sidecar
 from tests.harness.agent import AgentProcess
-from tests.harness.completions import ScriptedModel
+from tests.harness.completions import BREAK, ScriptedModel
 from tests.harness.process.browser import Browser
 from tests.harness.wait import wait_until
-from tests.integration.completions.test_completions import User
+from tests.integration.completions.test_completions import User, model_says, user_says
 
 ACTIONS = {"overview": None, "recall": {"question": "Who?"}, "pin": {"content": "Is tall"}, "forget": {"story": "winter"}}
 PHONE_WIDTH = 360
@@ -237,4 +239,37 @@ def test_a_named_fork_of_an_old_chat_restores_no_forgotten_passage(agent, sideca
     for text in ("I like tea.", "I own a boat.", "It snows."):
         ann.say([], text)
     ann.say(transcript, "Tell me a tale.", extra_headers={"Pilotfish-Chat": "fork"})
+    assert "Harbour" not in str(sidecar.documents.export(ann.name))
+
+
+@pytest.mark.parametrize("removal", ["forget", "delete"])
+def test_new_metadata_restores_no_removed_message(agent, sidecar, model, removal):
+    ann = User(agent, sidecar)
+    transcript = ann.say([], "Hello.")
+    model.replies.append("I have noted Harbour Lane.")
+    transcript = ann.say(transcript, "It rains.")
+    reply = ann.history()[-1].id
+    if removal == "forget":
+        request(agent, managing_key(sidecar, ann), "forget", {"conversation": ann.chat, "message": reply})
+    else:
+        ann.persona.delete_message(ann.chat, reply)
+    ann.persona.edit_message(ann.chat, ann.history()[-1].id, metadata={"liked": True})
+    assert ann.history()[-1].metadata["liked"] is True
+    ann.say(transcript, "It snows.")
+    assert "Harbour" not in str(sidecar.documents.export(ann.name))
+
+
+def test_a_reply_that_is_deleted_before_its_first_checkpoint_stays_away(agent, sidecar, model):
+    ann = User(agent, sidecar)
+    transcript = [*ann.say([], "Hello."), user_says("It rains.")]
+    text = "I have noted Harbour Lane."
+    resume = threading.Event()
+    model.replies.append([text, resume, BREAK])
+    with ann.send(transcript, stream=True):
+        wait_until(lambda: len(ann.history()) == 4, "the reply to start")
+        reply = ann.history()[-1].id
+        assert next(ann.persona.follow_message(ann.chat, reply)) == text
+        ann.persona.delete_message(ann.chat, reply)
+    resume.set()
+    ann.say([*transcript, model_says(text)], "It snows.")
     assert "Harbour" not in str(sidecar.documents.export(ann.name))

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.harness.chat_clients.client import Client, user_says
+from tests.harness.chat_clients.client import Client, model_says, user_says
 from tests.harness.chat_clients.memory_store import MemoryStore
 from tests.harness.chat_clients.notation import sentence, turns
 from tests.unit.completions.test_repeated_text import play, stored, texts
@@ -73,3 +73,49 @@ def test_a_photo_stays_if_the_client_leaves_out_nothing_else():
     transcript.remove(user_says(photo("cat.png")))
     client.say(transcript, "It snows.", "It thaws.", "It blooms.")
     assert "cat.png" in client.service.export()
+
+
+@pytest.mark.parametrize("remove", [MemoryStore.forget, MemoryStore.delete])
+@pytest.mark.parametrize("chat", ["", "day"])
+@pytest.mark.parametrize("url", ["cat.png", "dog.png"], ids=["regenerated", "replaced"])
+def test_a_removed_photo_without_a_caption_stays_away_and_hides_no_other(remove, chat, url):
+    client = Client(chat=chat)
+    transcript = client.say([], "Hello.", "It rains.", photo("cat.png"))
+    remove(client.service, *client.service.histories(), 4)
+    client.say(transcript[:4], photo(url), "It snows.", "It thaws.")
+    assert "cat.png" not in client.service.export()
+    assert ("dog.png" in client.service.export()) == (url == "dog.png")
+
+
+@pytest.mark.parametrize("remove", [MemoryStore.forget, MemoryStore.delete])
+def test_a_removed_tool_call_stays_away_and_hides_no_other_with_its_id(remove):
+    def call(town):
+        function = {"name": "weather", "arguments": town}
+        calls = [{"id": "call_0", "type": "function", "function": function}]
+        return [model_says(None, tool_calls=calls), {"role": "tool", "tool_call_id": "call_0", "content": "Rain."}]
+
+    client = Client(chat="day")
+    start = [*client.say([], "Hello.", "It rains."), user_says("And there?")]
+    name = client.send(start + call("Bergen")).conversation
+    remove(client.service, name, 6)
+    remove(client.service, name, 5)
+    client.send(start + call("Bergen"))
+    client.send(start + call("Bergen") + call("Oslo"))
+    assert "Bergen" not in client.service.export()
+    assert "Oslo" in client.service.export()
+
+
+@pytest.mark.parametrize("remove", [MemoryStore.forget, MemoryStore.delete])
+def test_a_new_start_after_a_removed_first_message_is_stored_once(remove):
+    store = MemoryStore()
+    remove(store, play(store, [turns(1), turns(2)], "day"), 0)
+    play(store, ["u7 g7", "u7 g7 u8 g8"], "day")
+    assert list(filter(None, stored(store)[0])) == texts("g1 u2 g2 u7 g7 u8 g8")
+
+
+def test_a_deleted_first_message_stays_away_when_its_reply_is_regenerated():
+    store = MemoryStore()
+    store.delete(play(store, ["u1 g1"], "day"), 0)
+    play(store, ["u1 g2", "u1 g3", "u1 g3 u4 g4"], "day")
+    assert sentence("u1") not in store.export()
+    assert stored(store)[0][-3:] == texts("g3 u4 g4")
