@@ -93,7 +93,9 @@ def test_us_and_ap_read_from_their_own_replicas():
     eu, us, ap = (f"{CURL} http://127.0.0.1:{port}/visitors/{name}" for port in (15001, 15201, 15401))
 
     def wait_for(read, region, replica):
-        found = json.loads(eventually(read, f'"visits": {visits}, "instance": "{region}-1", "replica": {json.dumps(replica)}'))
+        """Wait for an answer from either of the region's instances, since the balancer may prefer one."""
+        answer = f'"visits": {visits}, "instance": "{region}-[12]", "replica": {json.dumps(replica)}'
+        found = json.loads(eventually(f"{read} | grep '{answer}'"))
         assert found["name"] == name
 
     wait_for(eu, "eu", replica=False)
