@@ -74,7 +74,16 @@ def parser() -> argparse.ArgumentParser:
     gone.add_argument("--rounds", type=int, default=8, help="of each (8)")
     gone.add_argument("--stores", default="group,etcd", help="group, etcd or both (both)")
     gone.set_defaults(run=_failover)
+    moves = commands.add_parser("shards", help="how long keys are unavailable after a move or a kill")
+    moves.add_argument("--rounds", type=int, default=3, help="(3)")
+    moves.set_defaults(run=_shards)
     return top
+
+
+def _shards(options: argparse.Namespace) -> int:
+    from loadtest.coordinator import shards
+
+    return shards.main(options.rounds)
 
 
 def _failover(options: argparse.Namespace) -> int:

@@ -14,6 +14,7 @@ from statistics import mean
 
 from openai import OpenAI
 
+from loadtest.harness.data_sets import require
 from pilotfish import Sidecar
 from tests.harness.agent import AgentProcess
 from tests.harness.completions import ScriptedModel
@@ -41,7 +42,7 @@ def main() -> None:
     parser.add_argument("data", type=Path)
     parser.add_argument("--layout", choices=LAYOUTS, action="append", help="how the turns are stored (default: each way)")
     args = parser.parse_args()
-    conversations = json.loads(gzip.decompress(args.data.read_bytes()))
+    conversations = json.loads(gzip.decompress(require(args.data).read_bytes()))
     with (
         tempfile.TemporaryDirectory() as folder,
         ScriptedModel() as model,

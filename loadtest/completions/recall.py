@@ -125,13 +125,13 @@ def main() -> None:
     parser.add_argument("--model", default="all-MiniLM-L6-v2")
     parser.add_argument("--cache", type=Path, default=Path(tempfile.gettempdir(), "pilotfish-embeddings.sqlite"))
     args = parser.parse_args()
+    sets = {name: list(SETS[name](args.folder)) for name in args.set or SETS}
     with ExitStack() as stack:
         methods: dict[str, Prompts] = {"BM25": by_bm25, "agent, words": Agent(stack, None).prompts}
         if args.upstream:
             cache = EmbeddingCache(args.upstream, args.model, args.cache)
             methods |= {"embedding": partial(by_cosine, cache), "agent, words and meaning": Agent(stack, cache).prompts}
-        for name in args.set or SETS:
-            histories = list(SETS[name](args.folder))
+        for name, histories in sets.items():
             results = "; ".join(f"{method} {measure(histories, prompts)}" for method, prompts in methods.items())
             print(f"{name}, {sum(len(one.questions) for one in histories)} questions: {results}", flush=True)
 

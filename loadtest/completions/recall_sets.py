@@ -9,6 +9,8 @@ from pathlib import Path
 from random import Random
 from typing import Any, NamedTuple
 
+from loadtest.harness.data_sets import require
+
 CHANGED_FACTS = Path(__file__).with_name("changed_facts.txt")
 CHANGES_PER_HISTORY = 8
 SCENE = (
@@ -38,7 +40,7 @@ class History(NamedTuple):
 
 
 def _load(path: Path) -> Any:
-    return json.loads(gzip.decompress(path.read_bytes()))
+    return json.loads(gzip.decompress(require(path).read_bytes()))
 
 
 def _speakers(turns: list[list[str]]) -> list[str]:

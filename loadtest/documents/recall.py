@@ -10,6 +10,7 @@ import tempfile
 from pathlib import Path
 from statistics import mean
 
+from loadtest.harness.data_sets import require
 from pilotfish import Sidecar
 from tests.harness.agent import AgentProcess
 
@@ -19,7 +20,7 @@ def main() -> None:
     parser.add_argument("data", type=Path)
     parser.add_argument("--embeddings", type=Path, help="a JSON object with the vector of each turn's and question's text")
     args = parser.parse_args()
-    conversations = json.loads(gzip.decompress(args.data.read_bytes()))
+    conversations = json.loads(gzip.decompress(require(args.data).read_bytes()))
     vectors = json.loads(args.embeddings.read_text()) if args.embeddings else {}
     modes = {"text": (True, False), "embedding": (False, True), "both": (True, True)} if vectors else {"text": (True, False)}
     shares: dict[str, list[float]] = {mode: [] for mode in modes}

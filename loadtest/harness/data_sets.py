@@ -14,6 +14,15 @@ SOURCES = {
     "worldcup98-per-minute.csv.gz": ("the requests per minute of github.com/nimamahmoudi/worldcup98-dataset, as period,count"),
     "nab-half.tar.xz": "CSV series of github.com/numenta/NAB, with their labels as windows.json",
     "cloud-monitoring-half.tar.gz": "CSV series of github.com/microsoft/cloud-monitoring-dataset",
+    "flights.csv": "the table flights of the R package nycflights13, as CSV with its column names",
+    "locomo-half.json.gz": (
+        "conversations of github.com/snap-research/locomo, as JSON that maps each one's name to "
+        '{"turns": [[ID, "SPEAKER: TEXT"]], "questions": [[TEXT, [EVIDENCE IDS]]]}'
+    ),
+    "prefeval-part.json.gz": (
+        "stated preferences of github.com/amazon-science/PrefEval, as JSON that maps each topic to "
+        "the same number of [PREFERENCE, REQUEST] pairs"
+    ),
     "petshop-low-traffic.tar.xz": (
         "the low-traffic scenario of github.com/amazon-science/petshop-root-cause-analysis, "
         "converted to the files that loadtest/insights/public_data.py reads"

@@ -15,6 +15,7 @@ from typing import Literal, NamedTuple
 
 from agent.core.objects.config import ObjectsConfig
 from agent.core.objects.demand import Demand
+from loadtest.harness.data_sets import require
 
 Rule = Literal["fixed", "learned", "everywhere"]
 RULES: tuple[Rule, ...] = ("fixed", "learned", "everywhere")
@@ -66,7 +67,7 @@ class Region:
 
 
 def departures(path: Path) -> Iterator[Departure]:
-    with path.open(newline="") as file:
+    with require(path).open(newline="") as file:
         for row in csv.DictReader(file):
             if row["tailnum"] not in ("", "NA"):
                 time = tuple(int(row[name]) for name in ("month", "day", "sched_dep_time"))

@@ -174,6 +174,16 @@ def test_no_documented_command_is_skipped_by_mistake() -> None:
         assert line.startswith(known), f"{page}: {line!r} is neither run here nor known to be run elsewhere"
 
 
+def test_the_benchmark_commands_within_sentences_exist() -> None:
+    text = "".join(page.read_text(encoding="utf-8") for page in PAGES)
+    commands = set(re.findall(r"`python -m loadtest ([a-z][\w-]*)", text))
+    assert len(commands) > 5
+    for command in commands:
+        with pytest.raises(SystemExit) as stopped:
+            parser().parse_args([command, "--help"])
+        assert stopped.value.code == 0, command
+
+
 def test_the_readmes_configuration_is_the_minimal_one() -> None:
     block = re.search(r"```yaml\n# config/minimal.yaml\n(.*?)```", (ROOT / "README.md").read_text(encoding="utf-8"), re.DOTALL)
     assert block is not None
