@@ -276,11 +276,18 @@ class RedisCluster(_Group):
         return int(self._living().cli("CLUSTER", "KEYSLOT", key))
 
     def primary_of(self, slot: int) -> RedisServer:
-        """The slot's current primary, according to a live node."""
+        """Return the slot's current primary, according to a live node.
+
+        Cluster bus messages can arrive out of order in a failover. The node then has no owner for
+        the slot until its next message from the new primary.
+        """
+        return self.node_of(wait_until(lambda: self._owner_of(slot), f"an owner of slot {slot}"))
+
+    def _owner_of(self, slot: int) -> str:
         for first, last, (host, port, *_), *_ in self._living().cli("CLUSTER", "SLOTS"):
             if first <= slot <= last:
-                return self.node_of(f"{host}:{port}")
-        raise AssertionError(f"nobody serves slot {slot}")
+                return f"{host}:{port}"
+        return ""
 
     def replicas_of(self, primary: RedisServer) -> list[RedisServer]:
         """The node's current replicas."""
