@@ -8,7 +8,7 @@ import subprocess
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-PAGE = re.compile(r"(docs/.*|[^/]*)\.md|docs/images/.*\.(png|svg)")
+PAGE = re.compile(r"(docs/.*|[^/]*)\.md|docs/.*\.(png|svg)")
 TEST_MODULE = re.compile(r"tests/.*/test_\w+\.py")
 READS_ANY_PAGE = re.compile(r"""[*}"']\.md\b|mkdocs""")
 """A pattern or a computed name, where other tests spell the page's name out."""
