@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from agent.chat.conversations.payloads import text_of
 from agent.chat.personas.context_model import ALIGNED_MESSAGES
-from agent.chat.transcripts import closings, matching, older_part, scaffolding
+from agent.chat.transcripts import closings, concurrent_turns, matching, older_part, scaffolding
 from agent.chat.transcripts.closings import Purpose
 from agent.chat.transcripts.continuation import Continuation
 from agent.chat.transcripts.differences import Differences, Rewrite
@@ -78,6 +78,7 @@ class Alignment:
             older=older,
             closing=self._closing_keys(),
             length=len(self.place.messages),
+            follows=concurrent_turns.followed_reply(self.place),
             appended=self.place.is_appended,
         )
 

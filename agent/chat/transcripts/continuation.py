@@ -24,16 +24,6 @@ def is_from_other_device(messages: list[KeptMessage], device: int) -> bool:
     return bool(device) and any(kept.notes.device not in (0, device) for kept in messages)
 
 
-def overtaken_messages(history: list[KeptMessage]) -> set[str | None]:
-    """Return the IDs of the turns that the next one lacked, because two devices wrote at once."""
-    overtaken: set[str | None] = set()
-    for first, second in pairwise(kept for kept in history if kept.is_generated):
-        has_same_start = 0 < first.notes.length == second.notes.length
-        if has_same_start and is_from_other_device([first], second.notes.device):
-            overtaken |= {first.message.reply_to, first.message.id}
-    return overtaken
-
-
 def _is_note(kept: KeptMessage) -> bool:
     return kept.role == ASSISTANT and kept.is_set_aside and not kept.is_generated
 

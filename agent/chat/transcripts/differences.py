@@ -13,7 +13,8 @@ from agent.chat.conversations.payloads import attachments_checksum, text_of
 from agent.chat.personas.model import Payload
 from agent.chat.scoring.fingerprints import fingerprint
 from agent.chat.transcripts import matching, omissions, revisions, scaffolding
-from agent.chat.transcripts.continuation import BEFORE_START, Continuation, overtaken_messages
+from agent.chat.transcripts.concurrent_turns import overtaken_messages
+from agent.chat.transcripts.continuation import BEFORE_START, Continuation
 from agent.chat.transcripts.matching import Match
 from agent.chat.transcripts.messages import DELETED, USER, KeptMessage, SentMessage, latest_notes
 from agent.chat.transcripts.omissions import Stretch

@@ -41,6 +41,8 @@ class ClientNotes(Struct, frozen=True, omit_defaults=True):
     """The lines that followed the user's message. See `closings.py`."""
     length: int = 0
     """How many messages the request had."""
+    follows: int = 0
+    """The stored reply that the request followed. See `concurrent_turns.py`."""
     appended: bool = False
     """The request named its chat, and had none of that chat's replies."""
     instruction: int = 0

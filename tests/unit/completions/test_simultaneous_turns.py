@@ -31,12 +31,28 @@ def missing_from(store, script):
 
 
 @pytest.mark.parametrize("chat", ["", "day"])
-def test_both_of_two_simultaneous_turns_stay(chat):
+@pytest.mark.parametrize("device", [PHONE, LAPTOP])
+@pytest.mark.parametrize("first_try", ["u3 g3", "u3 g7", "u7 g7"], ids=["kept", "swiped", "edited"])
+@pytest.mark.parametrize("others", [["u9 g9"], ["u9 g9", "u9 g9 u8 g8"]], ids=["one", "two"])
+def test_simultaneous_turns_all_stay(chat, device, first_try, others):
     store = SlowStore()
     play(store, [turns(1), turns(2)], chat, metadata=PHONE)
-    store.meanwhile = lambda: play(store, [f"{turns(2)} u9 g9"], chat, metadata=PHONE)
-    play(store, map(turns, range(3, 7)), chat, metadata=LAPTOP)
-    assert missing_from(store, f"{turns(6)} u9 g9") == []
+    scripts = [f"{turns(2)} {other}" for other in others]
+    store.meanwhile = lambda: play(store, scripts, chat, metadata=PHONE)
+    later = dict.fromkeys([f"{turns(2)} {first_try}", *map(turns, range(3, 7))])
+    play(store, later, chat, metadata=device)
+    assert missing_from(store, f"{turns(6)} {others[-1]}") == []
+
+
+@pytest.mark.parametrize("chat", ["", "day"])
+@pytest.mark.parametrize("device", [PHONE, LAPTOP])
+def test_a_turn_that_is_deleted_before_a_regeneration_is_erased(chat, device):
+    store = MemoryStore()
+    play(store, [turns(1), turns(2), f"{turns(2)} u9 g9"], chat, metadata=PHONE)
+    before = [f"{turns(2)} u9 g9 u3 g3", f"{turns(2)} u9 g9 u3 g3 u4 g8"]
+    play(store, [*before, *map(turns, range(4, 8))], chat, metadata=device)
+    assert sentence("u9") not in store.export()
+    assert missing_from(store, turns(7)) == []
 
 
 @pytest.mark.parametrize("chat", ["", "day"])

@@ -11,6 +11,7 @@ from agent.chat.completions.recorder import Recorder
 from agent.chat.personas.context_model import Context, Passage, SimilarChat
 from agent.chat.replies.live import Replies
 from agent.chat.transcripts.prompts import read_prompt
+from agent.chat.transcripts.wording import key_of
 from agent.chat.turns import writer
 from agent.chat.turns.begin import begin
 from agent.chat.turns.calls import PersonaCalls
@@ -263,7 +264,8 @@ def test_the_copy_that_starts_a_branch_keeps_its_text_and_its_model():
     start = chats.take_turn("g1 u3")
     copy = chats.imported[0]
     assert (copy["content"], copy["payload"], copy["metadata"]["generated_by"]) == (sentence("g1"), None, "small")
-    assert start.reply.metadata == {"generated_by": "mira", "client_notes": {"resends": True, "length": 2}}
+    notes = {"resends": True, "length": 2, "follows": key_of(copy["alternative_to"])}
+    assert start.reply.metadata == {"generated_by": "mira", "client_notes": notes}
 
 
 def test_an_adopted_chat_keeps_its_speakers_and_does_not_quote_its_definition():
