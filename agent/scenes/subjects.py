@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import suppress
 from typing import Final
 from urllib.parse import unquote
@@ -79,8 +79,6 @@ class InlineSubjects:
 
     async def erase(self, subject: str, deadline: float, last_revision: int | None = None) -> None:
         """Delete the subject's own scenes, and blank its events in others. Events beyond `last_revision` stay."""
-        owned: set[bytes] = set()
-        writes: list[c.Put] = []
         continued: set[str] = set()
         due: list[tuple[str, int, Item]] = []
         async for name, event, item in self._events(deadline):
@@ -88,19 +86,43 @@ class InlineSubjects:
                 continued.add(name)
             elif event.author == subject or _owns(subject, name):
                 due.append((name, event.sequence, item))
-        for name, sequence, item in due:
-            if _owns(subject, name) and name not in continued:
-                owned.add(item.key.rsplit(b"/", 2)[0] + b"/")
-            else:
-                is_unchanged = c.Check(c.MOD_REVISION, number=item.revision)
-                writes.append(c.Put(item.key, encode(erased_event(sequence)), checks=(is_unchanged,)))
-        for prefix in owned:
-            is_inline = isinstance((await self._ordering.read(prefix, deadline)).stored, InlineState)
-            await self._store.delete_prefix(prefix if is_inline else prefix + b"events/", deadline)
-        for start in range(0, len(writes), CONCURRENT_WRITES):
-            await asyncio.gather(*(self._overwrite(write, deadline) for write in writes[start : start + CONCURRENT_WRITES]))
+        owned = {name: _scene_prefix(item) for name, _, item in due if _owns(subject, name)}
+        deleted = set()
+        for name in owned.keys() - continued:
+            if await self._delete_scene(owned[name], last_revision, deadline):
+                deleted.add(name)
+        blanks = [
+            c.Put(item.key, encode(erased_event(sequence)), checks=_unchanged(item)) for name, sequence, item in due if name not in deleted
+        ]
+        await self._overwrite_all(blanks, deadline)
 
-    async def _overwrite(self, write: c.Put, deadline: float) -> None:
+    async def _delete_scene(self, prefix: bytes, last_revision: int | None, deadline: float) -> bool:
+        """Delete a scene's keys. Return False instead if it has gone on after `last_revision`.
+
+        A post may arrive at any point. Once the state is deleted, that post starts a new scene.
+        """
+        keys = await self._ordering.read(prefix, deadline)
+        scope = prefix if isinstance(keys.stored, InlineState) else prefix + b"events/"
+        if last_revision is None:
+            await self._store.delete_prefix(scope, deadline)
+            return True
+        while isinstance(keys.stored, InlineState):
+            if keys.state_revision > last_revision:
+                return False
+            if await self._ordering.commit(keys, [c.OpDelete(prefix + b"state")], 0, deadline):
+                break
+            keys = await self._ordering.read(prefix, deadline)
+        items = self._store.scan(scope, deadline)
+        old = [item async for item in items if item.revision <= last_revision]
+        await self._overwrite_all([c.Delete(item.key, _unchanged(item)) for item in old], deadline)
+        return True
+
+    async def _overwrite_all(self, writes: Sequence[c.Put | c.Delete], deadline: float) -> None:
+        for start in range(0, len(writes), CONCURRENT_WRITES):
+            batch = writes[start : start + CONCURRENT_WRITES]
+            await asyncio.gather(*(self._overwrite(write, deadline) for write in batch))
+
+    async def _overwrite(self, write: c.Put | c.Delete, deadline: float) -> None:
         try:
             await self._store.submit(write, deadline)
         except ApiError as error:
@@ -185,6 +207,14 @@ class LocalInlineSubjects:
                 await group.erase(subject, self._now() + min(timeout_s, DIRECT_S_MAX))
 
         await asyncio.gather(*map(erase_group, self._groups()))
+
+
+def _scene_prefix(event: Item) -> bytes:
+    return event.key.rsplit(b"/", 2)[0] + b"/"
+
+
+def _unchanged(item: Item) -> tuple[c.Check]:
+    return (c.Check(c.MOD_REVISION, number=item.revision),)
 
 
 def _owns(subject: str, scene: str) -> bool:
