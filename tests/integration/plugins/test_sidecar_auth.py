@@ -52,4 +52,4 @@ def test_only_the_applications_own_calls_pass_unchecked(config):
         assert client.get("/", "other", "X-Forwarded-For: 192.0.2.1").status == 401
         client.send(b"GET / HTTP/1.0\r\nHost: other\r\n\r\n")  # as nginx sends it
         assert client.reply("GET").status == 401
-        assert "need no credentials" in agent.event("configuration warning")["warnings"][0]
+        assert "need no credentials" in " ".join(agent.event("configuration warning")["warnings"])
