@@ -120,6 +120,7 @@ class PartitionedReplicator(Replicator):
         self._mover = Mover(self._store)
         self.is_moving = False
         self.active = False
+        self._state_due = False  # other owners would start streams before the archive's copy begins
 
     # -- ownership
 

@@ -25,18 +25,20 @@ def test_erasures_pass_through_postgres_to_a_third_replica(tmp_path):
         urls = {"us": [server.url(), server.create_database("second")]}
         with closing(DocumentRegions(tmp_path, "eu", "us", "us-2", "ap", postgres=urls, relayed=False)) as regions:
 
-            def join(*names):
-                for name in names:
-                    regions.start(name)
-                wait_until(lambda: not regions.status(names[0])["joining"], f"{names[0]} to catch up", 3 * BOUND_S, interval_s=0.5)
-                return regions.client(names[0], BOUND_S)
+            def join(name):
+                regions.start(name)
+                wait_until(lambda: not regions.status(name)["joining"], f"{name} to catch up", 3 * BOUND_S, interval_s=0.5)
+                return regions.client(name, BOUND_S)
 
             eu = join("eu")
             for number in range(ERASURES):
                 eu.documents.erase(f"user{number}", wait_s=0)
             eu.persona("mira").add_message("user0/inn", "user0", "I am back")
             regions.sections["documents"] = {"bootstrap": False}
-            join("us", "us-2")
+            join("us")
+            join("us-2")  # a handover at the start of the copy can leave the work to the streams
+            owners = {"us/us", "us/us-2"}
+            wait_until(lambda: regions.status("us")["partitions"].keys() == owners, "the handover")
             assert server.query(ARCHIVED.format("pilotfish_documents."), database="second") == [(ERASURES,)]
 
             regions.agents["eu"].kill()

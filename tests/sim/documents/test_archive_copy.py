@@ -7,7 +7,7 @@ import pytest
 from agent.core.replication.messages import COPIES_ARCHIVE, PROTOCOL
 from agent.documents.erasure import archive, recent
 from agent.documents.replication import archive_copy
-from agent.documents.storage.database import PARTITIONED
+from agent.documents.storage.database import PARTITIONED, StorageError
 from agent.documents.store import JOINING
 from pilotfish import Update
 from tests.sim.documents.test_collection import run
@@ -98,6 +98,23 @@ def test_a_crash_starts_the_copy_again(world, victim):
     await_joining(world, new)
     assert row_counts(new) == (4, 4)
     assert records(new) | records(world.nodes["ap/2"]) == records(world.nodes["eu/1"])
+
+
+def test_a_failed_start_does_not_set_off_another_owners_streams(world, monkeypatch):
+    failures = [StorageError("conflict"), StorageError("conflict")]
+    start_copy = archive_copy.ArchiveCopy._start
+
+    def start_and_fail(copy, source):
+        start_copy(copy, source)
+        if failures:
+            raise failures.pop()
+
+    monkeypatch.setattr(archive_copy.ArchiveCopy, "_start", start_and_fail)
+    world.expects_failures = True
+    first = start(world, "ap/1")
+    start(world, "ap/2")
+    await_joining(world, first)
+    assert row_counts(first) == (4, 4)
 
 
 def test_the_rows_of_a_lost_source_are_deleted(world):
