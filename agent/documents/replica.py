@@ -3,7 +3,7 @@
 import heapq
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from functools import lru_cache, partial
+from functools import partial
 from typing import Any, ClassVar, Final, NamedTuple, TypeVar
 
 from msgspec.msgpack import Decoder, encode
@@ -91,15 +91,6 @@ def may_repeat(change: Change) -> bool:
     return bool(change.request) and any(entry.kind in _REPEATABLE for entry in change.adds)
 
 
-def _scoped(statement: str, partition: int | None) -> str:
-    if partition is None:
-        return statement.replace("$", "@").format(scope="TRUE", part="")
-    return statement.replace("$", "@partition_").format(scope=f"part = {partition}", part=f"{partition}, ")
-
-
-_cached_scoped: Final = lru_cache(maxsize=4096)(_scoped)
-
-
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Replica(ABC):
     """Applies changes to documents, and logs them for other replicas.
@@ -146,13 +137,12 @@ class Replica(ABC):
     # -- storage
 
     def sql(self, statement: str) -> str:
-        """Fill in this replica's tables and scope.
-
-        A statement with a list is not cached, because each length would add an entry per partition.
-        """
-        if "IN (?, " in statement:
-            return _scoped(statement, self.partition)
-        return _cached_scoped(statement, self.partition)
+        """Fill in this replica's tables and scope."""
+        partition = self.partition
+        if partition is None:
+            return statement.replace("$", "@").format(scope="TRUE", part="")
+        with_tables = statement.replace("$", "@partition_")
+        return with_tables.format(scope=f"part = {partition}", part=f"{partition}, ")
 
     @abstractmethod
     def query(self, statement: str, *parameters: object) -> list[Row]:

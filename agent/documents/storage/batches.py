@@ -45,7 +45,7 @@ def name_hash(*parts: object) -> int:
     return int.from_bytes(blake2b(encode(parts), digest_size=8).digest(), signed=True) | 1
 
 
-repeated_name_hash: Final = lru_cache(maxsize=4096)(name_hash)
+repeated_name_hash: Final = lru_cache(maxsize=256)(name_hash)
 """For the names that every write to a document needs again."""
 
 

@@ -7,7 +7,7 @@ from msgspec.msgpack import decode
 
 from agent.core.replication.messages import DocumentState
 from agent.documents.keys import DocumentKey
-from agent.documents.replica import ERASURES, _cached_scoped
+from agent.documents.replica import ERASURES
 from agent.documents.replication import snapshot_reader
 from agent.documents.replication.snapshot_reader import ENTRY_ID_BYTES, SnapshotReader
 from pilotfish import Update
@@ -121,14 +121,3 @@ def test_document_with_more_entries_than_a_page_is_sent_completely(eu):
     written = eu.write(DocumentKey("notes", "a"), set_fields)
     _, chunks = read(eu)
     assert [entry for (state,) in chunks for entry in state.entries] == written.adds
-
-
-def test_snapshots_of_a_growing_store_do_not_fill_the_statement_cache(eu):
-    misses = []
-    for count in range(1, 6):
-        write_fields(eu, f"note-{count}", 1)
-        before = _cached_scoped.cache_info().misses
-        _, chunks = read(eu)
-        assert len(chunks[0]) == count
-        misses.append(_cached_scoped.cache_info().misses - before)
-    assert misses[1:] == [0, 0, 0, 0]
