@@ -1,10 +1,11 @@
 """The predictor parses any sequence of field lines exactly as `parse_line` does."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from agent.core.http.errors import BadMessage
-from agent.core.http.fields import LinePredictor, parse_line
+from agent.core.http.fields import MEMO_LINES_MAX, LinePredictor, parse_line
 
 LINES = st.tuples(
     st.sampled_from([b"X-Request-Id", b"x-request-id", b"Cookie", b"Accept"]),
@@ -33,3 +34,11 @@ def test_predicted_name_checks_every_byte():
     for shape in (b"Cookie: %ca", b"Cookie: a%ca", b"Cookie: a%c"):
         for byte in range(256):
             assert outcome(predictor.parse, shape % byte) == outcome(parse_line, shape % byte)
+
+
+@pytest.mark.parametrize("name", [b"Idempotency-Key", b"Sec-WebSocket-Key", b"Sec-WebSocket-Accept"])
+def test_unique_values_do_not_displace_memoized_lines(name):
+    common = parse_line(b"Accept: text/plain")
+    for number in range(MEMO_LINES_MAX + 1):
+        parse_line(b"%b: %d" % (name, number))
+    assert parse_line(b"Accept: text/plain") is common
