@@ -18,6 +18,7 @@ ALTERNATIVE: Final = Parameter("alternative", "Delete only this alternative of t
 BEFORE: Final = Parameter("before", "Only messages before the one with this ID or position")
 CONVERSATION: Final = Parameter("conversation", "The conversation's ID", is_required=True)
 OLDEST: Final = Parameter("oldest", "Start at the first message")
+OR_MESSAGE: Final = Parameter("or_message", "Delete the message if `alternative` is its only one")
 REPLY: Final = (CONVERSATION, required(ID), Parameter("alternative", "The alternative that is streamed (default: the selected one)"))
 USER: Final = Parameter("user", "Selects one user")
 WITHIN: Final = Parameter("within", "JSON with lists of `personas`, `persona_prefixes` and `group_chats`, as a user token limits them")
@@ -212,7 +213,7 @@ _CONVERSATIONS: Final = (
         "personas/{name}/messages",
         "conversations.delete_message",
         summary="Delete a message or an alternative",
-        query=for_browsers(*CONSISTENCY, CONVERSATION, required(ID), ALTERNATIVE),
+        query=(*for_browsers(*CONSISTENCY, CONVERSATION, required(ID), ALTERNATIVE), OR_MESSAGE),
         response=DocumentWritten,
         access=rules.write_persona,
         browser=rules.change_message,

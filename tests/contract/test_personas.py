@@ -251,6 +251,20 @@ def test_alternative_is_deleted_alone(store, persona):
     assert ids(persona.history("inn")) == [reply]
 
 
+def test_or_message_deletes_the_message_with_its_last_alternative(store, persona):
+    reply = persona.add_message("inn", "mira", "first")
+    second = persona.add_alternative("inn", reply, "mira", "second")
+
+    def after_deleting(alternative):
+        query = f"conversation=inn&id={reply}&alternative={alternative}&or_message=true"
+        status, _ = store.call("DELETE", f"personas/{quote(persona.name)}/messages?{query}")
+        assert status == 200
+        return [message.content for message in persona.history("inn")]
+
+    assert after_deleting(reply) == after_deleting(reply) == ["second"]
+    assert after_deleting(second) == after_deleting(second) == []
+
+
 def test_paging_continues_before_a_deleted_message(store, persona):
     for name in "abcde":
         persona.add_message("inn", "ann", name, id=name)

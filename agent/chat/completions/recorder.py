@@ -113,11 +113,11 @@ class Recorder:
         """Delete an empty reply, but not the version that a retry has added to it meanwhile."""
         delete = partial(self._calls.call, "conversations.delete_message", conversation=self._conversation)
         try:
-            await delete(id=reply.id, alternative=reply.alternative)
+            await delete(id=reply.id, alternative=reply.alternative, or_message="true")
         except ApiError as error:
             if error.code != "conflict":
                 raise
-            await delete(id=reply.id)  # it is the only version
+            await delete(id=reply.id)  # an owner before 0.7 ignores `or_message`
 
     async def _finish(self, writer: ReplyWriter, reply: OpenReply) -> None:
         """A reply without any output is removed. Interrupting does that for a regeneration."""

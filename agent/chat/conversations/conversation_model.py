@@ -345,6 +345,22 @@ def delete_alternative(editor: Editor, message_id: str, alternative_id: str, now
     _replace(editor, stored, old, changed, now)
 
 
+def delete_alternative_or_message(
+    editor: Editor,
+    message_id: str,
+    alternative_id: str,
+    now: float,
+    streamed: str = "",
+) -> None:
+    """Delete a version, or the whole message if it has no other."""
+    stored = editor.document.find_event(MESSAGES, message_id)
+    versions = merge_versions(stored).versions() if stored else []
+    if [one.id for one in versions] == [alternative_id]:
+        delete_for_good(editor, message_id, now, streamed)
+    else:
+        delete_alternative(editor, message_id, alternative_id, now)
+
+
 def _merge_duplicates(editor: Editor) -> None:
     """Every load of a conversation includes its messages' concurrent versions. Replicas that merge them at once write the same value."""
     if not has_duplicates(editor.document):

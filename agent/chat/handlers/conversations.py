@@ -251,7 +251,11 @@ class ConversationApi:
         key = await self._key(call)
         if "alternative" in call.plan.parameters:
             alternative = check_name("alternative", call.plan.text("alternative"))
-            edit = partial(conversation.delete_alternative, message_id=message_id, alternative_id=alternative, now=time.time())
+            delete: Callable[..., None] = conversation.delete_alternative
+            if call.plan.flag("or_message"):
+                streamed = await self._streamed_text(call, ReplyKey(key, message_id, alternative))
+                delete = partial(conversation.delete_alternative_or_message, streamed=streamed)
+            edit = partial(delete, message_id=message_id, alternative_id=alternative, now=time.time())
         else:
             streamed = await self._streamed_text(call, ReplyKey(key, message_id, ""))
             edit = partial(conversation.delete_for_good, message_id=message_id, now=time.time(), streamed=streamed)

@@ -462,3 +462,26 @@ async def test_a_failed_request_deletes_only_its_own_empty_reply(tmp_path, retri
         await recorder.record("ann/inn", failed.reply)
         _, *replies = await calls[0].history("ann/inn", 10)
         assert [one.id for reply in replies for one in reply.versions()] == [one.reply.alternative for one in others]
+
+
+@in_virtual_time
+async def test_a_retry_that_arrives_while_the_empty_reply_is_deleted_keeps_its_reply(tmp_path):
+    async with simulated_owner(tmp_path) as owner:
+        request = TurnRequest("ann", messages=payloads("u1"), conversation="ann/inn")
+        retry_calls = PersonaCalls(owner._route, "mira", b"", 600.0)
+        retries = []
+
+        async def retry_after_first_deletion(handler, *arguments):
+            try:
+                return await owner._route(handler, *arguments)
+            finally:
+                if handler == "conversations.delete_message" and not retries:
+                    retries.append(await begin(retry_calls, request))
+
+        failed = await begin(PersonaCalls(owner._route, "mira", b"", 600.0), request)
+        recorder = Recorder(PersonaCalls(retry_after_first_deletion, "mira", b"", 600.0))
+        recorder.end()
+        await recorder.record("ann/inn", failed.reply)
+        _, *replies = await retry_calls.history("ann/inn", 10)
+        stored = [one.id for reply in replies for one in reply.versions()]
+        assert stored == [retries[0].reply.alternative]
