@@ -4,7 +4,7 @@ Each reply notes the stored reply that its request followed. If two replies on o
 the same one, the second request read the chat before the first was stored.
 """
 
-from agent.chat.transcripts.continuation import Continuation
+from agent.chat.transcripts.continuation import Continuation, is_from_other_device
 from agent.chat.transcripts.messages import KeptMessage
 from agent.chat.transcripts.wording import key_of
 
@@ -17,10 +17,23 @@ def overtaken_messages(history: list[KeptMessage]) -> set[str | None]:
     for index, reply in enumerate(replies):
         start = followers.get(reply.notes.follows, index)
         followers[reply.notes.follows] = index
+        if not _was_unseen(replies[start], reply):
+            continue
         for other in replies[start:index]:
             if other.message.reply_to != reply.message.reply_to:  # or the request came twice
                 overtaken |= {other.message.reply_to, other.message.id}
     return overtaken
+
+
+def _was_unseen(first: KeptMessage, second: KeptMessage) -> bool:
+    """Tell whether the second request lacked the first reply, given that both follow the same one.
+
+    A request that changes a reply's version also follows the reply before it, although it has both.
+    """
+    if len(first.message.versions()) == 1:
+        return True
+    has_same_length = first.notes.length == second.notes.length
+    return has_same_length and is_from_other_device([first], second.notes.device)
 
 
 def followed_reply(place: Continuation) -> int:
