@@ -50,6 +50,17 @@ class ClientNotes(Struct, frozen=True, omit_defaults=True):
     """These two identify the system prompt, and the program that sent the request."""
 
 
+def notes_of(versions: list[Alternative]) -> ClientNotes:
+    """Return the notes of the first of these versions that a model has generated."""
+    for version in versions:
+        if GENERATED_BY in version.metadata:
+            try:
+                return convert(version.metadata.get(NOTES, {}), ClientNotes)
+            except ValidationError:
+                break
+    return ClientNotes()
+
+
 class Identity(NamedTuple):
     """Equal for a stored message and the client's exact copy."""
 
@@ -178,13 +189,7 @@ class KeptMessage:
     @cached_property
     def notes(self) -> ClientNotes:
         """A user's edit of a reply has none, so any version's will do."""
-        for version in (self.message.shown(), *reversed(self.message.versions())):
-            if GENERATED_BY in version.metadata:
-                try:
-                    return convert(version.metadata.get(NOTES, {}), ClientNotes)
-                except ValidationError:
-                    break
-        return ClientNotes()
+        return notes_of([self.message.shown(), *reversed(self.message.versions())])
 
     def shows(self, sent: SentMessage) -> bool:
         """Whether this is the client's copy of the selected version. After a stop, the client may lack the last tokens."""

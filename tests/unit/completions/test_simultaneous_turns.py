@@ -11,6 +11,7 @@ from tests.unit.completions.test_repeated_text import play
 
 PHONE = {NOTES: {"device": 1}}
 LAPTOP = {NOTES: {"device": 2}}
+CONTINUE = "s([Continue your last message.])"
 
 
 class SlowStore(MemoryStore):
@@ -62,3 +63,40 @@ def test_a_device_can_delete_the_others_turn_that_it_has_seen(chat):
     play(store, ["u1 g1 u9 g9 u2 g2", *map(turns, range(3, 6))], chat, metadata=LAPTOP)
     assert sentence("u9") not in store.export()
     assert missing_from(store, turns(5)) == []
+
+
+@pytest.mark.parametrize("chat", ["", "day"])
+@pytest.mark.parametrize("device", [PHONE, LAPTOP])
+def test_a_simultaneous_turn_with_a_regenerated_reply_stays(chat, device):
+    store = SlowStore()
+    play(store, [turns(1), turns(2)], chat, metadata=PHONE)
+    scripts = [f"{turns(2)} u9 g9", f"{turns(2)} u9 g8"]
+    store.meanwhile = lambda: play(store, scripts, chat, metadata=PHONE)
+    play(store, map(turns, range(3, 7)), chat, metadata=device)
+    assert missing_from(store, f"{turns(6)} u9 g9 g8") == []
+
+
+@pytest.mark.parametrize("chat", ["", "day"])
+def test_a_simultaneous_turn_stays_when_the_other_reply_is_continued(chat):
+    store = SlowStore()
+    play(store, [turns(1), turns(2)], chat)
+    store.meanwhile = lambda: play(store, [f"{turns(2)} u9 g9"], chat)
+    play(store, [turns(3), f"{turns(3)} {CONTINUE} g7"], chat)
+    start = f"{turns(2)} u3 g({{g3}} {{g7}})"
+    play(store, [f"{start} {turns(count, first=4)}" for count in range(1, 4)], chat)
+    assert missing_from(store, f"{start} u9 g9") == []
+
+
+@pytest.mark.parametrize("chat", ["", "day"])
+@pytest.mark.parametrize(
+    ("changes", "reply"),
+    [([], "g9~"), ([], "g7"), ([f"{CONTINUE} g7"], "g({g9} {g7})")],
+    ids=["corrected", "rewritten", "continued"],
+)
+def test_a_turn_whose_reply_has_changed_can_be_deleted(chat, changes, reply):
+    store = MemoryStore()
+    first = f"{turns(2)} u9 g9"
+    play(store, [turns(1), turns(2), first, *(f"{first} {one}" for one in changes)], chat)
+    play(store, [f"{turns(2)} u9 {reply} u3 g3", *map(turns, range(4, 8))], chat)
+    assert sentence("u9") not in store.export()
+    assert missing_from(store, turns(7)) == []
