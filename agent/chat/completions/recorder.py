@@ -119,6 +119,10 @@ class Recorder:
                 raise
             await delete(id=reply.id)  # an owner before 0.7 ignores `or_message`
 
+    async def _is_only_version(self, reply: OpenReply) -> bool:
+        latest = await self._calls.history(self._conversation, 1)
+        return [one.id for message in latest for one in message.versions()] == [reply.alternative]
+
     async def _finish(self, writer: ReplyWriter, reply: OpenReply) -> None:
         """A reply without any output is removed. Interrupting does that for a regeneration."""
         calls = self.output.tool_calls
@@ -134,6 +138,8 @@ class Recorder:
             writer.write_part(_tool_part(call))
         if is_empty:
             await writer.interrupt()
+            if await self._is_only_version(reply):  # the request that it retried has failed too
+                await self._delete(reply)
             return
         end = writer.finish if self.output.is_complete else writer.interrupt
         await end(payload=payload, metadata=reply.metadata | self.output.metadata)

@@ -12,14 +12,14 @@ from agent.chat.personas.context_model import Context
 from agent.chat.transcripts.messages import GENERATED_BY, NOTES
 from agent.chat.turns.begin import PATIENCE_SHARE, begin
 from agent.chat.turns.calls import PersonaCalls
-from agent.chat.turns.model import OVERLOADED, TurnRequest, TurnStart
+from agent.chat.turns.model import CAUSE_DELETED, OVERLOADED, TurnRequest, TurnStart
 from agent.runtime.api.errors import ApiError
 from pilotfish.errors import SidecarError
 
 FORWARDED_BYTES_MAX: Final = 1024 * 1024
 """A larger prompt, usually one with images, is compared on this agent instead of at the owner."""
 _PASSING_FAILURES: Final = frozenset(
-    {OVERLOADED, "busy", "timeout", "storage_unavailable", "consistency_unavailable", "catching_up", "moving"}
+    {OVERLOADED, CAUSE_DELETED, "busy", "timeout", "storage_unavailable", "consistency_unavailable", "catching_up", "moving"}
 )
 _STORE: Final[dict[bool | None, Literal["unless_background", "always", "never"]]] = {
     None: "unless_background",

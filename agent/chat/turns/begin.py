@@ -26,7 +26,7 @@ from agent.chat.transcripts.prompts import Prompt, read_prompt
 from agent.chat.transcripts.wording import lines_of
 from agent.chat.turns import api_keys, writer
 from agent.chat.turns.calls import PersonaCalls
-from agent.chat.turns.model import BACKGROUND, OVERLOADED, OpenReply, TurnRequest, TurnStart
+from agent.chat.turns.model import BACKGROUND, CAUSE_DELETED, OVERLOADED, OpenReply, TurnRequest, TurnStart
 from agent.chat.turns.recognition import Chat, Recognition
 from agent.runtime.api.errors import NO, ApiError
 
@@ -184,6 +184,10 @@ class _Beginning:
         await self._patiently(lock.acquire())
         try:
             await self._align(prompt)
+        except _StorageError as error:
+            if error.reason != CAUSE_DELETED:
+                raise
+            await self._align(prompt)  # usually a failed request has just deleted its empty reply
         finally:
             lock.release()
 

@@ -12,6 +12,8 @@ BACKGROUND: Final = "background"
 """The reason for not storing a side call."""
 OVERLOADED: Final = "overloaded"
 """The reason for not storing a turn that the owner has turned away."""
+CAUSE_DELETED: Final = "unknown_cause"
+"""The reason for not storing a turn if a message was deleted between its read and its write."""
 
 
 class TurnRequest(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):

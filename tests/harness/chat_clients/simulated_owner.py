@@ -12,6 +12,7 @@ from agent.chat.admission import Admission
 from agent.chat.config import ChatConfig
 from agent.chat.handlers.conversations import ConversationApi
 from agent.chat.handlers.personas import PersonaApi
+from agent.chat.handlers.replies import ReplyApi
 from agent.chat.handlers.user_chats import UserChatApi
 from agent.chat.memories.recall import Recall
 from agent.chat.memories.writes import Memories
@@ -51,6 +52,7 @@ class Owner:
             "personas": PersonaApi(requests, Memories(requests, scanner), recall, Mock()),
             "context": context,
             "conversations": conversations,
+            "replies": ReplyApi(requests, replies),
             "turns": TurnApi(requests, conversations, replies, context, self.admission, self._route),
             "subjects": SubjectApi(requests, scanner, EXTENSIONS),
             "chats": UserChatApi(requests, scanner, searches),

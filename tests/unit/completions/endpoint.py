@@ -103,6 +103,7 @@ class Endpoint:
         self.results = {
             "turns.begin": started(*memories),
             "replies.write": {"status": "streaming"},
+            "conversations.history": {"messages": []},
             "documents.get": ApiError(404, "document_not_found", ""),
         }
         """The store's, by handler: a response, an exception or `HANG`."""

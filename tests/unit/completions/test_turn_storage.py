@@ -485,3 +485,44 @@ async def test_a_retry_that_arrives_while_the_empty_reply_is_deleted_keeps_its_r
         _, *replies = await retry_calls.history("ann/inn", 10)
         stored = [one.id for reply in replies for one in reply.versions()]
         assert stored == [retries[0].reply.alternative]
+
+
+async def fail_without_output(calls, start):
+    recorder = Recorder(calls)
+    recorder.end()
+    await recorder.record(start.conversation, start.reply)
+
+
+@pytest.mark.parametrize("script", ["u2", "u1 g1 u2"], ids=["newest message", "transcript"])
+@in_virtual_time
+async def test_a_retry_that_has_read_the_empty_reply_before_its_deletion_is_stored(tmp_path, monkeypatch, script):
+    async with simulated_owner(tmp_path) as owner:
+        await owner.say(sentence("u1"))
+        await owner.say(sentence("g1"), author="mira", user="ann")
+        calls = PersonaCalls(owner._route, "mira", b"", 600.0)
+        request = {"user": "ann", "conversation": "ann/inn", "messages": payloads(script)}
+        failures = [await begin(calls, TurnRequest(**request))]
+        store = writer.ChatWriter.store
+
+        async def store_after_deletion(self):
+            if failures:
+                await fail_without_output(calls, failures.pop())
+            return await store(self)
+
+        monkeypatch.setattr(writer.ChatWriter, "store", store_after_deletion)
+        retried = await owner.call("turns.begin", request)
+        history = await calls.history("ann/inn", 10)
+        assert [one.content for one in history] == [*map(sentence, ("u1", "g1", "u2")), ""]
+        assert history[-1].id == retried["reply"]["id"]
+
+
+@pytest.mark.parametrize("order", [(0, 1), (1, 0)])
+@in_virtual_time
+async def test_a_request_and_its_retry_that_both_fail_leave_only_the_question(tmp_path, order):
+    async with simulated_owner(tmp_path) as owner:
+        request = TurnRequest("ann", messages=payloads("u1"), conversation="ann/inn")
+        calls = [PersonaCalls(owner._route, "mira", b"", 600.0) for _ in order]
+        starts = [await begin(one, request) for one in calls]
+        for index in order:
+            await fail_without_output(calls[index], starts[index])
+        assert [one.content for one in await calls[0].history("ann/inn", 10)] == [sentence("u1")]
