@@ -8,6 +8,7 @@ from typing import Any, Final
 from msgspec import MsgspecError, Struct
 from msgspec.json import Decoder, encode
 
+from agent.chat.transcripts.messages import FINISH_REASON, MODEL_ERROR
 from agent.core.inference.text_events import TextParser
 from agent.runtime.api.typed import well_formed
 
@@ -98,7 +99,17 @@ class ModelOutput:
 
     @property
     def is_complete(self) -> bool:
-        return (self.is_done or "finish_reason" in self.metadata) and not self._has_failed
+        return (self.is_done or FINISH_REASON in self.metadata) and not self._has_failed
+
+    def on_broken_stream(self) -> None:
+        """Mark the reply as failed, unless the model had finished it."""
+        self.read_deferred()
+        if not self.is_complete:
+            self._fail()
+
+    def _fail(self) -> None:
+        self._has_failed = True
+        self.metadata[FINISH_REASON] = MODEL_ERROR
 
     def defer(self, data: bytes) -> bool:
         """Take whole events from the middle of a stream, to read them later. Returns False if they need `read_events`.
@@ -202,7 +213,8 @@ class ModelOutput:
             completion = self._latest = self._decode(data)
         except (MsgspecError, ValueError, RecursionError):
             return
-        self._has_failed |= completion.error is not None
+        if completion.error is not None:
+            self._fail()
         if isinstance(completion.usage, dict):
             self.metadata["usage"] = completion.usage
         if completion.timings or completion.usage:
@@ -217,8 +229,8 @@ class ModelOutput:
                 self.token_count = report[field]
 
     def _read_choice(self, choice: _Choice) -> None:
-        if choice.finish_reason:
-            self.metadata["finish_reason"] = choice.finish_reason
+        if choice.finish_reason and not self._has_failed:
+            self.metadata[FINISH_REASON] = choice.finish_reason
         delta = choice.delta or choice.message or _Delta()
         if reasoning := _text_in(delta.reasoning_content or delta.reasoning) or _thinking_in(delta.content):
             self.new_reasoning.append(reasoning)

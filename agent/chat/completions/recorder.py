@@ -138,8 +138,9 @@ class Recorder:
             writer.write_part(_tool_part(call))
         if is_empty:
             await writer.interrupt()
-            if await self._is_only_version(reply):  # the request that it retried has failed too
-                await self._delete(reply)
+            with suppress(ApiError):  # the turn is stored, and at worst an empty reply stays
+                if await self._is_only_version(reply):  # the request that it retried has failed too
+                    await self._delete(reply)
             return
         end = writer.finish if self.output.is_complete else writer.interrupt
         await end(payload=payload, metadata=reply.metadata | self.output.metadata)

@@ -22,7 +22,7 @@ from agent.runtime.local_request import BUFFER_BYTES_MAX, LocalRequest, Response
 
 _PASSED_HEADERS: Final = (b"retry-after", b"x-should-retry", b"x-ratelimit-", b"ratelimit")
 """By prefix. Others may describe the operator's account."""
-_EXPOSED: Final = b"Access-Control-Expose-Headers: Pilotfish-Chat, Pilotfish-Shed, Pilotfish-Stored, X-Request-Id\r\n"
+_EXPOSED: Final = b"Access-Control-Expose-Headers: Pilotfish-Chat, Pilotfish-Shed, Pilotfish-Skipped, Pilotfish-Stored, X-Request-Id\r\n"
 _STREAM_FIELDS: Final = b"Content-Type: text/event-stream\r\nCache-Control: no-store\r\nX-Accel-Buffering: no\r\nConnection: close\r\n"
 
 
@@ -107,6 +107,8 @@ def _fields(head: ResponseHead, turn: Turn, request_id: str) -> bytes:
     headers.append((b"Pilotfish-Stored", turn.outcome().encode()))
     if turn.shed:
         headers.append((b"Pilotfish-Shed", turn.shed.encode()))
+    if turn.skipped:
+        headers.append((b"Pilotfish-Skipped", b"%d" % turn.skipped))
     if turn.conversation:
         headers.append((b"Pilotfish-Chat", quote(turn.conversation, safe="/@:").encode()))
     return b"".join(b"%b: %b\r\n" % header for header in headers) + _EXPOSED
@@ -163,7 +165,7 @@ async def read_start(response: LocalRequest, turn: Turn) -> bytes:
 
 
 async def relay_events(call: Call, response: LocalRequest, turn: Turn, request_id: str, stall_s: float) -> None:
-    """The last event waits until the reply is stored, so that the client's next request finds it."""
+    """Relay a stream. Its end or break waits until the reply is stored, for the next request."""
     announced = turn.outcome()
     stream = EventStream(call, response, _fields(response.head, turn, request_id), stall_s)
     call.become(stream)
@@ -175,6 +177,10 @@ async def relay_events(call: Call, response: LocalRequest, turn: Turn, request_i
             ending = b": Pilotfish-Stored: %b\n\n%b" % (turn.outcome().encode(), ending)
         await stream.wait_writable()
         stream.finish(ending)
+    except ResponseError:
+        turn.recorder.output.on_broken_stream()
+        await turn.wait_reply_stored()
+        raise
     finally:
         stream.abort_if_unfinished()
 

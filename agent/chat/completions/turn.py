@@ -61,6 +61,11 @@ class Turn:
         """The value of the header Pilotfish-Shed, or empty."""
         return self._start.shed
 
+    @property
+    def skipped(self) -> int:
+        """The value of the header Pilotfish-Skipped, or 0."""
+        return self._start.skipped
+
     def refuse_if_unstored(self) -> None:
         """Raise ApiError (429) if a later attempt may store the turn. An overloaded owner of version 0.6 times out."""
         if self.unstored_reason in _PASSING_FAILURES and self.caller.wants_storage is not False:

@@ -59,6 +59,7 @@ class Alignment:
         self._differences = Differences(self.place, "\n".join(transcript.instructions), self.scaffolding)
         self.switches = self._differences.switches
         self.erased = self._differences.erased
+        self.ignored = self._differences.ignored
         rewrites = {one.kept.message.id: one for one in self._guesses + self._differences.rewrites}
         self.rewrites = list(rewrites.values())
 

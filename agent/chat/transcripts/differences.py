@@ -55,6 +55,8 @@ class Differences:
         self.rewrites: list[Rewrite] = []
         self.erased: list[KeptMessage] = []
         """Deleted messages whose gap has not grown, as it would if the client were trimming."""
+        self.ignored: list[SentMessage] = []
+        """The resent messages that have no stored counterpart, or only a forgotten one."""
         self.shown: dict[str, int] = {}
         """The IDs of the stored messages that the transcript has, with their indexes in it."""
         self.withheld: list[KeptMessage] = []
@@ -154,6 +156,8 @@ class Differences:
         for index, place in pairs:
             if self._is_altered_copy(index, place, is_alone=len(pairs) == 1, is_start=is_start):
                 self._compare(index, place)
+        unpaired = set(indexes).difference(index for index, _ in pairs)
+        self.ignored += [self._messages[index] for index in sorted(unpaired)]
         paired = {place for _, place in pairs}
         missing = [self._history[place] for place in places if place not in paired]
         missing = [kept for kept in missing if kept.message.id not in self._overtaken]
@@ -208,6 +212,7 @@ class Differences:
         if len(sent.identity.text) >= SHOWN_SHARE * len(kept.identity.text):
             self.shown[kept.message.id] = index
         if forgetting.is_copy(sent.text, kept.traces):
+            self.ignored.append(sent)
             return
         is_marked = bool(sent.original) or kept.content != kept.speech
         was_narrowed = kept.content != sent.content == text_of(kept.payload)
@@ -240,6 +245,8 @@ class Differences:
         if kept.is_deleted and (kept.traces or not kept.text):
             self.rewrites.append(Rewrite(kept, self._without_passing_note(sent), sent.text, payload=sent.payload))
             return
+        if kept.traces:
+            self.ignored.append(sent)
         if kept.content or kept.traces:
             return
         noted = {key for one in self._history for key in one.notes.removed + one.notes.unconfirmed}

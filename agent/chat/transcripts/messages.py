@@ -17,6 +17,9 @@ GENERATED_BY: Final = "generated_by"
 """The metadata key that names the model of a reply that the completions endpoint has relayed."""
 NOTES: Final = "client_notes"
 """The metadata key of such a reply's `ClientNotes`."""
+FINISH_REASON: Final = "finish_reason"
+MODEL_ERROR: Final = "error"
+"""The metadata key of such a reply's finish reason, and its value if the model's stream failed."""
 DELETED: Final = forgetting.DELETED_TEXT
 
 

@@ -216,8 +216,10 @@ class _Beginning:
         if request.dry_run:
             self.start = replace(self.start, conversation=chat.conversation, unstored_reason="")
             return
-        reply = await self._patiently(writer.ChatWriter(self._calls, request, recognition, chat).store())
+        chat_writer = writer.ChatWriter(self._calls, request, recognition, chat)
+        reply = await self._patiently(chat_writer.store())
         self._on_stored(chat.conversation, reply)
+        self.start = replace(self.start, skipped=chat_writer.count_skipped())
 
     def _is_task(self, prompt: Prompt, chat: Chat) -> bool:
         place = chat.alignment.place

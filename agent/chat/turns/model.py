@@ -100,3 +100,5 @@ class TurnStart(Struct, frozen=True):
     """That level is lower than the requested one."""
     shed: str = ""
     """The last work that an overloaded owner has skipped: `background`, `recall` or `storage`. Also `recall` if only that has failed."""
+    skipped: int = 0
+    """How many of `messages` are not stored, because they may be edits of forgotten or deleted ones."""

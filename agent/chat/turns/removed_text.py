@@ -31,13 +31,23 @@ class RemovedText:
         """Tell whether a resent message is a removed one, an altered copy, or a piece of one."""
         if not self.traces:
             return False
-        if sent.identity in self._pieces or forgetting.is_copy(sent.traced_text, self.traces, exactly=True):
+        if self._has_unchanged(sent):
             return True
         if not self._unmatched:
             return False
         if sent.role not in self._common:
             self._common[sent.role] = stored_sentences(self._stored, sent.role)
         return forgetting.is_copy(sent.text, self._unmatched, common=self._common[sent.role])
+
+    def count_edits(self, unstored: list[SentMessage]) -> int:
+        """Count the messages among these that may be edits of removed ones."""
+        if not self._unmatched:
+            return 0
+        return sum(not self._has_unchanged(sent) for sent in unstored)
+
+    def _has_unchanged(self, sent: SentMessage) -> bool:
+        is_whole = forgetting.is_copy(sent.traced_text, self.traces, exactly=True)
+        return is_whole or sent.identity in self._pieces
 
     @cached_property
     def _unmatched(self) -> list[forgetting.Trace]:

@@ -12,6 +12,7 @@ from agent.chat.conversations import forgetting, hidden_branches, quoting, recal
 from agent.chat.conversations.conversation_model import ALTERNATIVES_MAX
 from agent.chat.conversations.stored_message import StoredMessage
 from agent.chat.personas.model import IMPORT_MESSAGES_MAX, ConversationEdit, ImportedMessage, MessageEdit, MessageImport, NewMessage
+from agent.chat.transcripts import retries
 from agent.chat.transcripts.closings import Purpose
 from agent.chat.transcripts.differences import Rewrite, Switch
 from agent.chat.transcripts.messages import ASSISTANT, DELETED, GENERATED_BY, NOTES, USER, KeptMessage, SentMessage
@@ -112,6 +113,14 @@ class ChatWriter:
         for kept in list(filter(_is_erasable, self._chat.alignment.erased))[:ERASURES_MAX]:
             await self._erase(kept)
         return await self._store_end()
+
+    def count_skipped(self) -> int:
+        """Count the messages that stay unstored because they may be edits of removed ones."""
+        if not self._removed.traces:
+            return 0
+        alignment = self._chat.alignment
+        added = filter(self._is_resent_after_removal, alignment.place.added)
+        return self._removed.count_edits([*alignment.ignored, *added])
 
     async def store_without_reply(self) -> None:
         """For a call whose own reply may be no part of the chat. The replies of such earlier calls have now come back, so they are."""
@@ -225,7 +234,7 @@ class ChatWriter:
             replaced = alignment.place.last
             prefill = alignment.extended_text()
         added = alignment.place.added
-        if self._retries_empty_reply():
+        if retries.retries_empty_reply(alignment.place):
             replaced = alignment.place.last
             added = []
         if not added and replaced is not None and replaced.role == ASSISTANT and _can_change(replaced):
@@ -245,35 +254,13 @@ class ChatWriter:
         await self._calls.add_turn(last, reply)
         return opened(reply, "" if forgetting.is_copy(prefill, self._removed.traces) else prefill)
 
-    def _is_retry(self, history: list[KeptMessage]) -> bool:
-        """Tell whether a client that sends only new messages repeats those that got no reply."""
-        place = self._chat.alignment.place
-        if not place.is_appended or len(place.added) > len(history):
-            return False
-        unanswered = history[-len(place.added) :]
-        return unanswered[-1].role != ASSISTANT and all(map(KeptMessage.has, unanswered, place.added))
-
-    def _retries_empty_reply(self) -> bool:
-        """Tell whether the client repeats a request whose reply was opened, but never written.
-
-        That follows a storage timeout. While the reply may still come, a short line is a new
-        message, since people send those twice.
-        """
-        place = self._chat.alignment.place
-        if not (place.added and self._is_retry(place.history[:-1])):
-            return False
-        reply = place.history[-1].message
-        if any(one.content or one.parts or not one.is_unfinished for one in reply.versions()):
-            return False
-        return not reply.is_streaming or len(place.added[-1].text) >= DISTINCTIVE_LETTERS
-
     def _new_messages(self) -> list[ImportedMessage]:
         """If the client has abandoned messages, the first new one starts a branch, or else a copy of the last common one does.
 
         The copy also starts a branch far back, which the client may keep beside the other. Only a message's selected version is indexed.
         """
         alignment = self._chat.alignment
-        added = [] if self._is_retry(alignment.place.history) else alignment.place.added
+        added = [] if retries.is_retry(alignment.place) else alignment.place.added
         messages = []
         if alignment.place.abandoned:
             replaced = alignment.place.abandoned[0]

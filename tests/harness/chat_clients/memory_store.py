@@ -30,6 +30,7 @@ class Outcome(NamedTuple):
     """The header Pilotfish-Stored."""
     conversation: str
     recalled: str
+    skipped: int = 0
 
 
 class MemoryStore:
@@ -90,7 +91,8 @@ class MemoryStore:
                 output.read_events(event(choices=[{"delta": {"content": step} if isinstance(step, str) else step}]))
             self._edit(start.conversation, start.reply.id, MessageEdit(start.reply.prefill + "".join(output.new_text)))
         recalled = "\n".join(passage.content for passage in start.context.passages)
-        return Outcome(f"false; reason={start.unstored_reason}" if start.unstored_reason else "true", start.conversation, recalled)
+        stored = f"false; reason={start.unstored_reason}" if start.unstored_reason else "true"
+        return Outcome(stored, start.conversation, recalled, start.skipped)
 
     def histories(self, text=lambda message: message.content):
         """The authors and texts of each chat's selected branch."""

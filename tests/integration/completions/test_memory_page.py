@@ -273,3 +273,16 @@ def test_a_reply_that_is_deleted_before_its_first_checkpoint_stays_away(agent, s
     resume.set()
     ann.say([*transcript, model_says(text)], "It snows.")
     assert "Harbour" not in str(sidecar.documents.export(ann.name))
+
+
+def test_the_response_reports_that_a_forgotten_messages_edit_is_not_stored(agent, sidecar):
+    ann = User(agent, sidecar)
+    transcript = ann.say([], "Hello.", "My address is Harbour Lane.", "It rains.")
+    passage = {"conversation": ann.chat, "message": ann.history()[2].id}
+    request(agent, managing_key(sidecar, ann), "forget", passage)
+    transcript = ann.say(transcript, "It snows.")
+    assert "Pilotfish-Skipped" not in ann.headers
+    transcript[2] = user_says("I live in Harbour Lane.")
+    ann.say(transcript, "It thaws.")
+    assert (ann.headers["Pilotfish-Stored"], ann.headers["Pilotfish-Skipped"]) == ("true", "1")
+    assert "Harbour" not in str(sidecar.documents.export(ann.name))

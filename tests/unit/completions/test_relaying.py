@@ -12,7 +12,7 @@ from agent.runtime.api.errors import ApiError
 from agent.runtime.local_request import ResponseError
 from tests.harness.chat_clients.virtual_time import in_virtual_time, now
 from tests.harness.completions import event
-from tests.unit.completions.endpoint import DONE, HANG, Endpoint, delta, response, started, stream
+from tests.unit.completions.endpoint import DONE, HANG, OUTAGE, Endpoint, delta, response, started, stream
 
 FROM_PROXY = "X-Pilotfish-Reason: down\r\n"
 
@@ -119,6 +119,13 @@ async def test_an_empty_reply_is_removed_but_never_the_message_that_it_regenerat
         deletions,
         ends,
     )
+
+
+@in_virtual_time
+async def test_a_failed_search_for_an_empty_regeneration_is_no_storage_failure():
+    endpoint = answering(stream(DONE), alternative="a")
+    endpoint.results["conversations.history"] = OUTAGE
+    assert (await endpoint.send()).body == DONE
 
 
 @pytest.mark.parametrize(
@@ -276,3 +283,17 @@ async def test_batching_never_delays_the_end_of_a_reply():
     endpoint, start = answering(stream(delta("a"), DONE)), now()
     await endpoint.send()
     assert now() - start < 0.01 and endpoint.reply == ("a", "complete")
+
+
+@pytest.mark.parametrize(
+    ("reason", "end", "stored"),
+    [(None, "interrupted", "error"), ("stop", "complete", "stop")],
+)
+@in_virtual_time
+async def test_a_reply_is_stored_before_the_client_sees_its_stream_break(reason, end, stored):
+    piece = event(choices=[{"delta": {"content": "Once"}, "finish_reason": reason}])
+    endpoint = answering(stream(0.01, piece, 0.01)[:-1])
+    with pytest.raises(ResponseError):
+        await endpoint.send()
+    assert endpoint.reply == ("Once", end)
+    assert endpoint.calls["replies.write"][-1]["metadata"]["finish_reason"] == stored

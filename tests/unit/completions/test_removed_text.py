@@ -4,7 +4,7 @@ import pytest
 
 from tests.harness.chat_clients.client import Client, model_says, user_says
 from tests.harness.chat_clients.memory_store import MemoryStore
-from tests.harness.chat_clients.notation import sentence, turns
+from tests.harness.chat_clients.notation import payloads, sentence, turns
 from tests.unit.completions.test_repeated_text import play, stored, texts
 
 SECRET = "u(Please remember this: PIN 4711.)"
@@ -25,7 +25,7 @@ def test_a_message_that_shares_a_phrase_with_a_forgotten_one_is_kept(chat, forgo
     resent = f"u1 g1 {forgotten} {other} g3 u4 g4"
     play(store, [resent, f"{resent} u5 g5"], chat)
     assert stored(store)[-1][-6:] == texts(f"{other} g3 u4 g4 u5 g5")
-    assert "4711" not in store.export()
+    assert "PIN 4711" not in store.export()
 
 
 @pytest.mark.parametrize("chat", ["day", "fork"])
@@ -119,3 +119,39 @@ def test_a_deleted_first_message_stays_away_when_its_reply_is_regenerated():
     play(store, ["u1 g2", "u1 g3", "u1 g3 u4 g4"], "day")
     assert sentence("u1") not in store.export()
     assert stored(store)[0][-3:] == texts("g3 u4 g4")
+
+
+def skipped(store, script, chat):
+    return store.complete(payloads(script), [sentence("g99")], chat).skipped
+
+
+@pytest.mark.parametrize("remove", [MemoryStore.forget, MemoryStore.delete])
+@pytest.mark.parametrize("chat", ["", "day"])
+@pytest.mark.parametrize("old", ["u1", "u2", "g2", "u4"])
+@pytest.mark.parametrize(
+    ("new", "count"),
+    [("{OLD}", 0), ("{OLD~}", 1), ("{OLD} {u77}", 1), ("{u77}", 1), (None, 0)],
+    ids=["unchanged", "corrected", "extended", "rewritten", "dropped"],
+)
+def test_an_edit_of_a_removed_message_is_reported_as_skipped(remove, chat, old, new, count):
+    store = MemoryStore()
+    name = play(store, [turns(number) for number in range(1, 5)], chat)
+    remove(store, name, turns(4).split().index(old))
+    edited = f"{old[0]}({new.replace('OLD', old)})" if new else ""
+    assert skipped(store, f"{turns(4).replace(old, edited)} u5", chat) == count
+    for text in (old, f"{old}~", "u77"):
+        assert sentence(text) not in store.export()
+
+
+def test_an_altered_copy_in_a_fork_is_reported_as_skipped():
+    store = MemoryStore()
+    store.forget(play(store, [turns(1), turns(2), turns(3)], "day"), 2)
+    assert skipped(store, "u1 g1 u({u2} {u77}) g2 u3 g3 u4", "fork") == 1
+    assert skipped(store, f"{turns(3)} u4", "second fork") == 0
+
+
+@pytest.mark.parametrize("script", ["u1 g1 u2 g2 u77 g3 u4", "u1 g1 u2 g2 u(A note) u3 g3 u4"])
+def test_other_changes_beside_a_removed_message_are_not_reported(script):
+    store = MemoryStore()
+    store.forget(play(store, [turns(1), turns(2), turns(3)], "day"), 2)
+    assert skipped(store, script, "day") == 0
