@@ -92,6 +92,7 @@ class CompletionsApi:
         self._warn_at = 0.0
         self._shed_users: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._paced_turns = 0
+        self._latest_turns: WeakValueDictionary[tuple[str, str], Turn] = WeakValueDictionary()
         server.accepts_in_batches = config.require_storage
         server.mount_through(API, self._start)
 
@@ -164,6 +165,7 @@ class CompletionsApi:
             await turn.begin(dry_run=True)
             _explain(call, turn, time.monotonic() - started)
             return
+        await self._wait_for_previous(turn)
         request_id = secrets.token_hex(16)
         self.tasks.start(turn.store())
         try:
@@ -177,6 +179,16 @@ class CompletionsApi:
             turn.recorder.end()
             self._proxy.annotate(request_id, turn)
             self._warn_if_unstored(turn)
+
+    async def _wait_for_previous(self, turn: Turn) -> None:
+        """Let a named chat's failed request store its end, by which its retry is recognized."""
+        if not turn.caller.conversation:
+            return
+        chat = turn.character.persona, turn.caller.conversation
+        previous = self._latest_turns.get(chat)
+        if previous is not None and previous.recorder.is_over():
+            await previous.wait_reply_stored()
+        self._latest_turns[chat] = turn
 
     async def _pace(self, user: str) -> None:
         """Space out a user's shed turns, whose replies would take the CPU time of the other users."""

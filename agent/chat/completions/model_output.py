@@ -16,6 +16,8 @@ _EVENT_END: Final = re.compile(rb"\n\r?\n|\r\r")
 _DONE: Final = b"[DONE]"
 DEFERRED_BYTES_MAX: Final = 32 * 1024
 LAST_EVENTS: Final = 2
+UNKNOWN_END: Final = "unknown"
+"""The finish reason if a stream just ends. Some servers end every reply that way."""
 
 
 class _Function(Struct):
@@ -91,7 +93,7 @@ class ModelOutput:
         self.metadata: dict[str, Any] = {}
         self.is_done = False
         """The response has reached its proper end."""
-        self._has_failed = False
+        self.has_failed = False
         self._high_surrogate = ""
         self._latest = _Completion()
         self.unfinished_event = bytearray()
@@ -99,17 +101,17 @@ class ModelOutput:
 
     @property
     def is_complete(self) -> bool:
-        return (self.is_done or FINISH_REASON in self.metadata) and not self._has_failed
+        return (self.is_done or FINISH_REASON in self.metadata) and not self.has_failed
 
-    def on_broken_stream(self) -> None:
-        """Mark the reply as failed, unless the model had finished it."""
+    def on_stream_end(self, *, is_broken: bool) -> None:
+        """Give the reply a finish reason if the model has not finished it."""
         self.read_deferred()
-        if not self.is_complete:
-            self._fail()
+        if not (self.is_complete or self.has_failed):
+            self._fail(MODEL_ERROR if is_broken else UNKNOWN_END)
 
-    def _fail(self) -> None:
-        self._has_failed = True
-        self.metadata[FINISH_REASON] = MODEL_ERROR
+    def _fail(self, reason: str) -> None:
+        self.has_failed = True
+        self.metadata[FINISH_REASON] = reason
 
     def defer(self, data: bytes) -> bool:
         """Take whole events from the middle of a stream, to read them later. Returns False if they need `read_events`.
@@ -214,7 +216,7 @@ class ModelOutput:
         except (MsgspecError, ValueError, RecursionError):
             return
         if completion.error is not None:
-            self._fail()
+            self._fail(MODEL_ERROR)
         if isinstance(completion.usage, dict):
             self.metadata["usage"] = completion.usage
         if completion.timings or completion.usage:
@@ -229,7 +231,9 @@ class ModelOutput:
                 self.token_count = report[field]
 
     def _read_choice(self, choice: _Choice) -> None:
-        if choice.finish_reason and not self._has_failed:
+        if choice.finish_reason == MODEL_ERROR:
+            self._fail(MODEL_ERROR)
+        elif choice.finish_reason and not self.has_failed:
             self.metadata[FINISH_REASON] = choice.finish_reason
         delta = choice.delta or choice.message or _Delta()
         if reasoning := _text_in(delta.reasoning_content or delta.reasoning) or _thinking_in(delta.content):

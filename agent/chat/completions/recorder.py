@@ -50,6 +50,11 @@ class Recorder:
             with suppress(SidecarError):
                 self._flush(self._writer, is_last=False)
 
+    def is_over(self) -> bool:
+        """Tell whether the reply has ended or failed, although it may not be stored yet."""
+        self.output.read_deferred()
+        return self._ended.is_set() or self.output.has_failed
+
     def end(self) -> None:
         """No more output follows."""
         self.output.read_deferred()

@@ -178,7 +178,7 @@ async def relay_events(call: Call, response: LocalRequest, turn: Turn, request_i
         await stream.wait_writable()
         stream.finish(ending)
     except ResponseError:
-        turn.recorder.output.on_broken_stream()
+        turn.recorder.output.on_stream_end(is_broken=True)
         await turn.wait_reply_stored()
         raise
     finally:
@@ -207,4 +207,6 @@ async def _relay_until_end(response: LocalRequest, stream: EventStream, recorder
             return output.stop_events()
         if not output.is_done:
             raise
-    return bytes(ending) + output.read_last_event()
+    ending += output.read_last_event()
+    output.on_stream_end(is_broken=False)
+    return bytes(ending)

@@ -151,10 +151,9 @@ class Turn:
             refusal = error
         finally:
             self._begun.set_result(refusal)
-        if self._start.reply is None:
-            return
         try:
-            await self.recorder.record(self._start.conversation, self._start.reply)
+            if self._start.reply is not None:
+                await self.recorder.record(self._start.conversation, self._start.reply)
         except (ApiError, SidecarError) as error:
             self.unstored_reason = error.code
         finally:

@@ -45,7 +45,8 @@ def _invites_retry(reply: KeptMessage, place: Continuation) -> bool:
     """Tell whether a reply has broken off. A user may also interrupt one to say "Go on" again."""
     if not reply.is_generated or reply.message.status not in (STREAMING, INTERRUPTED):
         return False
-    return reply.metadata.get(FINISH_REASON) == MODEL_ERROR or _is_distinctive(place)
+    reason = reply.metadata.get(FINISH_REASON)
+    return reason == MODEL_ERROR or (reason is None and _is_distinctive(place))
 
 
 def _is_distinctive(place: Continuation) -> bool:

@@ -4,7 +4,7 @@ import asyncio
 import time
 from collections.abc import Callable
 from functools import partial
-from itertools import pairwise
+from itertools import pairwise, takewhile
 from typing import Final, NamedTuple, TypeVar
 
 from agent.chat.conversations import forgetting, hidden_branches
@@ -155,15 +155,16 @@ class Recognition:
 
     def removed_text(self, chat: Chat) -> RemovedText:
         """Return what is left of the removed messages of this chat, and of those that it copies."""
-        stored = []
-        for conversation, history in (self._histories | self._logs).items():
-            if conversation == chat.conversation or (traces_in(history) and self._copies(history)):
-                stored += history
-        return RemovedText(chat.alignment.place.messages, stored)
+        others = self._histories | self._logs
+        own = others.pop(chat.conversation, [])
+        originals = [one for one in others.values() if traces_in(one) and self._copies(one)]
+        return RemovedText(chat.alignment.place, own, originals)
 
     def regenerates_forgotten(self, text: str) -> bool:
         """Tell whether a new message was forgotten after the same reply, as in a fork's original."""
         newest = newest_start(self._sent)
+        if all(sent.role != USER for sent in self._sent[:newest]) and self._forgot_opening(text):
+            return True
         if not newest:
             return False
         reply = fingerprint(self._sent[newest - 1].text)
@@ -172,6 +173,15 @@ class Recognition:
                 is_forgotten = not kept.is_deleted and forgetting.is_copy(text, kept.traces, exactly=True)
                 if is_forgotten and before.is_generated and forgetting.fingerprint_of(before.message) == reply:
                     return True
+        return False
+
+    def _forgot_opening(self, text: str) -> bool:
+        """Tell whether a chat that the user has just written in began with this forgotten text."""
+        for conversation, history in self._histories.items():
+            opening = list(takewhile(lambda kept: not kept.is_generated, history))
+            is_current = self._written_at(conversation) >= time.time() - CURRENT_S
+            if is_current and forgetting.is_copy(text, traces_in(opening), exactly=True):
+                return True
         return False
 
     def _copies(self, history: list[KeptMessage]) -> bool:

@@ -5,7 +5,10 @@ from itertools import groupby
 
 from agent.chat.conversations import forgetting
 from agent.chat.scoring.fingerprints import fingerprint
+from agent.chat.transcripts import removed_places
+from agent.chat.transcripts.continuation import Continuation
 from agent.chat.transcripts.messages import ASSISTANT, Identity, KeptMessage, SentMessage, stored_sentences
+from agent.chat.transcripts.wording import without_label
 
 
 def traces_in(history: list[KeptMessage]) -> list[forgetting.Trace]:
@@ -19,34 +22,33 @@ def traces_in(history: list[KeptMessage]) -> list[forgetting.Trace]:
 
 
 class RemovedText:
-    """Compares a transcript with the traces in its own chat, and in the chats that it copies."""
+    """Compares a transcript with the traces in its `own` chat, and in the `originals` that it copies."""
 
-    def __init__(self, transcript: list[SentMessage], stored: list[KeptMessage]) -> None:
-        self.traces = traces_in(stored)
-        self._transcript = transcript
-        self._stored = stored
+    def __init__(self, place: Continuation, own: list[KeptMessage], originals: list[list[KeptMessage]]) -> None:
+        self._stored = own + [kept for history in originals for kept in history]
+        self.traces = traces_in(self._stored)
+        self._place = place
+        self._transcript = place.messages
+        self._originals = originals
         self._common: dict[str, set[int]] = {}
 
     def has(self, sent: SentMessage) -> bool:
         """Tell whether a resent message is a removed one, an altered copy, or a piece of one."""
         if not self.traces:
             return False
-        if self._has_unchanged(sent):
+        if self.has_unchanged(sent):
             return True
         if not self._unmatched:
             return False
+        if sent.identity in self._substitutes:
+            return True
         if sent.role not in self._common:
             self._common[sent.role] = stored_sentences(self._stored, sent.role)
         return forgetting.is_copy(sent.text, self._unmatched, common=self._common[sent.role])
 
-    def count_edits(self, unstored: list[SentMessage]) -> int:
-        """Count the messages among these that may be edits of removed ones."""
-        if not self._unmatched:
-            return 0
-        return sum(not self._has_unchanged(sent) for sent in unstored)
-
-    def _has_unchanged(self, sent: SentMessage) -> bool:
-        is_whole = forgetting.is_copy(sent.traced_text, self.traces, exactly=True)
+    def has_unchanged(self, sent: SentMessage) -> bool:
+        texts = (sent.traced_text, without_label(sent.traced_text))
+        is_whole = any(forgetting.is_copy(text, self.traces, exactly=True) for text in texts)
         return is_whole or sent.identity in self._pieces
 
     @cached_property
@@ -54,6 +56,18 @@ class RemovedText:
         """Return the traces without an exact copy in the transcript, which may have an altered one."""
         resent = {fingerprint(sent.text) for sent in self._transcript}
         return [trace for trace in self.traces if trace[0] not in resent]
+
+    @cached_property
+    def _substitutes(self) -> set[Identity]:
+        transcript = self._transcript
+        chats = [(self._place.history, self._place.matches)]
+        chats += [(one, removed_places.copies_in(transcript, one)) for one in self._originals]
+        missing = {trace[0] for trace in self._unmatched}
+        found: set[Identity] = set()
+        for history, matches in chats:
+            messages = removed_places.substitutes(transcript, history, matches, missing)
+            found.update(sent.identity for sent in messages)
+        return found
 
     @cached_property
     def _pieces(self) -> set[Identity]:

@@ -119,8 +119,9 @@ class ChatWriter:
         if not self._removed.traces:
             return 0
         alignment = self._chat.alignment
-        added = filter(self._is_resent_after_removal, alignment.place.added)
-        return self._removed.count_edits([*alignment.ignored, *added])
+        unstored = list(filter(self._removed.has, alignment.ignored))
+        unstored += filter(self._is_resent_after_removal, alignment.place.added)
+        return sum(not self._removed.has_unchanged(sent) for sent in unstored)
 
     async def store_without_reply(self) -> None:
         """For a call whose own reply may be no part of the chat. The replies of such earlier calls have now come back, so they are."""
@@ -307,6 +308,8 @@ class ChatWriter:
             return True
         if not place.is_named:
             return place.last is not None and forgetting.DELETED in place.last.metadata
+        if place.latest.resends and not place.anchors:  # it has gone back to the start
+            return True
         has_question = any(kept.role == USER and not kept.is_set_aside for kept in place.history)
         return not has_question and any(kept.is_generated for kept in place.history)
 

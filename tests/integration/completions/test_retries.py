@@ -49,7 +49,6 @@ def test_retries_after_a_failed_stream_store_the_question_once(model, ann, quest
         model.replies.append([part, failure])
         with pytest.raises(openai.APIError):
             ann.say([], question, **NAMED)
-        wait_until(lambda: ann.history()[-1].status == "interrupted", "the reply to end")
     model.replies += ["The end.", "Another one."]
     ann.say([], question, **NAMED)
     ann.say([], question, **NAMED)

@@ -297,3 +297,36 @@ async def test_a_reply_is_stored_before_the_client_sees_its_stream_break(reason,
         await endpoint.send()
     assert endpoint.reply == ("Once", end)
     assert endpoint.calls["replies.write"][-1]["metadata"]["finish_reason"] == stored
+
+
+@pytest.mark.parametrize(
+    ("last", "reason"),
+    [
+        (b": bye\n\n", "unknown"),
+        (event(error={"message": "overloaded"}), "error"),
+        (event(choices=[{"finish_reason": "error"}]) + DONE, "error"),
+    ],
+)
+@in_virtual_time
+async def test_an_unfinished_reply_tells_a_failure_from_a_missing_end(last, reason):
+    endpoint = answering(stream(delta("Once"), last))
+    await endpoint.send()
+    assert endpoint.reply == ("Once", "interrupted")
+    assert endpoint.calls["replies.write"][-1]["metadata"]["finish_reason"] == reason
+
+
+@pytest.mark.parametrize(
+    ("last", "chat", "seconds"),
+    [(event(error={}), "inn", 2), (event(error={}), "sea", 0), (delta("upon"), "inn", 0)],
+    ids=["retry", "other chat", "running reply"],
+)
+@in_virtual_time
+async def test_a_turn_waits_only_for_its_chats_failed_reply_and_not_forever(last, chat, seconds):
+    endpoint = answering(stream(delta("Once"), last, 9))
+    endpoint.model.responses.append(stream(delta("Again"), 9))
+    endpoint.results["replies.write"] = HANG
+    async with endpoint.open(headers={"Pilotfish-Chat": "inn"}):
+        await asyncio.sleep(0.5)
+        start = now()
+        async with endpoint.open(headers={"Pilotfish-Chat": chat}):
+            assert now() - start == pytest.approx(seconds, abs=0.1)

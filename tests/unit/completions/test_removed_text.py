@@ -127,7 +127,7 @@ def skipped(store, script, chat):
 
 @pytest.mark.parametrize("remove", [MemoryStore.forget, MemoryStore.delete])
 @pytest.mark.parametrize("chat", ["", "day"])
-@pytest.mark.parametrize("old", ["u1", "u2", "g2", "u4"])
+@pytest.mark.parametrize("old", ["u1", "u2", "g2", "u4", "g4"])
 @pytest.mark.parametrize(
     ("new", "count"),
     [("{OLD}", 0), ("{OLD~}", 1), ("{OLD} {u77}", 1), ("{u77}", 1), (None, 0)],
@@ -155,3 +155,52 @@ def test_other_changes_beside_a_removed_message_are_not_reported(script):
     store = MemoryStore()
     store.forget(play(store, [turns(1), turns(2), turns(3)], "day"), 2)
     assert skipped(store, script, "day") == 0
+
+
+def chat_without(remove, place, chat="day", length=4):
+    store = MemoryStore()
+    remove(store, play(store, [turns(number) for number in range(1, length + 1)], chat), place)
+    return store
+
+
+@pytest.mark.parametrize("remove", [MemoryStore.forget, MemoryStore.delete])
+@pytest.mark.parametrize("old", ["u1", "u2", "g2"])
+def test_a_corrected_copy_stays_out_of_a_fork(remove, old):
+    store = chat_without(remove, turns(4).split().index(old))
+    assert skipped(store, f"{turns(4)} u5".replace(old, f"{old}~"), "fork") == 1
+    assert list(filter(None, stored(store)[1])) == texts(f"{turns(4).replace(old, '')} u5 g99")
+
+
+@pytest.mark.parametrize("remove", [MemoryStore.forget, MemoryStore.delete])
+def test_turns_that_an_outage_left_unstored_do_not_pass_for_removed_ones(remove):
+    store = chat_without(remove, 7)
+    remove(store, "ann/day", 6)
+    assert skipped(store, f"{turns(3)} u7 g7 u8", "day") == 0
+    assert stored(store)[0][-4:] == texts("u7 g7 u8 g99")
+
+
+@pytest.mark.parametrize("remove", [MemoryStore.forget, MemoryStore.delete])
+@pytest.mark.parametrize(
+    "script",
+    ["u1 g1 u2 g(Mira: {g2}) u3 g3 u4 g4 u5", "u3 g3 u(A note) u4 g4 u5"],
+    ids=["label", "note in a window"],
+)
+def test_a_clients_own_text_is_not_reported_as_an_edit(remove, script):
+    assert skipped(chat_without(remove, 3), script, "day") == 0
+
+
+@pytest.mark.parametrize(
+    ("remove", "chat"),
+    [(MemoryStore.forget, ""), (MemoryStore.forget, "day"), (MemoryStore.delete, "day")],
+)
+def test_going_back_to_the_first_reply_restores_no_removed_question(remove, chat):
+    store = chat_without(remove, 0, chat)
+    play(store, ["u1 g7", "u1 g7 u8 g8"], chat)
+    assert sentence("u1") not in store.export()
+    assert stored(store)[-1][-3:] == texts("g7 u8 g8")
+
+
+def test_a_rewrite_beside_a_deleted_message_is_stored():
+    store = chat_without(MemoryStore.delete, 2)
+    play(store, ["u1 g1 u2 g77 u3 g3 u4 g4 u5 g5"], "day")
+    assert stored(store) == [texts("u1 g1 g77 u3 g3 u4 g4 u5 g5")]

@@ -526,3 +526,22 @@ async def test_a_request_and_its_retry_that_both_fail_leave_only_the_question(tm
         for index in order:
             await fail_without_output(calls[index], starts[index])
         assert [one.content for one in await calls[0].history("ann/inn", 10)] == [sentence("u1")]
+
+
+@pytest.mark.parametrize(("reason", "questions"), [("unknown", 2), ("error", 1)])
+@in_virtual_time
+async def test_a_repeat_is_no_retry_if_the_server_never_ends_its_replies(tmp_path, reason, questions):
+    async with simulated_owner(tmp_path) as owner:
+        await owner.say("Good evening")
+        await owner.say("Welcome", author="mira", user="ann")
+        request = TurnRequest("ann", messages=payloads("u2"), conversation="ann/inn")
+        for _ in range(2):
+            calls = PersonaCalls(owner._route, "mira", b"", 600.0)
+            start = await begin(calls, request)
+            recorder = Recorder(calls)
+            recorder.output.new_text.append("Once")
+            recorder.output.on_stream_end(is_broken=reason == "error")
+            recorder.end()
+            await recorder.record("ann/inn", start.reply)
+        stored = [one.content for one in await calls.history("ann/inn", 10)]
+        assert (stored.count(sentence("u2")), stored.count("Once")) == (questions, 2)
