@@ -20,43 +20,62 @@ def copies_in(transcript: list[SentMessage], history: list[KeptMessage]) -> list
     return [Match(index, places[key]) for index, key in enumerate(keys) if key in places]
 
 
-def substitutes(
-    transcript: list[SentMessage],
-    history: list[KeptMessage],
-    matches: list[Match],
-    missing: set[int],
-) -> Iterator[SentMessage]:
-    """Yield the messages in the place of removed ones.
+class RemovedPlaces:
+    """Compares a transcript with one stored chat.
 
     `missing` has the fingerprints of the removed texts of which the transcript has no exact copy.
     """
-    end = Match(newest_start(transcript), len(history))
-    resent = [match for match in matches if match.sent < end.sent]
-    if not resent:
-        return
-    deleted = (forgetting.held_by(kept.message, forgetting.DELETED) for kept in history)
-    deletions = sum(trace[0] in missing for traces in deleted for trace in traces)
-    for before, after in pairwise([BEFORE_START, *resent, end]):
-        unknown = transcript[before.sent + 1 : after.sent]
-        if not unknown or after.kept <= before.kept:
-            continue
-        between = history[before.kept + 1 : after.kept]
-        if not all(kept.is_set_aside for kept in between):
-            continue
-        if after is end and [sent.role for sent in unknown] != [ASSISTANT]:
-            continue  # these may be turns that an outage has left unstored
-        roles = [kept.role for kept in between if _is_missing(kept, missing)]
-        with_neighbours = transcript[max(before.sent, 0) : after.sent + 1]
-        if deletions and len(unknown) <= deletions + 1 and _alternates(with_neighbours):
-            yield from unknown
-        elif len(unknown) <= len(between) + 1:
-            yield from (sent for sent in unknown if sent.role in roles)
 
+    def __init__(self, transcript: list[SentMessage], history: list[KeptMessage], missing: set[int]) -> None:
+        self._transcript = transcript
+        self._history = history
+        self._missing = missing
+        self._deleted: list[forgetting.Trace] = []
+        self._latest_deletion = -1
+        """The place of the last message that holds the trace of a missing deleted one."""
+        for place, kept in enumerate(history):
+            traces = forgetting.held_by(kept.message, forgetting.DELETED)
+            self._deleted += traces
+            if any(trace[0] in missing for trace in traces):
+                self._latest_deletion = place
 
-def _is_missing(kept: KeptMessage, missing: set[int]) -> bool:
-    return bool(kept.traces) and all(trace[0] in missing for trace in kept.traces)
+    def substitutes(self, matches: list[Match]) -> Iterator[SentMessage]:
+        """Yield the messages in the place of removed ones."""
+        end = Match(newest_start(self._transcript), len(self._history))
+        resent = [match for match in matches if match.sent < end.sent]
+        if not resent:
+            return
+        for before, after in pairwise([BEFORE_START, *resent, end]):
+            span = self._transcript[before.sent + 1 : after.sent]
+            unknown = [sent for sent in span if not self._is_deleted(sent)]
+            if not unknown or after.kept <= before.kept:
+                continue
+            between = self._history[before.kept + 1 : after.kept]
+            if not all(kept.is_set_aside for kept in between):
+                continue
+            if after is end and [sent.role for sent in unknown] != [ASSISTANT]:
+                continue  # these may be turns that an outage has left unstored
+            if len(unknown) == 1 and self._has_deletion(before, after):
+                yield from unknown
+            elif len(unknown) <= len(between) + 1:  # one may be a note
+                roles = [kept.role for kept in between if self._is_missing(kept)]
+                yield from (sent for sent in unknown if sent.role in roles)
 
+    def _is_deleted(self, sent: SentMessage) -> bool:
+        return forgetting.is_copy(sent.traced_text, self._deleted, exactly=True)
 
-def _alternates(messages: list[SentMessage]) -> bool:
-    """Tell turns from a client's note, which has the role of a neighbour."""
-    return all(one.role != following.role for one, following in pairwise(messages))
+    def _is_missing(self, kept: KeptMessage) -> bool:
+        return bool(kept.traces) and all(trace[0] in self._missing for trace in kept.traces)
+
+    def _has_deletion(self, before: Match, after: Match) -> bool:
+        """Tell whether a deletion has left a hole between two matches.
+
+        Its trace has no place, but is with a later message, or the one that was then the last.
+        A client's note has the role of a neighbour, and a greeting precedes no generated reply.
+        """
+        if self._latest_deletion < max(before.kept, 0):
+            return False
+        if before is BEFORE_START and not self._history[after.kept].is_generated:
+            return False
+        with_neighbours = self._transcript[max(before.sent, 0) : after.sent + 1]
+        return all(one.role != following.role for one, following in pairwise(with_neighbours))

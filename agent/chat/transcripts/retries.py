@@ -6,7 +6,7 @@ request never got a whole reply.
 
 from agent.chat.conversations.stored_message import INTERRUPTED, STREAMING
 from agent.chat.transcripts.continuation import Continuation
-from agent.chat.transcripts.messages import ASSISTANT, FINISH_REASON, MODEL_ERROR, KeptMessage
+from agent.chat.transcripts.messages import ASSISTANT, FINISH_REASON, MODEL_ERROR, KeptMessage, SentMessage
 from agent.chat.transcripts.wording import DISTINCTIVE_LETTERS
 
 
@@ -38,7 +38,12 @@ def _repeats_unanswered(place: Continuation, history: list[KeptMessage]) -> bool
     asked = history[:end][-len(place.added) :]
     if len(asked) < len(place.added) or asked[-1].role == ASSISTANT:
         return False
-    return all(map(KeptMessage.has, asked, place.added))
+    is_same = KeptMessage.has if end == len(history) else _is_identical
+    return all(map(is_same, asked, place.added))
+
+
+def _is_identical(kept: KeptMessage, sent: SentMessage) -> bool:
+    return kept.has(sent) and kept.payload == (sent.payload or {})
 
 
 def _invites_retry(reply: KeptMessage, place: Continuation) -> bool:

@@ -163,7 +163,9 @@ class Recognition:
     def regenerates_forgotten(self, text: str) -> bool:
         """Tell whether a new message was forgotten after the same reply, as in a fork's original."""
         newest = newest_start(self._sent)
-        if all(sent.role != USER for sent in self._sent[:newest]) and self._forgot_opening(text):
+        is_first = all(sent.role != USER for sent in self._sent[:newest])
+        is_plain = not any(sent.payload for sent in self._sent[newest:])
+        if is_first and is_plain and not self._request.conversation and self._forgot_opening(text):
             return True
         if not newest:
             return False

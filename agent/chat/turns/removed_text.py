@@ -65,8 +65,8 @@ class RemovedText:
         missing = {trace[0] for trace in self._unmatched}
         found: set[Identity] = set()
         for history, matches in chats:
-            messages = removed_places.substitutes(transcript, history, matches, missing)
-            found.update(sent.identity for sent in messages)
+            places = removed_places.RemovedPlaces(transcript, history, missing)
+            found.update(sent.identity for sent in places.substitutes(matches))
         return found
 
     @cached_property

@@ -2,6 +2,7 @@
 
 import time
 from hashlib import blake2b
+from itertools import takewhile
 from typing import Any, Final
 
 from msgspec import UNSET, to_builtins
@@ -308,9 +309,11 @@ class ChatWriter:
             return True
         if not place.is_named:
             return place.last is not None and forgetting.DELETED in place.last.metadata
-        if place.latest.resends and not place.anchors:  # it has gone back to the start
-            return True
-        has_question = any(kept.role == USER and not kept.is_set_aside for kept in place.history)
+        earlier = place.history
+        is_first = all(sent.role != USER for sent in place.messages[: place.newest])
+        if is_first and place.is_whole and place.latest.resends and not place.anchors:
+            earlier = list(takewhile(lambda kept: not kept.is_generated, earlier))  # it starts again
+        has_question = any(kept.role == USER and not kept.is_set_aside for kept in earlier)
         return not has_question and any(kept.is_generated for kept in place.history)
 
     def _alternative(self, stored: StoredMessage, sent: SentMessage, *, branch: bool) -> ImportedMessage:

@@ -77,6 +77,11 @@ class MemoryStore:
         message = merge_versions(self._events(name)[place])
         self._write(name, lambda editor: conversation.delete_for_good(editor, message.id, time.time()))
 
+    def pop(self, name):
+        """Remove the last message without a trace, as if it had never been stored."""
+        message = merge_versions(self._events(name)[-1])
+        self._write(name, lambda editor: conversation.delete(editor, message.id))
+
     def export(self):
         """Return the JSON of every message, with all its versions and on any branch."""
         events = [one for name in self._documents for one in self._events(name, all_branches=True)]

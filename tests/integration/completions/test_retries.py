@@ -82,3 +82,12 @@ def test_another_message_after_a_failed_stream_is_stored(model, ann):
         ann.say([], LONG, **NAMED)
     ann.say([], SHORT, **NAMED)
     assert later_texts(ann) == [LONG, "Once", SHORT, "The end."]
+
+
+@pytest.mark.parametrize(("first", "count"), [({"name": "Bo"}, 1), ({}, 2)])
+def test_another_speakers_message_is_no_retry(model, ann, first, count):
+    model.replies += [["Once", BREAK], "The end."]
+    with pytest.raises(openai.APIError):
+        list(ann.send([{**user_says(LONG), **first}], stream=True, **NAMED))
+    ann.send([{**user_says(LONG), "name": "Bo"}], **NAMED)
+    assert later_texts(ann).count(LONG) == count

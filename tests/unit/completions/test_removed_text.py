@@ -204,3 +204,50 @@ def test_a_rewrite_beside_a_deleted_message_is_stored():
     store = chat_without(MemoryStore.delete, 2)
     play(store, ["u1 g1 u2 g77 u3 g3 u4 g4 u5 g5"], "day")
     assert stored(store) == [texts("u1 g1 g77 u3 g3 u4 g4 u5 g5")]
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "a9 u1 g1 g2 u3 g3 u4 g4 u5",
+        "u9 a9 u1 g1 g2 u3 g3 u4 g4 u5",
+        "u1 g1 g2 u3 g3 u9 a9 u4 g4 u5",
+    ],
+    ids=["greeting", "earlier turn", "inserted turn"],
+)
+def test_a_deletion_takes_no_message_from_elsewhere_in_a_fork(script):
+    store = chat_without(MemoryStore.delete, 2)
+    assert skipped(store, script, "fork") == 0
+    assert stored(store)[1] == texts(f"{script} g99")
+
+
+def test_an_earlier_deletion_takes_no_reply_that_was_left_unstored():
+    store = chat_without(MemoryStore.delete, 2)
+    start = "u1 g1 g2 u3 g3 u4 g4 u5"
+    play(store, [f"{start} g5"], "day")
+    store.pop("ann/day")
+    assert skipped(store, f"{start} g6 u7", "day") == 0
+    assert stored(store) == [texts(f"{start} g6 u7 g99")]
+
+
+@pytest.mark.parametrize("old", ["u2", "g2"])
+def test_a_corrected_copy_of_a_deleted_turn_stays_out_of_a_fork(old):
+    store = chat_without(MemoryStore.delete, 3)
+    store.delete("ann/day", 2)
+    assert skipped(store, f"{turns(4)} u5".replace(old, f"{old}~"), "fork") == 1
+    assert list(filter(None, stored(store)[1])) == texts("u1 g1 u3 g3 u4 g4 u5 g99")
+
+
+@pytest.mark.parametrize("remove", [MemoryStore.forget, MemoryStore.delete])
+@pytest.mark.parametrize("script", ["u3", "u7 g7 u3"])
+def test_a_removed_message_from_the_middle_can_be_typed_again(remove, script):
+    store = chat_without(remove, 4)
+    play(store, [f"{script} g9"], "day")
+    assert stored(store)[0][-2:] == texts("u3 g9")
+
+
+@pytest.mark.parametrize(("chat", "more"), [("", {"name": "Bo"}), ("other", {})])
+def test_a_forgotten_first_question_takes_no_other_chats_opening(chat, more):
+    store = chat_without(MemoryStore.forget, 0, "")
+    store.complete([user_says(sentence("u1"), **more)], [sentence("g9")], chat)
+    assert stored(store)[1] == texts("u1 g9")
