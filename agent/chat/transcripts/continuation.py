@@ -1,11 +1,22 @@
 """Finds where a transcript continues a stored chat, and whether it is that chat at all."""
 
+from functools import cached_property
 from itertools import dropwhile, pairwise, takewhile
 from typing import Final
 
+from agent.chat.conversations import forgetting
 from agent.chat.transcripts import joined_messages, matching, older_part, roles
 from agent.chat.transcripts.matching import Match
-from agent.chat.transcripts.messages import ASSISTANT, USER, ClientNotes, KeptMessage, SentMessage, latest_notes, newest_start
+from agent.chat.transcripts.messages import (
+    ASSISTANT,
+    USER,
+    ClientNotes,
+    KeptMessage,
+    SentMessage,
+    deleted_traces_in,
+    latest_notes,
+    newest_start,
+)
 from agent.chat.transcripts.wording import STOCK_LETTERS_MAX
 
 CONVINCING_MATCHES: Final = 3
@@ -79,11 +90,24 @@ class Continuation:
         index = end.sent + 1
         for place in range(end.kept + 1, len(self.history)):
             kept = self.history[place]
+            while index < self.newest and self._is_deleted_before(self.messages[index], kept):
+                index += 1
             if index < len(self.messages) and kept.has(self.messages[index]):
                 self.matches.append(matching.exact(self.messages, index, place))
                 index += 1
             elif not kept.is_set_aside:
                 return
+
+    def _is_deleted_before(self, sent: SentMessage, kept: KeptMessage) -> bool:
+        return not kept.has(sent) and self.was_deleted(sent)
+
+    def was_deleted(self, sent: SentMessage) -> bool:
+        """Tell whether a backend has deleted this message, which the client still has."""
+        return forgetting.is_copy(sent.traced_text, self._deleted_traces, exactly=True)
+
+    @cached_property
+    def _deleted_traces(self) -> list[forgetting.Trace]:
+        return deleted_traces_in(self.history)
 
     def _repeats_start(self) -> bool:
         """Tell whether a request without any generated reply goes back in its named chat."""
@@ -106,6 +130,12 @@ class Continuation:
         asked = [kept for kept in asked if not kept.is_set_aside or any(map(kept.has, rest))]
         is_repeated = len(asked) == len(rest) and all(map(KeptMessage.has, asked, rest))
         return is_repeated and (turns <= 1 or self.latest.resends)
+
+    @property
+    def starts_again(self) -> bool:
+        """Whether a client that resends its named chat has sent no earlier turn."""
+        has_question = any(sent.role == USER for sent in self.messages[: self.newest])
+        return self.is_named and self.latest.resends and not (has_question or self.anchors)
 
     @property
     def follows_lone_message(self) -> bool:

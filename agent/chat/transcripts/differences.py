@@ -149,7 +149,7 @@ class Differences:
         if is_start and (self._place.start or not self._place.is_whole):
             return [], False
         between = range(previous.sent + 1, match.sent)
-        indexes = [index for index in between if not self._was_deleted(self._messages[index])]
+        indexes = [index for index in between if not self._place.was_deleted(self._messages[index])]
         places = range(previous.kept + 1, match.kept)
         visible = [place for place in places if not self._history[place].is_set_aside]
         is_parallel = [self._messages[index].role for index in indexes] == [self._history[place].role for place in visible]
@@ -164,15 +164,6 @@ class Differences:
         missing = [kept for kept in missing if kept.message.id not in self._overtaken]
         has_substitute = len(indexes) > len(pairs) or bool(self._messages[match.sent].instruction_before)
         return missing, has_substitute
-
-    def _was_deleted(self, sent: SentMessage) -> bool:
-        """Tell whether a backend has deleted this message, which the client still has."""
-        return forgetting.is_copy(sent.traced_text, self._deleted_traces, exactly=True)
-
-    @cached_property
-    def _deleted_traces(self) -> list[forgetting.Trace]:
-        messages = (kept.message for kept in self._history)
-        return [trace for one in messages for trace in forgetting.held_by(one, forgetting.DELETED)]
 
     @cached_property
     def _overtaken(self) -> set[str | None]:

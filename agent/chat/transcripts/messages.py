@@ -217,6 +217,11 @@ def stored_sentences(history: list[KeptMessage], role: str) -> set[int]:
     return {key for kept in history if kept.role == role for key in kept.sentence_keys}
 
 
+def deleted_traces_in(history: list[KeptMessage]) -> list[forgetting.Trace]:
+    """Return the traces of the messages that a backend has deleted."""
+    return [trace for kept in history for trace in forgetting.held_by(kept.message, forgetting.DELETED)]
+
+
 def newest_start(transcript: list[SentMessage]) -> int:
     """Where the messages after the last reply begin."""
     start = len(transcript)

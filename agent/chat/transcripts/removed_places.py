@@ -4,12 +4,13 @@ A trace recognizes only unchanged sentences, so the place is the only sign of a 
 """
 
 from collections.abc import Iterator
-from itertools import pairwise
+from itertools import pairwise, takewhile
 
 from agent.chat.conversations import forgetting
 from agent.chat.transcripts.continuation import BEFORE_START
 from agent.chat.transcripts.matching import Match
-from agent.chat.transcripts.messages import ASSISTANT, KeptMessage, SentMessage, newest_start
+from agent.chat.transcripts.messages import ASSISTANT, USER, KeptMessage, SentMessage, newest_start
+from agent.chat.transcripts.wording import DISTINCTIVE_LETTERS
 
 
 def copies_in(transcript: list[SentMessage], history: list[KeptMessage]) -> list[Match]:
@@ -18,6 +19,13 @@ def copies_in(transcript: list[SentMessage], history: list[KeptMessage]) -> list
     places = {(kept.role, kept.wording.letters): place for place, kept in shown}
     keys = ((sent.role, sent.wording.letters) for sent in transcript)
     return [Match(index, places[key]) for index, key in enumerate(keys) if key in places]
+
+
+def _without_abandoned_turns(rest: list[KeptMessage]) -> list[KeptMessage]:
+    """Cut the stored messages after the last match at the question that the client replaces."""
+    hidden = list(takewhile(lambda kept: kept.is_set_aside, rest))
+    following = rest[len(hidden) :]
+    return hidden if following and following[0].role == USER else rest
 
 
 class RemovedPlaces:
@@ -47,19 +55,40 @@ class RemovedPlaces:
             return
         for before, after in pairwise([BEFORE_START, *resent, end]):
             span = self._transcript[before.sent + 1 : after.sent]
+            between = self._history[before.kept + 1 : after.kept]
+            if after is end:
+                span = self._without_later_turns(span)
+                if self._is_certain(resent):
+                    between = _without_abandoned_turns(between)
             unknown = [sent for sent in span if not self._is_deleted(sent)]
             if not unknown or after.kept <= before.kept:
                 continue
-            between = self._history[before.kept + 1 : after.kept]
             if not all(kept.is_set_aside for kept in between):
                 continue
-            if after is end and [sent.role for sent in unknown] != [ASSISTANT]:
-                continue  # these may be turns that an outage has left unstored
             if len(unknown) == 1 and self._has_deletion(before, after):
                 yield from unknown
             elif len(unknown) <= len(between) + 1:  # one may be a note
                 roles = [kept.role for kept in between if self._is_missing(kept)]
                 yield from (sent for sent in unknown if sent.role in roles)
+
+    def _is_certain(self, matches: list[Match]) -> bool:
+        """Tell whether the last match is more than a short line that the user has said twice."""
+        last = matches[-1]
+        if len(self._transcript[last.sent].text) >= DISTINCTIVE_LETTERS:
+            return True
+        return any((one.sent + 1, one.kept + 1) == (last.sent, last.kept) for one in matches)
+
+    def _without_later_turns(self, span: list[SentMessage]) -> list[SentMessage]:
+        """Drop the last resent messages if they may be turns that an outage has left unstored.
+
+        A message before the copy of a deleted one cannot be such a turn.
+        """
+        if [sent.role for sent in span if not self._is_deleted(sent)] == [ASSISTANT]:
+            return span
+        for index, sent in reversed(list(enumerate(span))):
+            if len(sent.text) >= DISTINCTIVE_LETTERS and self._is_deleted(sent):
+                return span[:index]
+        return []
 
     def _is_deleted(self, sent: SentMessage) -> bool:
         return forgetting.is_copy(sent.traced_text, self._deleted, exactly=True)

@@ -101,4 +101,4 @@ class TurnStart(Struct, frozen=True):
     shed: str = ""
     """The last work that an overloaded owner has skipped: `background`, `recall` or `storage`. Also `recall` if only that has failed."""
     skipped: int = 0
-    """How many of `messages` are not stored, because they may be edits of forgotten or deleted ones."""
+    """How many of `messages` are not stored, because they may be forgotten or deleted ones, edited or sent anew."""

@@ -77,6 +77,10 @@ def _may_change_start(place: Continuation) -> bool:
     return place.is_whole and place.matches[0].sent > 0 and place.matches[0].kept > 0
 
 
+def _before_first_reply(history: list[KeptMessage]) -> list[KeptMessage]:
+    return list(takewhile(lambda kept: not kept.is_generated, history))
+
+
 def _with_forgotten_apart(prompt: Prompt, history: list[KeptMessage]) -> Prompt:
     """Separate each forgotten message from the next one, to which the client has joined it."""
     traces = [trace for kept in history if not kept.is_deleted for trace in kept.traces]
@@ -139,19 +143,29 @@ class Recognition:
         return chat
 
     async def _read_distant_traces(self, chat: Chat) -> None:
-        """Read all branches if a fork, or a return to an earlier point, stores resent messages.
+        """Read all branches if a fork, or a return to an earlier point, may store resent messages.
 
         Their traces may be older than the compared messages, or on another branch.
         """
         place = chat.alignment.place
-        if len(place.added) <= len(place.messages) - place.newest:
+        is_bot = place.latest.appended and not traces_in(place.history)
+        needs_opening = place.starts_again and not (place.is_whole or is_bot)
+        if len(place.added) <= len(place.messages) - place.newest and not needs_opening:
             return
-        goes_back = bool(place.abandoned or chat.selections)
+        goes_back = bool(place.abandoned or chat.selections or needs_opening)
         for conversation, history in self._histories.items():
             is_needed = goes_back if conversation == chat.conversation else self._copies(history)
             if is_needed:
                 log = await self._calls.all_branches(conversation, DEPTH_MAX)
                 self._logs[conversation] = self._kept([placed.message for placed in log])
+
+    def opening_of(self, chat: Chat) -> list[KeptMessage] | None:
+        """Return the messages before the chat's first reply, or None if they have not been read."""
+        place = chat.alignment.place
+        if place.is_whole:
+            return _before_first_reply(place.history)
+        log = self._logs.get(chat.conversation, [])
+        return _before_first_reply(log) if 0 < len(log) < DEPTH_MAX else None
 
     def removed_text(self, chat: Chat) -> RemovedText:
         """Return what is left of the removed messages of this chat, and of those that it copies."""
@@ -180,7 +194,7 @@ class Recognition:
     def _forgot_opening(self, text: str) -> bool:
         """Tell whether a chat that the user has just written in began with this forgotten text."""
         for conversation, history in self._histories.items():
-            opening = list(takewhile(lambda kept: not kept.is_generated, history))
+            opening = _before_first_reply(history)
             is_current = self._written_at(conversation) >= time.time() - CURRENT_S
             if is_current and forgetting.is_copy(text, traces_in(opening), exactly=True):
                 return True

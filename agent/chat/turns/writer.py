@@ -2,7 +2,6 @@
 
 import time
 from hashlib import blake2b
-from itertools import takewhile
 from typing import Any, Final
 
 from msgspec import UNSET, to_builtins
@@ -116,13 +115,13 @@ class ChatWriter:
         return await self._store_end()
 
     def count_skipped(self) -> int:
-        """Count the messages that stay unstored because they may be edits of removed ones."""
+        """Count the messages that stay unstored because they may be removed ones, edited or sent anew."""
         if not self._removed.traces:
             return 0
         alignment = self._chat.alignment
         unstored = list(filter(self._removed.has, alignment.ignored))
         unstored += filter(self._is_resent_after_removal, alignment.place.added)
-        return sum(not self._removed.has_unchanged(sent) for sent in unstored)
+        return sum(self._is_newest(sent) or not self._removed.has_unchanged(sent) for sent in unstored)
 
     async def store_without_reply(self) -> None:
         """For a call whose own reply may be no part of the chat. The replies of such earlier calls have now come back, so they are."""
@@ -292,27 +291,31 @@ class ChatWriter:
             metadata[GENERATED_BY] = generated.metadata.get(GENERATED_BY, self._calls.persona)
         return replace(message, content=sent.content, payload=sent.payload, metadata=metadata or None)
 
+    def _is_newest(self, sent: SentMessage) -> bool:
+        place = self._chat.alignment.place
+        return any(sent is newest for newest in place.messages[place.newest :])
+
     def _is_resent_after_removal(self, sent: SentMessage) -> bool:
         """Tell a removed message from one that the user has just typed again."""
         place = self._chat.alignment.place
-        if self._removed.traces and any(sent is newest for newest in place.messages[place.newest :]):
+        if self._removed.traces and self._is_newest(sent):
             if not place.history and self._recognition.regenerates_forgotten(sent.traced_text):
                 return True
             is_copy = forgetting.is_copy(sent.traced_text, self._removed.traces, exactly=True)
-            return is_copy and self._may_regenerate()
+            return is_copy and self._may_regenerate(sent)
         return self._removed.has(sent)
 
-    def _may_regenerate(self) -> bool:
+    def _may_regenerate(self, sent: SentMessage) -> bool:
         """Tell whether the request may ask for another reply to a message that was removed."""
         place = self._chat.alignment.place
         if any(kept.role == ASSISTANT for kept in place.abandoned[:1]):
             return True
+        if place.abandoned and len(sent.text) >= DISTINCTIVE_LETTERS and place.was_deleted(sent):
+            return True  # its reply was deleted too
         if not place.is_named:
             return place.last is not None and forgetting.DELETED in place.last.metadata
-        earlier = place.history
-        is_first = all(sent.role != USER for sent in place.messages[: place.newest])
-        if is_first and place.is_whole and place.latest.resends and not place.anchors:
-            earlier = list(takewhile(lambda kept: not kept.is_generated, earlier))  # it starts again
+        opening = self._recognition.opening_of(self._chat) if place.starts_again else None
+        earlier = place.history if opening is None else opening
         has_question = any(kept.role == USER and not kept.is_set_aside for kept in earlier)
         return not has_question and any(kept.is_generated for kept in place.history)
 

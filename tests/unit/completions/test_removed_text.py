@@ -251,3 +251,85 @@ def test_a_forgotten_first_question_takes_no_other_chats_opening(chat, more):
     store = chat_without(MemoryStore.forget, 0, "")
     store.complete([user_says(sentence("u1"), **more)], [sentence("g9")], chat)
     assert stored(store)[1] == texts("u1 g9")
+
+
+def chat_without_turn(number, chat, length=4):
+    store = chat_without(MemoryStore.delete, 2 * number - 1, chat, length)
+    store.delete(*store.histories(), 2 * number - 2)
+    return store
+
+
+@pytest.mark.parametrize("chat", ["", "day"])
+@pytest.mark.parametrize("length", [4, 30])
+def test_going_back_to_a_deleted_turn_restores_no_question(chat, length):
+    store = chat_without_turn(3, chat, length)
+    assert skipped(store, f"{turns(2)} u3", chat) == 1
+    play(store, [f"{turns(2)} u3 g98", f"{turns(2)} u3 g98 u77 g77"], chat)
+    assert sentence("u3") not in store.export()
+    assert list(filter(None, stored(store)[-1])) == texts(f"{turns(2)} g98 u77 g77")
+
+
+def test_a_named_chat_can_delete_its_last_turn_and_ask_again():
+    store = chat_without_turn(4, "day")
+    assert skipped(store, f"{turns(3)} u4", "day") == 0
+    assert stored(store) == [texts(f"{turns(3)} u4 g99")]
+
+
+def test_a_question_can_be_edited_into_a_short_line_that_was_deleted():
+    store = MemoryStore()
+    start = "u1 g1 u(Go on.) g2"
+    store.delete(play(store, ["u1 g1", start, f"{start} u3 g3"], "day"), 2)
+    play(store, ["u1 g1 g2 u(Go on.) g4"], "day")
+    assert stored(store) == [texts("u1 g1 g2 u(Go on.) g4")]
+
+
+@pytest.mark.parametrize("later", [0, 28], ids=["deleted last", "deleted early"])
+def test_going_back_to_the_first_reply_of_a_long_chat_restores_no_deleted_question(later):
+    store = chat_without(MemoryStore.delete, 0, length=30 - later)
+    play(store, [turns(number) for number in range(31 - later, 32)], "day")
+    assert skipped(store, "u1", "day") == 1
+    play(store, ["u1 g77", "u1 g77 u78 g78"], "day")
+    assert sentence("u1") not in store.export()
+    assert stored(store)[0][-3:] == texts("g77 u78 g78")
+
+
+@pytest.mark.parametrize("chat", ["", "day"])
+def test_a_forgotten_first_question_that_is_sent_again_is_reported_as_skipped(chat):
+    assert skipped(chat_without(MemoryStore.forget, 0, chat), "u1", chat) == 1
+
+
+@pytest.mark.parametrize("chat", ["", "day"])
+@pytest.mark.parametrize("places", [[5], [5, 4]], ids=["reply", "turn"])
+def test_regenerating_after_a_deleted_reply_stores_the_question_once(chat, places):
+    store = chat_without(MemoryStore.delete, 5, chat)
+    for place in places[1:]:
+        store.delete(*store.histories(), place)
+    [before] = stored(store)
+    play(store, [f"{turns(3)} u4 g77", f"{turns(3)} u4 g77 u5 g5"], chat)
+    assert stored(store) == [before[:-1] + texts("g77 u5 g5")]
+
+
+@pytest.mark.parametrize("remove", [MemoryStore.forget, MemoryStore.delete])
+@pytest.mark.parametrize("chat", ["", "day"])
+def test_a_corrected_reply_stays_out_when_the_next_question_is_edited(remove, chat):
+    store = chat_without(remove, 5, chat)
+    assert skipped(store, f"{turns(2)} u3 g3~ u77", chat) == 1
+    play(store, [f"{turns(2)} u3 g3~ u77 g99 u78 g78"], chat)
+    assert sentence("g3~") not in store.export()
+    assert list(filter(None, stored(store)[-1])) == texts(f"{turns(2)} u3 u77 g99 u78 g78")
+
+
+@pytest.mark.parametrize("chat", ["", "day"])
+@pytest.mark.parametrize("unstored", ["", "u7 g7"], ids=["at once", "after an outage"])
+def test_a_corrected_question_stays_out_when_the_last_turn_was_deleted(chat, unstored):
+    store = chat_without_turn(4, chat)
+    assert skipped(store, f"{turns(3)} u4~ g4 {unstored} u8", chat) == 1
+    assert list(filter(None, stored(store)[-1])) == texts(f"{turns(3)} {unstored} u8 g99")
+
+
+def test_a_repeated_short_question_does_not_put_a_forks_reply_in_a_removed_place():
+    store = MemoryStore()
+    start = "u1 g1 u(Go on.) g2"
+    store.forget(play(store, ["u1 g1", start, f"{start} u3 g3"], "day"), 3)
+    assert skipped(store, "u1 g1 u3 g3~ u4 a4 u(Go on.) a5 u6", "fork") == 0
+    assert sentence("a5") in store.export()
