@@ -2,6 +2,7 @@
 
 import re
 import time
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -282,20 +283,29 @@ def delete(editor: Editor, message_id: str) -> None:
         remove(editor, message_id)
 
 
-def delete_for_good(editor: Editor, message_id: str, now: float, streamed: str = "") -> None:
+def delete_for_good(
+    editor: Editor,
+    message_id: str,
+    now: float,
+    streamed: str = "",
+    last_shown: Sequence[str] = (),
+) -> None:
     """Delete a message and the title made from it, so that a resent transcript restores neither.
 
     `streamed` is the text of a live reply, which is ahead of its last checkpoint.
+    `last_shown` has the IDs of the selected branch's last two messages. One of them gets the
+    traces, because the log may end with a branch that is deleted together with this message.
     """
     stored = editor.document.find_event(MESSAGES, message_id)
-    others = [event for event in editor.document.latest_events(MESSAGES, 2) if event.key != message_id]
+    latest = [event.key for event in editor.document.latest_events(MESSAGES, 2)]
+    others = [key for key in (*latest, *last_shown) if key != message_id]
     delete(editor, message_id)
     if not (stored and others):
         return
     deleted = merge_versions(stored)
     if streamed:
         deleted = deleted.with_version(replace(deleted.shown(), content=streamed))
-    last = merge_versions(editor.document.find_event(MESSAGES, others[-1].key))
+    last = merge_versions(editor.document.find_event(MESSAGES, others[-1]))
     if (noted := forgetting.after_deleting(deleted, last)) is None:
         return
     described = decode(encode(metadata(editor.document)))
@@ -351,12 +361,13 @@ def delete_alternative_or_message(
     alternative_id: str,
     now: float,
     streamed: str = "",
+    last_shown: Sequence[str] = (),
 ) -> None:
     """Delete a version, or the whole message if it has no other."""
     stored = editor.document.find_event(MESSAGES, message_id)
     versions = merge_versions(stored).versions() if stored else []
     if [one.id for one in versions] == [alternative_id]:
-        delete_for_good(editor, message_id, now, streamed)
+        delete_for_good(editor, message_id, now, streamed, last_shown)
     else:
         delete_alternative(editor, message_id, alternative_id, now)
 

@@ -3,7 +3,7 @@
 A *trace* is the text's fingerprint, followed by checksums of its first longer sentences.
 In a message without text, a checksum of its attachments or tool calls stands for the text.
 A forgotten message stays in its place with no content, and has its traces in its metadata.
-A deleted one leaves them with the chat's last message.
+A deleted one leaves them with the last message of the selected branch.
 """
 
 import re

@@ -249,18 +249,24 @@ class ConversationApi:
     async def delete_message(self, call: Call) -> Response:
         message_id = required_id(call, "a message's ID")
         key = await self._key(call)
+        last_shown: list[str] = []
+
+        def find_last_shown(replica: Replica) -> None:
+            """Fill the list in the write's job, before the edit reads it."""
+            last_shown[:] = [entries[0].key for entries in history.before(replica, key, None, 2)]
+
         if "alternative" in call.plan.parameters:
             alternative = check_name("alternative", call.plan.text("alternative"))
             delete: Callable[..., None] = conversation.delete_alternative
             if call.plan.flag("or_message"):
                 streamed = await self._streamed_text(call, ReplyKey(key, message_id, alternative))
-                delete = partial(conversation.delete_alternative_or_message, streamed=streamed)
+                delete = partial(conversation.delete_alternative_or_message, streamed=streamed, last_shown=last_shown)
             edit = partial(delete, message_id=message_id, alternative_id=alternative, now=time.time())
         else:
             streamed = await self._streamed_text(call, ReplyKey(key, message_id, ""))
-            edit = partial(conversation.delete_for_good, message_id=message_id, now=time.time(), streamed=streamed)
+            edit = partial(conversation.delete_for_good, message_id=message_id, now=time.time(), streamed=streamed, last_shown=last_shown)
         selection = Selection().add(MESSAGES, keys=[message_id], newest=2)
-        return await self.commit(call, ConversationWrite(key, edit, "", selection))
+        return await self.commit(call, ConversationWrite(key, edit, "", selection, [find_last_shown]))
 
     async def _streamed_text(self, call: Call, key: ReplyKey) -> str:
         """Return all the text so far if the message is being streamed through this agent."""

@@ -148,7 +148,8 @@ class Recognition:
         Their traces may be older than the compared messages, or on another branch.
         """
         place = chat.alignment.place
-        is_bot = place.latest.appended and not traces_in(place.history)
+        repeats_start = any(kept.traces for kept in place.history[-2:])
+        is_bot = place.latest.appended and not repeats_start
         needs_opening = place.starts_again and not (place.is_whole or is_bot)
         if len(place.added) <= len(place.messages) - place.newest and not needs_opening:
             return

@@ -7,7 +7,7 @@ from agent.chat.conversations import forgetting
 from agent.chat.scoring.fingerprints import fingerprint
 from agent.chat.transcripts import removed_places
 from agent.chat.transcripts.continuation import Continuation
-from agent.chat.transcripts.messages import ASSISTANT, Identity, KeptMessage, SentMessage, stored_sentences
+from agent.chat.transcripts.messages import ASSISTANT, Identity, KeptMessage, SentMessage, deleted_traces_in, stored_sentences
 from agent.chat.transcripts.wording import without_label
 
 
@@ -50,6 +50,11 @@ class RemovedText:
         texts = (sent.traced_text, without_label(sent.traced_text))
         is_whole = any(forgetting.is_copy(text, self.traces, exactly=True) for text in texts)
         return is_whole or sent.identity in self._pieces
+
+    def may_belong_to(self, messages: list[KeptMessage], sent: SentMessage) -> bool:
+        """Tell whether a message was forgotten among these, or was deleted, which leaves no place."""
+        traces = traces_in(messages) + deleted_traces_in(self._stored)
+        return forgetting.is_copy(sent.traced_text, traces, exactly=True)
 
     @cached_property
     def _unmatched(self) -> list[forgetting.Trace]:

@@ -315,7 +315,9 @@ class ChatWriter:
         if not place.is_named:
             return place.last is not None and forgetting.DELETED in place.last.metadata
         opening = self._recognition.opening_of(self._chat) if place.starts_again else None
-        earlier = place.history if opening is None else opening
+        earlier = place.history
+        if opening is not None and self._removed.may_belong_to(opening, sent):
+            earlier = opening
         has_question = any(kept.role == USER and not kept.is_set_aside for kept in earlier)
         return not has_question and any(kept.is_generated for kept in place.history)
 

@@ -75,7 +75,8 @@ class MemoryStore:
     def delete(self, name, place):
         """Delete a message, as a backend does."""
         message = merge_versions(self._events(name)[place])
-        self._write(name, lambda editor: conversation.delete_for_good(editor, message.id, time.time()))
+        last_shown = [entries[0].key for entries in self._events(name)[-2:]]
+        self._write(name, lambda editor: conversation.delete_for_good(editor, message.id, time.time(), "", last_shown))
 
     def pop(self, name):
         """Remove the last message without a trace, as if it had never been stored."""

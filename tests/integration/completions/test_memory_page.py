@@ -286,3 +286,15 @@ def test_the_response_reports_that_a_forgotten_messages_edit_is_not_stored(agent
     ann.say(transcript, "It thaws.")
     assert (ann.headers["Pilotfish-Stored"], ann.headers["Pilotfish-Skipped"]) == ("true", "1")
     assert "Harbour" not in str(sidecar.documents.export(ann.name))
+
+
+def test_a_deleted_turn_stays_away_although_its_question_was_edited(agent, sidecar):
+    ann = User(agent, sidecar)
+    start = ann.say([], "Hello.", "It rains.")
+    ann.say(start, "My address is unknown.")
+    transcript = ann.say(start, "My address is Harbour Lane.")
+    for message in reversed(ann.history()[4:]):
+        ann.persona.delete_message(ann.chat, message.id)
+    ann.say(transcript, "It snows.")
+    assert "Harbour" not in str(sidecar.documents.export(ann.name))
+    assert "It snows." in str(ann.stored())

@@ -333,3 +333,19 @@ def test_a_repeated_short_question_does_not_put_a_forks_reply_in_a_removed_place
     store.forget(play(store, ["u1 g1", start, f"{start} u3 g3"], "day"), 3)
     assert skipped(store, "u1 g1 u3 g3~ u4 a4 u(Go on.) a5 u6", "fork") == 0
     assert sentence("a5") in store.export()
+
+
+@pytest.mark.parametrize("remove", [MemoryStore.forget, MemoryStore.delete])
+def test_a_bot_can_repeat_removed_text_in_a_long_chat_without_its_first_question(remove):
+    store = chat_without(remove, 24, length=13)
+    remove(store, "ann/day", 0)
+    play(store, ["u77 g77", "u13 g78"], "day")
+    assert stored(store)[0][-4:] == texts("u77 g77 u13 g78")
+
+
+@pytest.mark.parametrize("length", [4, 13])
+def test_only_the_first_question_passes_for_a_regeneration_of_the_first_reply(length):
+    store = chat_without(MemoryStore.forget, 4, length=length)
+    store.forget("ann/day", 0)
+    play(store, ["u3 g77"], "day")
+    assert stored(store)[0][-2:] == texts("u3 g77")
