@@ -76,8 +76,8 @@ $(NODE_STATE)/fetched: tests/containers/node/fetch.sh constraints.txt | $(VENV)/
 	micromamba create --yes --quiet --prefix "$(CURDIR)/$(@D)" --override-channels --channel conda-forge \
 	  kubernetes-server=1.34 kubernetes-client=1.34 kubernetes-helm=4 etcd
 
-# The supported releases: 0.1.0 to 0.6.0. tests/compat/interfaces records their public interfaces.
-RELEASES := f26d23a 8a582d2c 48ef6099 f5518d06 6312b054 35b31fd9
+# The supported releases: 0.1.0 to 0.7.0. tests/compat/interfaces records their public interfaces.
+RELEASES := f26d23a 8a582d2c 48ef6099 f5518d06 6312b054 35b31fd9 64f66355
 RELEASE_DIRS := $(RELEASES:%=.cache/release-%)
 # These tests share no servers, so any idle worker may take the next one.
 compat: $(VENV)/.dev .cache/conda.stamp $(TYPESCRIPT)/node_modules/.package-lock.json releases ## check public names, stored data, rolling upgrades and the SDK against each release

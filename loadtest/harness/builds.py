@@ -21,6 +21,7 @@ RELEASES = {
     "0.4.0": ".cache/release-f5518d06",
     "0.5.0": ".cache/release-6312b054",
     "0.6.0": ".cache/release-35b31fd9",
+    "0.7.0": ".cache/release-64f66355",
 }
 
 
