@@ -1,6 +1,7 @@
 """The agent's lifecycle: starts the proxy and the enabled features, applies reloads, drains and stops."""
 
 import asyncio
+import os
 import threading
 from collections import deque
 from collections.abc import Sequence
@@ -14,7 +15,7 @@ from agent.app.config_env import redact_substitutions
 from agent.app.ineffective import ineffective_settings
 from agent.app.registry import FEATURES
 from agent.app.settings import fingerprint, redacted
-from agent.app.sidecar_auth import protect_application, services_of_application
+from agent.app.sidecar_auth import protect_application, protect_declared_services, services_of_application
 from agent.app.tick_rate import TickRate
 from agent.core.host_port import host_and_port
 from agent.core.routing.cluster import Cluster
@@ -135,6 +136,7 @@ class Agent(AgentContext):
         self.settings = settings
         self.plugins.inbound_services = services_of_application(settings)
         plugins = [entry.plugin for entry in self.plugins.loaded]
+        protect_declared_services(settings, plugins, os.environ)
         self.ineffective_settings = ineffective_settings(settings, plugins, is_complete=True)
         if self.ineffective_settings:
             self.log.error("settings match no request", problems=self.ineffective_settings)

@@ -228,7 +228,7 @@ def _parse(text: str, environ: Mapping[str, str], source: str, memory_limit: int
                 problems.append(Problem(where, message + hint, _line(walker.lines, where)))
         if not problems:
             remember_templates(document, walker.templates)
-            exposed = [*exposures(settings, FEATURES), *unchecked_calls(settings)]
+            exposed = [*exposures(settings, FEATURES), *unchecked_calls(settings, environ)]
             walker.warnings += [Problem(where, message, _line(walker.lines, where)) for where, message in exposed]
             settings = fit(settings, memory_limit, walker.lines, origins)
             return LoadedSettings(settings, walker.warnings, empty=node is None or node.tag.endswith(":null"))

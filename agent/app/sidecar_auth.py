@@ -1,13 +1,15 @@
 """Works out what the `services` of the bundled `auth` plugin mean in a sidecar."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from difflib import get_close_matches
-from typing import Any
+from typing import Any, cast
 
 from msgspec.structs import replace
 
+from agent.core.pod_environment import is_injected
 from agent.framework.config import Settings
 from agent.hooks import Plugin, Scope
+from agent.proxy.config import PluginConfig
 
 
 def services_of_application(settings: Settings) -> frozenset[str]:
@@ -21,7 +23,7 @@ def services_of_application(settings: Settings) -> frozenset[str]:
 def protect_application(settings: Settings, plugins: list[Plugin]) -> None:
     """Make `auth` cover inbound requests wherever it calls the application by another name."""
     for entry, plugin in zip(settings.plugins, plugins, strict=True):
-        if entry.name == "auth" and not entry.path and settings.application is not None:
+        if is_bundled_auth(entry) and settings.application is not None:
             plugin.config = _with_application(settings, plugin.config)
 
 
@@ -52,11 +54,27 @@ def _aliases(settings: Settings, named: set[str]) -> frozenset[str]:
     return aliases | {name} if name and not is_outbound else aliases
 
 
-def unchecked_calls(settings: Settings) -> Iterator[tuple[str, str]]:
+def protect_declared_services(settings: Settings, plugins: list[Plugin], environ: Mapping[str, str]) -> None:
+    """Outside an injected pod, a local caller may be a front proxy, so `auth` must check its calls to the file's services."""
+    declared = frozenset() if is_injected(environ) else frozenset(settings.services)
+    for entry, plugin in zip(settings.plugins, plugins, strict=False):
+        if is_bundled_auth(entry):
+            cast("Any", plugin).declared_services = declared
+
+
+def is_bundled_auth(entry: PluginConfig) -> bool:
+    return entry.name == "auth" and not entry.path
+
+
+def unchecked_calls(settings: Settings, environ: Mapping[str, str]) -> Iterator[tuple[str, str]]:
     """Warn where `auth` must tell the application's calls from those of a front proxy on its host."""
     if settings.listen.ingress is None or not (settings.listen.egress or settings.listen.transparent):
         return
-    message = "is not set, so outbound calls from this host need no credentials; list what to protect, such as [application]"
+    if settings.services and not is_injected(environ):
+        effect = f"the application's own calls to {', '.join(settings.services)} need credentials, and those to undeclared hosts do not"
+    else:
+        effect = "outbound calls from this host need no credentials"
+    message = f"is not set, so {effect}; list what to protect, such as [application]"
     for index, entry in enumerate(settings.plugins):
-        if entry.name == "auth" and not entry.path and not entry.config.get("services"):
+        if is_bundled_auth(entry) and not entry.config.get("services"):
             yield f"plugins[{index}].config.services", message

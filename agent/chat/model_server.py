@@ -58,5 +58,6 @@ class ModelServer:
         lines = "".join(f"{name}: {value}\r\n" for name, value in fields.items())
         head = f"POST {self._target} HTTP/1.1\r\n{lines}\r\n"
         connection = self._accept()
+        connection.is_internal = True
         connection.text_parser = parser
         return LocalRequest(connection, head.encode() + body)

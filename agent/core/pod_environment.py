@@ -12,6 +12,11 @@ CAPACITY_VARIABLE: Final = "POD_PILOTFISH_CAPACITY"
 """JSON with the application's `cpu` in cores and, if known, `memory` in bytes."""
 
 
+def is_injected(environ: Mapping[str, str]) -> bool:
+    """Whether the injector has added this agent to a pod."""
+    return CAPACITY_VARIABLE in environ
+
+
 def ephemeral_warnings(section: Mapping[str, Any], environ: Mapping[str, str]) -> list[str]:
     """For a section with a `data` folder. Usable as `FeatureSpec.complete`."""
     folder, data = environ.get(EPHEMERAL_VARIABLE), section.get("data")

@@ -4,7 +4,7 @@ A plugin subclasses `Plugin` and overrides the hooks it needs; the others cost n
 slow work to `Context.background`. See docs/guides/plugins.md.
 """
 
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, ClassVar, Final, Protocol
 from urllib.parse import parse_qsl
 
@@ -113,6 +113,11 @@ class RequestView(Struct, frozen=True, eq=False):
     """In request hooks: whether the application behind ``listen.ingress`` makes this call itself."""
     named_path: str = ""
     """In `on_rewrite`: the ``/exact`` or ``/prefix*`` that the route spells out for the new path, if any."""
+    other_backends: tuple[str, ...] = ()
+    """In `on_rewrite`: the route's destinations, if none of them would get a client's own request for the new path."""
+    internal: bool = False
+    """In request hooks: whether the agent makes this call itself, as for a chat completion."""
+    _plugin_fields: Sequence[Field] = ()
 
     @property
     def method(self) -> str:
@@ -159,6 +164,13 @@ class RequestView(Struct, frozen=True, eq=False):
     def headers(self) -> list[tuple[str, str]]:
         """Return all headers in order, with lower-case names."""
         return [(field.name.decode("latin-1"), field.value.decode("latin-1")) for field in self._head.fields]
+
+    def client_header_names(self) -> list[str]:
+        """Return the lower-case names of the headers that neither the agent nor an earlier plugin has set."""
+        if self.internal:
+            return []
+        from_plugins = {field.name for field in self._plugin_fields}
+        return [field.name.decode("latin-1") for field in self._head.fields if field.name not in from_plugins]
 
     def with_headers_of(self, other: "RequestView", names: Collection[str]) -> "RequestView":
         """Return this request with the other one's headers of these lower-case names."""
@@ -289,6 +301,9 @@ class Context(Protocol):
 
         Counts a drop and returns False if too many are in flight, the service is unknown or the request is invalid.
         """
+
+    async def download(self, url: str, bytes_max: int) -> bytes:
+        """In background work: return the body of a GET. Raises OSError unless a 200 arrives whole within 5 s. Follows no redirect."""
 
     def count(self, event: str, amount: int = 1) -> None:
         """Increment ``pilotfish_plugin_events_total{plugin, event}``. A plugin may use up to 32 event names."""

@@ -50,6 +50,8 @@ class Recorder:
         self.sent: list[tuple[str, str, str, dict[str, str], bytes]] = []
         self.work: list[Awaitable[None]] = []
         """Coroutines handed to `background`, to be awaited by the test."""
+        self.downloads: dict[str, bytes] = {}
+        """The bodies that `download` returns, by URL. Any other URL fails."""
         self.counts: dict[str, int] = {}
         self.events: list[tuple[str, dict[str, Any]]] = []
 
@@ -62,6 +64,12 @@ class Recorder:
         if self.taken:
             self.sent.append((service, method, target, dict(headers), body))
         return self.taken
+
+    async def download(self, url: str, bytes_max: int) -> bytes:
+        body = self.downloads.get(url)
+        if body is None or len(body) > bytes_max:
+            raise OSError(f"cannot download {url}")
+        return body
 
     def count(self, event: str, amount: int = 1) -> None:
         self.counts[event] = self.counts.get(event, 0) + amount

@@ -11,6 +11,13 @@ def is_local(client: bytes) -> bool:
     return not client or client.startswith(b"127.") or client == b"::1"
 
 
+def is_from_pod(exchange: Exchange) -> bool:
+    """Return whether the client is on this host, or its connection was intercepted on its way out."""
+    original = exchange.connection.original_destination
+    is_intercepted = original is not None and original not in exchange.listener_context.own_addresses
+    return is_intercepted or is_local(exchange.connection.client)
+
+
 def caller_of(exchange: Exchange) -> bytes:
     """Return the client's address, or the agent ID for the local application.
 

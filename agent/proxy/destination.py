@@ -17,7 +17,7 @@ from agent.core.routing.table import Answer, RouteTarget
 from agent.proxy import flags
 from agent.proxy.datapath import DataPath, RoutePolicy
 from agent.proxy.plugins.changes import Decision
-from agent.proxy.plugins.host import RequiredPluginFault
+from agent.proxy.plugins.host import RequiredPluginFault, Rewritten
 from agent.proxy.sink import Failure
 from agent.proxy.telemetry.request_record import RequestRecord
 
@@ -119,10 +119,32 @@ class Destination:
             named_path = route.rewrite.named_path(target)
         if target == self.decision.client_head.target:  # a plugin's copy can differ without a rewrite
             return
+        rewritten = Rewritten(target, named_path, self._other_backends(target))
         try:
-            self._take(plugins.rewrite(self.decision, route.service, target, named_path, self.origin.record))
+            self._take(plugins.rewrite(self.decision, route.service, rewritten, self.origin.record))
         except RequiredPluginFault as fault:
             self.refusal = Failure(500, flags.PLUGIN, str(fault))
+
+    def _other_backends(self, target: bytes) -> tuple[str, ...]:
+        """Return the route's destinations, unless one of them may also serve a client that sends this target itself."""
+        route, services = self.policy.target, self.origin.path.table.services
+        routes = services.get(route.service)
+        if routes is None or route.split is None or self.decision.service:
+            return ()
+        head = self.decision.head.with_fields(self.decision.head.fields)
+        head.target = target
+        direct = routes.match(head)
+        if direct is None or direct.direct is not None or direct.redirect is not None:
+            return ()
+        backends = [*route.destinations, *[mirror.service for mirror in route.mirrors]]
+        guarded = [route.service, *direct.destinations]
+        if any(name in guarded for name in backends) or not self._addresses(backends).isdisjoint(self._addresses(guarded)):
+            return ()
+        return tuple(backends)
+
+    def _addresses(self, services: list[str]) -> set[str]:
+        clusters = self.origin.path.clusters
+        return {endpoint.address for name in services if name in clusters for endpoint in clusters[name].endpoints}
 
     def follow_split(self) -> "Destination":
         """Return the destination that the current route's split assigns to the request."""

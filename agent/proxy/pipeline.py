@@ -19,7 +19,7 @@ from agent.core.routing.table import RouteTarget
 from agent.hooks import RequestView
 from agent.proxy import flags
 from agent.proxy.cache.lookup import Lookup, start_forward
-from agent.proxy.callers import caller_of, first_destination, is_local
+from agent.proxy.callers import caller_of, first_destination, is_from_pod, is_local
 from agent.proxy.datapath import RoutePolicy
 from agent.proxy.destination import Destination, take_limits
 from agent.proxy.exchange import Exchange
@@ -357,14 +357,9 @@ def _view_of(exchange: Exchange) -> RequestView:
         service = routes.name if routes is not None else ""
     route = target.route if target is not None else ""
     is_inbound = context.kind == INGRESS or service in plugins.inbound_services
-    is_outbound = plugins.has_ingress and not is_inbound and _is_from_pod(exchange)
-    return RequestView(head, connection.client.decode("latin-1"), service, route, KIND_NAMES[context.kind], is_outbound)
-
-
-def _is_from_pod(exchange: Exchange) -> bool:
-    original = exchange.connection.original_destination
-    is_intercepted = original is not None and original not in exchange.listener_context.own_addresses
-    return is_intercepted or is_local(exchange.connection.client)
+    is_outbound = plugins.has_ingress and not is_inbound and is_from_pod(exchange)
+    client = connection.client.decode("latin-1")
+    return RequestView(head, client, service, route, KIND_NAMES[context.kind], is_outbound, internal=connection.is_internal)
 
 
 def _match_again(exchange: Exchange, decision: Decision, service: str) -> None:

@@ -53,6 +53,8 @@ class Downstream:
         self.pinned: PinnedConnections | None = None
         self.private: PrivatePools | None = None
         """Set once the client has used connection-based authentication."""
+        self.is_internal = False
+        """Whether the client is the agent itself."""
         self.token_clock: TokenClock | None = None
         """Set if a busy agent may join a model's tokens for this client."""
         self.text_parser: TextParser | None = None

@@ -17,7 +17,8 @@ from agent.hooks import REQUEST_RESERVED, Answer, Context, Plugin, RequestChange
 from plugins.auth.config import Access, AuthConfig
 from plugins.auth.exemptions import exempts, opens_guarded_path
 from plugins.auth.keys import KeyRing
-from plugins.auth.tokens import TokenChecker, TokenError
+from plugins.auth.provider_keys import ProviderKeys
+from plugins.auth.tokens import TokenChecker, TokenError, UnknownKeyError
 
 _TOKEN = re.compile(r"[!#$%&'*+\-.^_`|~0-9A-Za-z]+")
 _VISIBLE = "".join(chr(code) for code in range(33, 127) if chr(code) != "%")
@@ -25,6 +26,10 @@ _WILDCARD = re.compile(r"[*{<]|/:")
 _REGISTERED_PER_TOKEN = frozenset({"exp", "iat", "nbf", "jti"})
 _PROVIDER_PER_TOKEN = frozenset({"nonce", "at_hash", "c_hash", "s_hash", "uti", "aio", "rh", "xms_ftd", "origin_jti", "event_id"})
 """Opaque values that OpenID Connect, Microsoft Entra ID and Amazon Cognito change from token to token."""
+_DECLARED_CALL = (
+    "credentials are needed, because auth without `services` protects every declared service; "
+    "to let the application's own calls pass, list what to protect, such as services: [application]"
+)
 
 
 class Caller:
@@ -54,9 +59,15 @@ class Auth(Plugin):
         self._files = [file for file in _files(config) if file]
         self._mark = self._file_versions()
         self._context: Context | None = None
+        self._provider_keys: ProviderKeys | None = None
+        self.declared_services: frozenset[str] = frozenset()
+        """Set by the agent: without `services`, these are protected from a sidecar's own host too."""
 
     def start(self, context: Context) -> None:
         self._context = context
+        if self.checker is not None and self.config.jwt.jwks_url:
+            self._provider_keys = ProviderKeys(self.config.jwt.jwks_url, self.checker, context)
+            self._provider_keys.refresh_if_due()
 
     def named_services(self) -> dict[str, str]:
         return {f"services[{index}]": name for index, name in enumerate(self.config.services)}
@@ -75,6 +86,8 @@ class Auth(Plugin):
 
     def owned_headers(self, request: RequestView) -> frozenset[str]:
         """An application may pass its user's identity on in its own calls. No other client may."""
+        if request.internal:
+            return frozenset()
         is_routed = bool(request.service) and not request.outbound
         return self.own_headers if is_routed or self._protects(request) else frozenset()
 
@@ -82,7 +95,13 @@ class Auth(Plugin):
         services = self.config.services
         if services:
             return request.service in services or bool(self._rules(request))
-        return not request.outbound or request.relayed or bool(self._rules(request)) or self._is_from_user(request)
+        if not request.outbound or self._is_declared_call(request):
+            return True
+        return request.relayed or bool(self._rules(request)) or self._is_from_user(request)
+
+    def _is_declared_call(self, request: RequestView) -> bool:
+        """Return whether a sidecar's host calls a declared service. The caller may be a front proxy."""
+        return request.outbound and not request.internal and request.service in self.declared_services
 
     def _is_from_user(self, request: RequestView) -> bool:
         """Return whether an outbound call has valid credentials. Any others are for its destination."""
@@ -124,6 +143,8 @@ class Auth(Plugin):
         rules = self._rules(request)
         if request.service != original.service:
             rules += self._rules(replace(request, service=original.service))
+        if request.other_backends:
+            rules = [rule for rule in rules if any(self._applies_at(rule, name) for name in request.other_backends)]
         if not rules or self._is_exempt(request):
             return None
         addressed = replace(original, service=request.service, outbound=request.outbound)
@@ -159,8 +180,8 @@ class Auth(Plugin):
 
     def _check(self, request: RequestView, rules: list[Access], *, is_exempt: bool) -> Answer | RequestChanges | None:
         config = self.config
-        # Always strip identity headers that the client supplied, in any spelling: CGI and WSGI map X_User and X-User to one variable.
-        removed = [name for name, _ in request.headers() if name.replace("_", "-") in self._plain_names]
+        # Strip identity headers that the client supplied, in any spelling: CGI and WSGI map X_User and X-User to one variable.
+        removed = [name for name in request.client_header_names() if name.replace("_", "-") in self._plain_names]
         if is_exempt:
             return RequestChanges(remove_headers=tuple(removed)) if removed else None
         if request.method == "CONNECT" and request.service and (self.own_headers or config.rules):
@@ -168,10 +189,14 @@ class Auth(Plugin):
         try:
             caller = self._caller(request)
         except TokenError as error:
+            if isinstance(error, UnknownKeyError) and self._provider_keys is not None:
+                self._provider_keys.refresh_soon()
             return self._refuse(401, str(error), 'error="invalid_token"')
         if caller is None:
-            if rules or not config.optional:
-                return self._refuse(401, "credentials are needed", "")
+            may_be_anonymous = config.optional or (config.allow_preflights and _is_preflight(request))
+            if rules or not may_be_anonymous:
+                needs_remedy = not config.services and not rules and not request.relayed and self._is_declared_call(request)
+                return self._refuse(401, _DECLARED_CALL if needs_remedy else "credentials are needed", "")
             return RequestChanges(remove_headers=tuple(removed), cache_key="anonymous" if config.cache == "per-identity" else "")
         if not all(_allows(rule, caller) for rule in rules):
             return self._refuse(403, f"{caller.identity} may not do this", 'error="insufficient_scope"')
@@ -225,6 +250,8 @@ class Auth(Plugin):
 
     def on_tick(self, now: float) -> None:
         """Reload the key files when one has changed. A bad file keeps its previous keys and does not delay the others."""
+        if self._provider_keys is not None:
+            self._provider_keys.refresh_if_due()
         mark = self._file_versions()
         if mark == self._mark:
             return
@@ -273,6 +300,13 @@ def _own_headers(config: AuthConfig) -> frozenset[str]:
         if name and (_TOKEN.fullmatch(name) is None or name.lower() in REQUEST_RESERVED):
             raise ValueError(f"{at}: found {name!r}, expected a header name that is not reserved")
     return frozenset(name.lower() for name, _ in names if name)
+
+
+def _is_preflight(request: RequestView) -> bool:
+    """Return whether this is a CORS preflight, to which a browser never adds credentials."""
+    if request.method != "OPTIONS" or request.content_length != 0:
+        return False
+    return request.header("origin") is not None and request.header("access-control-request-method") is not None
 
 
 def _find_credential(request: RequestView, locations: Any) -> str | None:

@@ -42,6 +42,9 @@ class Jwt(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """A PEM public key, for RS*, PS*, ES* and EdDSA."""
     jwks_file: str = ""
     """JSON Web Key Set (RFC 7517); the token's ``kid`` selects the key. Key files are reloaded when they change."""
+    jwks_url: str = ""
+    """An identity provider's JSON Web Key Set. It is fetched every 5 minutes, and at most every 5 s for a token whose key is unknown.
+    The last good keys outlast an outage."""
     audience: tuple[str, ...] = ()
     """Accepted ``aud`` values. Not checked if empty."""
     issuer: tuple[str, ...] = ()
@@ -73,8 +76,8 @@ class AuthConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Configuration of ``auth``."""
 
     services: tuple[str, ...] = ()
-    """Services to protect; inbound requests belong to ``application``. Empty protects all requests, including those that match no
-    service, except the outbound calls of the application behind ``listen.ingress``."""
+    """Services to protect; inbound requests belong to ``application``. Empty protects all requests, except a sidecar's outbound calls to
+    destinations that the file does not declare. In an injected pod, it excepts those to declared services too."""
     exempt: tuple[Scope, ...] = ()
     """Requests that need no credentials (a path with dot segments or encoded slashes is never exempt). They stay exempt when they
     move to another service, unless a rule reserves that one."""
@@ -84,6 +87,8 @@ class AuthConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Authorization rules. A request must satisfy every rule that matches it."""
     optional: bool = False
     """Allow requests without credentials as anonymous. Invalid credentials are still rejected."""
+    allow_preflights: bool = False
+    """Allow CORS preflights, which carry no credentials, unless a rule matches them. Any client can send one."""
     strip_credentials: bool = False
     """Remove the client's credential header or cookies before forwarding. A key that the service sets stays."""
     cache: Literal["per-identity", "shared"] = "per-identity"

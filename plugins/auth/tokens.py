@@ -7,6 +7,7 @@ from collections import OrderedDict
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
+from urllib.parse import urlsplit
 
 import jwt
 
@@ -26,6 +27,10 @@ SECRET_BYTES_MIN: Final = 32
 
 class TokenError(Exception):
     """A rejected token. The message is sent to the caller (RFC 6750 section 3.1)."""
+
+
+class UnknownKeyError(TokenError):
+    """No current key verifies the token, so the provider may have rotated its keys."""
 
 
 class Key:
@@ -53,6 +58,9 @@ class TokenChecker:
             raise ValueError("jwt.algorithms: found none, expected at least one")
         # Rotation may leave an algorithm without a key, and the agent must still be able to restart then.
         missing = [name for name in config.algorithms if not any(name in key.algorithms for key in self._keys)]
+        if config.jwks_url:
+            _check_url(config.jwks_url)
+            missing = [name for name in missing if name in _FAMILIES["oct"]]
         if len(missing) == len(config.algorithms):
             raise ValueError(f"jwt.algorithms: found {missing[0]}, but no key for it")
 
@@ -62,7 +70,7 @@ class TokenChecker:
         files: list[tuple[str, str, Callable[[bytes], list[Key]]]] = [
             ("jwt.secret_file", config.secret_file, lambda data: [_secret(data.strip(), "jwt.secret_file")]),
             ("jwt.public_key_file", config.public_key_file, lambda data: [_public_key(data)]),
-            ("jwt.jwks_file", config.jwks_file, _key_set),
+            ("jwt.jwks_file", config.jwks_file, lambda data: _key_set(data, "jwt.jwks_file")),
         ]
         errors = []
         for setting, path, parse in files:
@@ -70,10 +78,22 @@ class TokenChecker:
                 self._sources[setting] = parse(_read(path, setting)) if path else []
             except ValueError as error:
                 errors.append(error)
-        self._keys = [key for keys in self._sources.values() for key in keys]
-        self._remembered.clear()
+        self._apply_sources()
         if errors:
             raise errors[0]
+
+    def set_provider_keys(self, document: bytes) -> None:
+        """Replace the keys from `jwks_url`. Raises ValueError, and keeps the previous ones, if none is usable."""
+        # A published shared secret would let anyone sign.
+        keys = [key for key in _key_set(document, "jwt.jwks_url") if set(key.algorithms).isdisjoint(_FAMILIES["oct"])]
+        if not any(name in key.algorithms for key in keys for name in self.config.algorithms):
+            raise ValueError("jwt.jwks_url: found no public key for jwt.algorithms")
+        self._sources["jwt.jwks_url"] = keys
+        self._apply_sources()
+
+    def _apply_sources(self) -> None:
+        self._keys = [key for keys in self._sources.values() for key in keys]
+        self._remembered.clear()
 
     def claims(self, token: str) -> dict[str, Any]:
         """Return the claims of a currently valid token. Raises TokenError."""
@@ -110,7 +130,8 @@ class TokenChecker:
         kid = header.get("kid")
         usable = [key for key in self._keys if algorithm in key.algorithms and (key.kid is None or kid is None or key.kid == kid)]
         if not usable:
-            raise TokenError("the token's key is not known")
+            awaits_provider = config.jwks_url and "jwt.jwks_url" not in self._sources
+            raise UnknownKeyError("the identity provider's keys have not arrived" if awaits_provider else "the token's key is not known")
         options: Any = {
             "require": list(config.require),
             "verify_aud": bool(config.audience),
@@ -130,7 +151,7 @@ class TokenChecker:
                 )
             except jwt.InvalidSignatureError as error:
                 if index + 1 == len(usable):
-                    raise TokenError("the token's signature is wrong") from error
+                    raise UnknownKeyError("the token's signature is wrong") from error
                 continue
             except jwt.MissingRequiredClaimError as error:
                 raise TokenError(f"the token has no {error.claim}") from error
@@ -146,6 +167,16 @@ class TokenChecker:
                 raise TokenError("the token's times are not numbers") from error
             return claims
         raise TokenError("the token's signature is wrong")
+
+
+def _check_url(url: str) -> None:
+    try:
+        parts = urlsplit(url)
+        is_valid = parts.scheme in ("http", "https") and bool(parts.hostname) and parts.port != 0
+    except ValueError:
+        is_valid = False
+    if not is_valid:
+        raise ValueError(f"jwt.jwks_url: found {url!r}, expected an https:// or http:// URL")
 
 
 def _read(path: str, at: str) -> bytes:
@@ -175,12 +206,12 @@ def _public_key(pem: bytes) -> Key:
     return Key(key, _FAMILIES[family], None)
 
 
-def _key_set(text: bytes) -> list[Key]:
+def _key_set(text: bytes, at: str) -> list[Key]:
     try:
         document = json.loads(text)
         found = [] if document["keys"] == [] else jwt.PyJWKSet.from_dict(document).keys
     except Exception as error:
-        raise ValueError(f"jwt.jwks_file: found no usable JSON Web Key Set: {error}") from error
+        raise ValueError(f"{at}: found no usable JSON Web Key Set: {error}") from error
     keys = []
     for key in found:
         if key.public_key_use in (None, "sig"):

@@ -24,6 +24,7 @@ def run(args: argparse.Namespace) -> int:
             print(f"{error.source}: {problem}", file=sys.stderr)
         print(f"{len(error.problems)} problem(s)", file=sys.stderr)
         return 2
+    from agent.app.access_warnings import access_warnings
     from agent.app.ineffective import ineffective_settings
     from agent.proxy.plugins.loader import PluginError, build_plugin
 
@@ -42,5 +43,7 @@ def run(args: argparse.Namespace) -> int:
         print(f"{path}: {message}", file=sys.stderr)
     if problems:
         return 2
+    for message in access_warnings(settings, plugins):
+        print(f"{path}: warning: {message}", file=sys.stderr)
     print(f"{path}: good; {len(settings.services)} service(s), egress {settings.listen.egress}, admin {settings.listen.admin}")
     return 0

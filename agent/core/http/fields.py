@@ -50,6 +50,8 @@ SHARD: Final = 1 << 31
 MCP_SESSION: Final = 1 << 32
 UNDELIVERED: Final = 1 << 33
 """X-Pilotfish-Undelivered (`agent.core.http.undelivered`)."""
+PROXY_ONLY: Final = 1 << 34
+"""A header that servers accept only from a trusted address (`agent.core.http.proxy_only`)."""
 
 FLAGS: Final[dict[bytes, int]] = {
     b"host": HOST,
@@ -81,6 +83,12 @@ FLAGS: Final[dict[bytes, int]] = {
     b"x-forwarded-proto": FORWARDED,
     b"x-forwarded-host": FORWARDED,
     b"x-forwarded-port": FORWARDED,
+    b"x-forwarded-prefix": PROXY_ONLY,
+    b"x-forwarded-protocol": PROXY_ONLY,
+    b"x-forwarded-scheme": PROXY_ONLY,
+    b"x-forwarded-ssl": PROXY_ONLY,
+    b"script_name": PROXY_ONLY,
+    b"path_info": PROXY_ONLY,
     b"via": VIA,
     b"traceparent": TRACEPARENT,
     b"tracestate": TRACESTATE,
@@ -163,7 +171,7 @@ class Name:
         self.lower: bytes = raw.lower()
         self.flags = FLAGS.get(self.lower, 0)
         if b"_" in raw:  # CGI, WSGI and PHP map X_Forwarded_For and X-Forwarded-For to one variable
-            self.flags = FLAGS.get(self.lower.replace(b"_", b"-"), 0) & FORWARDED
+            self.flags |= FLAGS.get(self.lower.replace(b"_", b"-"), 0) & (FORWARDED | PROXY_ONLY)
         self.kept = self.lower not in NEVER_KEPT
         self.short_lived = self.lower in SHORT_LIVED
 

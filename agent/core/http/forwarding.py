@@ -7,6 +7,7 @@ from agent.core.http.config import HeaderPolicy
 from agent.core.http.edits import HeaderEdits
 from agent.core.http.fields import Field
 from agent.core.http.head import RequestHead, ResponseHead
+from agent.core.http.proxy_only import without_proxy_only
 from agent.core.http.trace import has_trace
 
 FRAME_NONE: Final = 0
@@ -39,18 +40,21 @@ def request_prefix(
     strip_conditionals: bool,
     removed: frozenset[bytes] = _NO_OPTIONS,
     https: bool = False,
+    keeps_path_variables: bool = False,
 ) -> bytes:
     """Return the upstream request line and fields without the final empty line, so that the caller can append per-request fields.
 
     `target` and `authority` are the values after any rewrite. `client` is the client's address, or empty if unknown. Plugin fields in
     `extra` replace the client's fields of the same name, and those in `removed` are omitted. `strip_conditionals` omits If-* and Range for
-    the agent's own revalidation.
+    the agent's own revalidation. `keeps_path_variables` is explained in `agent.core.http.proxy_only`.
     """
     lines = [b"%b %b HTTP/1.1" % (head.method, target), b"Host: " + authority]
     fields = head.fields
     named = head.named_by_connection()
     if named:  # before the edits, so that a client cannot remove configured headers
         fields = [field for field in fields if field.name not in named]
+    if head.flags & f.PROXY_ONLY:
+        fields = without_proxy_only(fields, keeps_forwarded=policy.trust_forwarded, keeps_path_variables=keeps_path_variables)
     if edits is not None:
         fields = edits.apply(fields)
     replaced = removed

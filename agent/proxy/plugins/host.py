@@ -8,7 +8,7 @@ import sys
 from collections.abc import Awaitable, Callable, Mapping
 from time import perf_counter
 from traceback import extract_tb
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -33,6 +33,14 @@ Sender = Callable[[str, str, str, Mapping[str, str], bytes], bool]
 
 class RequiredPluginFault(Exception):
     """A plugin that was marked required failed on a request."""
+
+
+class Rewritten(NamedTuple):
+    """A request's new target, and the fields of `RequestView` that describe it."""
+
+    target: bytes
+    named_path: str
+    other_backends: tuple[str, ...]
 
 
 class PluginHost:
@@ -226,7 +234,7 @@ class PluginHost:
             decision.first_views[entry] = view
             result = self.call(entry, entry.plugin.on_request, view)
             if result is not None and self._merge(decision, entry, "on_request", result, record):
-                view = replace(view, _head=decision.head)
+                view = replace(view, _head=decision.head, _plugin_fields=decision.fields)
             if decision.answer is not None:
                 return
         if self.route_hooks and not decision.service:
@@ -244,7 +252,7 @@ class PluginHost:
             original = before.first_views.get(entry)
             if original is None:  # a reload has enabled the plugin since
                 continue
-            view = self._later_view(decision, original, service, target, "")
+            view = self._later_view(decision, original, service, target)
             result = self.call(entry, entry.plugin.on_reroute, view, original)
             is_edited = result is not None and self._merge(decision, entry, "on_reroute", result, record)
             if is_edited and isinstance(result, RequestChanges):
@@ -253,14 +261,15 @@ class PluginHost:
                 break
         return decision
 
-    def rewrite(self, before: Decision, service: str, target: bytes, named_path: str, record: RequestRecord | None) -> Decision:
+    def rewrite(self, before: Decision, service: str, rewritten: Rewritten, record: RequestRecord | None) -> Decision:
         """Run the `on_rewrite` hooks for a request's new target. Raises `RequiredPluginFault`."""
         decision = before
         for entry in self.rewrite_hooks:
             original = before.first_views.get(entry)
             if original is None:
                 continue
-            view = self._later_view(decision, original, service, target, named_path)
+            view = self._later_view(decision, original, service, rewritten.target)
+            view = replace(view, named_path=rewritten.named_path, other_backends=rewritten.other_backends)
             result = self.call(entry, entry.plugin.on_rewrite, view, original)
             if result is not None:
                 decision = decision.copy()
@@ -269,12 +278,12 @@ class PluginHost:
                 break
         return decision
 
-    def _later_view(self, decision: Decision, original: RequestView, service: str, target: bytes, named_path: str) -> RequestView:
+    def _later_view(self, decision: Decision, original: RequestView, service: str, target: bytes) -> RequestView:
         """Return the request as that service gets it."""
         head = decision.head.with_fields(decision.head.fields)
         head.target = target
         is_outbound = original.outbound and service not in self.inbound_services
-        return replace(original, _head=head, service=service, route="", outbound=is_outbound, named_path=named_path)
+        return replace(original, _head=head, service=service, route="", outbound=is_outbound, _plugin_fields=decision.fields)
 
     def _merge(self, decision: Decision, entry: LoadedPlugin, hook: str, result: object, record: RequestRecord | None) -> bool:
         """Add a hook's result to the decision, and return whether headers changed."""
@@ -411,6 +420,11 @@ class PluginContext:
             return True
         self._entry.count("send_refused", 1)
         return False
+
+    async def download(self, url: str, bytes_max: int) -> bytes:
+        from agent.proxy.plugins.download import download  # few plugins need an HTTP client
+
+        return await download(url, bytes_max)
 
     def count(self, event: str, amount: int = 1) -> None:
         self._entry.count(event, amount)

@@ -7,8 +7,11 @@ from agent.core.http.fields import Field
 from agent.core.http.forwarding import request_prefix
 from agent.core.http.trace import has_trace
 from agent.core.routing.deadline import deadline_lines
+from agent.core.security import on_loopback
+from agent.proxy.callers import is_from_pod
 from agent.proxy.datapath import RoutePolicy
 from agent.proxy.exchange import Exchange
+from agent.proxy.listener_context import INGRESS
 
 _NO_FIELDS: Final[list[Field]] = []
 _NO_NAMES: Final[frozenset[bytes]] = frozenset()
@@ -77,7 +80,18 @@ def _prefix(exchange: Exchange, *, strip_conditionals: bool, host: bytes = b"") 
         strip_conditionals=strip_conditionals,
         removed=_NO_NAMES if destination is None else destination.decision.removed,
         https=peer is not None and peer.https,
+        keeps_path_variables=exchange.head.flags & f.PROXY_ONLY != 0 and _could_call_directly(exchange),
     )
+
+
+def _could_call_directly(exchange: Exchange) -> bool:
+    """Whether the server sees the client's own address, and no access rule depends on the path."""
+    policy = exchange.policy
+    if policy is None or exchange.listener_context.kind == INGRESS or exchange.path.plugins.header_owners:
+        return False
+    endpoints = policy.cluster.endpoints
+    is_remote = len(endpoints) > 0 and not any(endpoint.port == 0 or on_loopback(endpoint.host) for endpoint in endpoints)
+    return is_remote and is_from_pod(exchange)
 
 
 def _connected_to(exchange: Exchange) -> bytes:

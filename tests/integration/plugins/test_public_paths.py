@@ -160,3 +160,17 @@ def test_no_rewrite_of_a_models_service_leads_around_its_rule(upstream):
     rule = {"match": {"services": ["next"], "paths": ["/chat/*"]}, "identities": ["ann"]}
     with AgentProcess({"services": services, "plugins": [plugin("auth", api_keys=KEYS, rules=[rule])]}) as agent:
         assert [post(agent, CHAT, "llm", key) for key in (BO, ANN)] == [403, 200]
+
+
+@pytest.mark.parametrize(("guarded", "status"), [(["web"], 200), (["web", "blog"], 403), ([], 403)])
+def test_a_rule_covers_a_rewritten_path_only_at_its_backends(upstream, guarded, status):
+    def to(name):
+        return {**prefix(f"/{name}", "/"), "split": [{"service": name, "weight": 1}]}
+
+    rule = {"match": {"services": guarded, "paths": ["/admin*"]}, "identities": ["ann"]}
+    with Upstream(response()) as blog:
+        services = {"web": service(upstream, "web", routes=[to("blog"), to("alias")]), "blog": service(blog), "alias": service(upstream)}
+        config = {"services": services, "plugins": [plugin("auth", api_keys=KEYS, rules=[rule])]}
+        with AgentProcess(config) as agent, RawClient(agent.egress) as client:
+            assert client.get("/blog/administering", "web", BO).status == status
+            assert client.get("/alias/admin", "web", BO).status == client.get("/admin", "web", BO).status == 403

@@ -1,0 +1,98 @@
+"""`auth` follows an identity provider's key set through rotations and outages."""
+
+import asyncio
+import json
+import time
+
+import jwt
+import pytest
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from agent.hooks import Answer, testing
+from plugins.auth import Auth
+from plugins.auth.provider_keys import REFRESH_S, RETRY_S
+from tests.harness.agent import AgentProcess
+from tests.harness.proxy.client import RawClient
+from tests.harness.proxy.upstream import Upstream, response
+from tests.harness.wait import wait_until
+
+URL = "https://id.example/keys"
+KEYS = {name: ec.generate_private_key(ec.SECP256R1()) for name in ("old", "new", "forged")}
+
+
+def key_set(*names):
+    return json.dumps({"keys": [{**jwt.algorithms.ECAlgorithm.to_jwk(KEYS[name].public_key(), True), "kid": name} for name in names]})
+
+
+def bearer(name):
+    return "Bearer " + jwt.encode({"sub": "ann", "exp": time.time() + 900}, KEYS[name], "ES256", {"kid": name})
+
+
+class Rig:
+    def __init__(self, *names):
+        self.context = testing.Recorder()
+        self.context.downloads[URL] = key_set(*names).encode()
+        self.plugin = testing.configured(Auth, {"jwt": {"algorithms": ["ES256", "HS256"], "jwks_url": URL}})
+        self.plugin.start(self.context)
+        self.clock = time.monotonic()
+        self.plugin._provider_keys.now = lambda: self.clock
+
+    def fetches_after(self, seconds):
+        self.clock += seconds
+        self.plugin.on_tick(self.clock)
+        work, self.context.work = self.context.work, []
+        for fetch in work:
+            asyncio.run(fetch)
+        return len(work)
+
+    def admits(self, name):
+        return not isinstance(self.plugin.on_request(testing.request("/", {"Authorization": bearer(name)})), Answer)
+
+
+def test_unknown_keys_cause_fetches_at_a_bounded_rate():
+    rig = Rig("old")
+    assert rig.fetches_after(0) == 1 and rig.admits("old")
+    assert rig.fetches_after(RETRY_S + 1) == 0
+    rig.context.downloads[URL] = key_set("old", "new").encode()
+    assert not any(rig.admits(name) for name in ["new", *["forged"] * 20])
+    assert rig.fetches_after(0) == 1 and rig.admits("new")
+    assert not rig.admits("forged")
+    assert [rig.fetches_after(1), rig.fetches_after(RETRY_S)] == [0, 1]
+
+
+def test_a_withdrawn_key_stops_working_at_the_next_refresh():
+    rig = Rig("old", "new")
+    assert rig.fetches_after(0) == 1 and rig.admits("old")
+    rig.context.downloads[URL] = key_set("new").encode()
+    assert rig.fetches_after(REFRESH_S + 1) == 1
+    assert (rig.admits("old"), rig.admits("new")) == (False, True)
+
+
+@pytest.mark.parametrize("body", [None, b"<html>", b"[]", b'{"keys": []}', b'{"keys": [{"kty": "oct", "k": "c2VjcmV0"}]}'])
+def test_the_last_good_keys_outlast_an_outage(body):
+    rig = Rig("old")
+    rig.fetches_after(0)
+    rig.context.downloads[URL] = body
+    assert [rig.fetches_after(REFRESH_S + 1), rig.fetches_after(RETRY_S + 1)] == [1, 1]
+    assert rig.admits("old")
+    assert [event for event, _ in rig.context.events] == ["keys fetched", "keys not fetched"]
+
+
+@pytest.mark.parametrize("url", ["id.example/keys", "file:///keys.json", "https://", "https://id.example:port/"])
+def test_a_bad_url_is_refused(url):
+    with pytest.raises(ValueError, match=r"jwt\.jwks_url: found"):
+        testing.configured(Auth, {"jwt": {"algorithms": ["ES256"], "jwks_url": url}})
+
+
+def test_an_agent_starts_without_its_provider_and_refuses_tokens_until_then():
+    replies = [response("down", status=503)]
+    with Upstream(lambda _: replies[-1]) as provider, Upstream() as web:
+        auth = {"name": "auth", "config": {"jwt": {"algorithms": ["ES256"], "jwks_url": f"http://{provider.address}/keys"}}}
+        config = {"services": {"web": {"hosts": ["web"], "endpoints": [web.address]}}, "plugins": [auth]}
+        with AgentProcess(config) as agent, RawClient(agent.egress) as client:
+            token = f"Authorization: {bearer('old')}"
+            refusal = client.get("/", "web", token)
+            assert refusal.status == 401 and b"keys have not arrived" in refusal.body
+            assert "503" in agent.event("keys not fetched")["error"]
+            replies.append(response(key_set("old")))
+            wait_until(lambda: client.get("/", "web", token).status == 200, "the keys")
