@@ -41,16 +41,21 @@ class Build:
 CURRENT = Build(sys.executable, ROOT, os.pathsep.join([str(ROOT), str(ROOT / "sdk")]))
 
 
+def installed_build(folder):
+    directory = Path(folder).resolve()
+    return Build(directory / ".venv/bin/python", directory)
+
+
 def release_builds(since="0.1.0", before="1000"):
     """The releases that `make compat` unpacked and installed, within a range of versions."""
-    directories = [Path(name).resolve() for name in os.environ["COMPAT_RELEASES"].split()]
-    builds = [Build(directory / ".venv/bin/python", directory) for directory in directories]
+    builds = [installed_build(folder) for folder in os.environ["COMPAT_RELEASES"].split()]
     return [build for build in builds if Version(since) <= Version(build.version) < Version(before)]
 
 
 def each_release(since="0.1.0", before="1000"):
     """Marks a test to run with each such build as `release`."""
-    return pytest.mark.parametrize("release", release_builds(since, before), ids=lambda build: build.version)
+    builds = [pytest.param(build, id=build.version) for build in release_builds(since, before)]
+    return pytest.mark.parametrize("release", builds or [pytest.param(None, marks=pytest.mark.needs_other_release)])
 
 
 def oldest_and_newest_release(since="0.1.0"):
