@@ -45,8 +45,8 @@ test-wheel: test-tools-slow ## like test-all, with agents from the wheel that `m
 	$(PIP) install --quiet --force-reinstall --no-deps dist/pilotfish-[0-9]*.whl
 	PILOTFISH_TEST_SUITE=full PILOTFISH_TEST_BUILD=installed $(PYTEST) $(ARGS) $(TESTS)
 
-release-check: $(VENV)/bin/python ## run the release checks that have not passed with their present inputs (needs root); ARGS=--list
-	$(BIN)/python -m tests.release $(ARGS)
+release-check: $(VENV)/bin/python ## run the checks before a release (needs root); ARGS=--list, or ARGS="test-wheel --last-failed"
+	$(BIN)/python -m tests.release --since $(lastword $(RELEASES)) $(ARGS)
 
 mutation: test-tools .cache/mutation/.installed ## plant bugs in the code that guards data, and print the survivors; SEED=1 ARGS="--area raft"
 	.cache/mutation/bin/python -m tests.mutation --seed $(SEED) $(ARGS)
@@ -60,6 +60,7 @@ test-kubernetes: $(VENV)/.dev .cache/conda.stamp .cache/kubernetes/bin .cache/re
 	$(BIN)/python -m pytest $(or $(TESTS),tests/kubernetes) --strict-skips --timeout 900 -rP $(ARGS)
 
 NODE_STATE ?= $(CURDIR)/.cache/node
+# COMPILE=dist builds the images from the wheel of `make dist`.
 WITH_NODE = STATE="$(NODE_STATE)" COMPILE=$(COMPILE) tests/containers/node/node.sh run
 test-containers: $(VENV)/.dev $(NODE_STATE)/fetched ## build the images, and run them under Docker Compose and a real kubelet (needs root)
 	$(WITH_NODE) $(BIN)/python -m pytest $(or $(TESTS),tests/containers) --strict-skips --timeout 1800 $(ARGS)
@@ -78,13 +79,20 @@ $(NODE_STATE)/fetched: tests/containers/node/fetch.sh constraints.txt | $(VENV)/
 
 # The supported releases: 0.1.0 to 0.7.0. tests/compat/interfaces records their public interfaces.
 RELEASES := f26d23a 8a582d2c 48ef6099 f5518d06 6312b054 35b31fd9 64f66355
+# COMPAT=ends installs and checks only the oldest and the newest, as .ci/run does.
+ifeq ($(COMPAT),ends)
+RELEASES := $(firstword $(RELEASES)) $(lastword $(RELEASES))
+endif
 RELEASE_DIRS := $(RELEASES:%=.cache/release-%)
 # These tests share no servers, so any idle worker may take the next one.
 compat: $(VENV)/.dev .cache/conda.stamp $(TYPESCRIPT)/node_modules/.package-lock.json releases ## check public names, stored data, rolling upgrades and the SDK against each release
 	COMPAT_RELEASES="$(RELEASE_DIRS)" $(PYTEST) --dist worksteal $(ARGS) $(or $(TESTS),tests/compat)
 
-RELEASE ?= 6312b054 35b31fd9
-test-released: test-tools $(RELEASE:%=.cache/release-%/.installed) ## run the API and SDK tests of 0.5.0 and 0.6.0 against this agent; RELEASE=f5518d06
+RELEASE ?= $(lastword $(RELEASES))
+compare-released: $(VENV)/.dev .cache/release-$(lastword $(RELEASE))/.installed ## list how the last release's examples behave differently with this agent; RELEASE=35b31fd9
+	$(BIN)/python -m tests.compat.behaviour .cache/release-$(lastword $(RELEASE)) $(ARGS)
+
+test-released: test-tools $(RELEASE:%=.cache/release-%/.installed) ## run the last release's API and SDK tests against this agent; RELEASE="6312b054 35b31fd9"
 	status=0; for release in $(RELEASE); do \
 	  $(BIN)/python -m tests.compat.released_suite .cache/release-$$release -n $(WORKERS) --dist loadgroup $(ARGS) || status=1; \
 	done; exit $$status

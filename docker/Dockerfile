@@ -14,6 +14,8 @@ COPY constraints.txt docker/cni_plugin.c ./
 RUN python -m venv /opt/pilotfish \
  && pip install --no-cache-dir "$(grep '^pip==' constraints.txt)" \
  && mkdir /opt/pilotfish/libexec && gcc -static -Os -s -o /opt/pilotfish/libexec/pilotfish-cni cni_plugin.c
+
+FROM build AS compile
 COPY pyproject.toml setup.py pilotfish_command.py README.md LICENSE ./
 COPY agent agent
 COPY examples examples
@@ -24,7 +26,12 @@ ARG PILOTFISH_COMPILE=auto
 ARG PILOTFISH_OPTIMIZE=2
 RUN pip wheel --no-cache-dir --no-deps --build-constraint constraints.txt --wheel-dir /wheel .
 
+# To install a wheel that is already built, replace this stage: --build-context wheel=dist
+FROM scratch AS wheel
+COPY --from=compile /wheel /
+
 FROM build AS full-packages
+COPY --from=wheel /pilotfish-*.whl /wheel/
 # Extras from pyproject.toml, such as [postgres,keda].
 ARG EXTRAS=[postgres,ml,qdrant,kafka,rabbitmq,age]
 RUN pip install --no-cache-dir --constraint constraints.txt "$(ls /wheel/*.whl)${EXTRAS}"
@@ -32,6 +39,7 @@ RUN pip install --no-cache-dir --constraint constraints.txt "$(ls /wheel/*.whl)$
 # Without extras, NumPy, pip and debug symbols. Rich needs Pygments and markdown-it only for output that Pilotfish does not print.
 # Only `pilotfish redis` imports redis-py, and can do without its bytecode.
 FROM build AS slim-packages
+COPY --from=wheel /pilotfish-*.whl /wheel/
 RUN pip install --no-cache-dir --constraint constraints.txt /wheel/*.whl \
  && pip uninstall --yes numpy pygments markdown-it-py mdurl setuptools pip \
  && find /opt/pilotfish -name '*.so' -exec strip --strip-unneeded {} + \

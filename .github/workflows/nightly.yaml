@@ -1,4 +1,4 @@
-# Runs the slow suites whole, including the tests marked `nightly`, which `make release-check` leaves out.
+# Runs the slow suites whole, and against every supported release. `.ci/run` and `make release-check` run only parts of them.
 name: nightly
 
 on:
@@ -18,7 +18,12 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [test-all, test-kubernetes, test-containers]
+        targets:
+          - test-all ARGS=--strict-skips
+          - dist test-wheel ARGS=--strict-skips
+          - compat test-kubernetes ARGS=--strict-skips
+          - test-containers COMPILE=1 ARGS=--strict-skips
+          - test-released RELEASE="6312b054 35b31fd9 64f66355"
     runs-on: ubuntu-24.04
     timeout-minutes: 240
     steps:
@@ -38,4 +43,4 @@ jobs:
       # Tests need root for network namespaces, and run servers from the checkout as other users.
       - run: |
           chmod o+x "$HOME"
-          sudo env "PATH=$PATH" make system-packages ${{ matrix.target }} ARGS=--strict-skips
+          sudo env "PATH=$PATH" make system-packages ${{ matrix.targets }}

@@ -7,7 +7,10 @@ from pathlib import Path
 
 NODE = Path(__file__).parent / "node" / "node.sh"
 WAIT_S = 300
-COMPILE = os.environ.get("COMPILE", "0")
+IMAGE_SOURCE = os.environ.get("COMPILE", "0")
+"""A value of PILOTFISH_COMPILE, or "dist" for the wheel that `make dist` built."""
+COMPILE = "0" if IMAGE_SOURCE == "dist" else IMAGE_SOURCE
+"""For the tests that run the manual's own build commands, which build from the source."""
 
 
 def attempt(script: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
@@ -36,7 +39,7 @@ def eventually(script: str, expected: str = "", stdin: str = "") -> str:
 
 def build(*images: str) -> None:
     """Build images by their names in node/images.sh. Docker's cache makes a repetition quick."""
-    run(f"tests/containers/node/images.sh {COMPILE} {' '.join(images)}")
+    run(f"tests/containers/node/images.sh {IMAGE_SOURCE} {' '.join(images)}")
 
 
 def control_node(command: str) -> None:

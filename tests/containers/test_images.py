@@ -3,7 +3,7 @@
 import pytest
 
 from tests.containers.cluster import FULL, SLIM
-from tests.containers.shell import attempt, build, run
+from tests.containers.shell import IMAGE_SOURCE, attempt, build, run
 
 DOCKER_RUN = "docker run --rm --interactive --network none --read-only"
 IMPORT_EVERYTHING = """
@@ -21,6 +21,11 @@ EXTRAS = {"psycopg", "postgast", "qdrant_client", "httpx", "lightgbm", "grpc", "
 @pytest.fixture(scope="module", autouse=True)
 def images():
     build("full", "slim")
+
+
+@pytest.mark.parametrize("image", [FULL, SLIM])
+def test_the_image_has_the_requested_build(image):
+    assert ("compiled" in run(f"{DOCKER_RUN} {image} version")) == (IMAGE_SOURCE != "0")
 
 
 def test_the_slim_image_fits_in_250_mb():

@@ -10,7 +10,7 @@ from tests.containers.game import MANIFEST, Player, deploy_game
 from tests.containers.shell import attempt, build, control_node, eventually, run
 
 
-@pytest.fixture(scope="module", params=["0.6.0", pytest.param("0.4.0", marks=pytest.mark.nightly)])
+@pytest.fixture(scope="module", params=["0.7.0", *(pytest.param(older, marks=pytest.mark.nightly) for older in ("0.6.0", "0.4.0"))])
 def player(request):
     version = request.param
     source = f"/state/release-{version}"

@@ -1,7 +1,12 @@
 #!/bin/bash
-# Runs in the node: builds images from the downloads. Usage: images.sh PILOTFISH_COMPILE [full|slim|game|release-VERSION|game-VERSION|stores]...
+# Runs in the node: builds images from the downloads. Usage: images.sh 0|1|dist [full|slim|game|release-VERSION|game-VERSION|stores]...
+# The first argument is PILOTFISH_COMPILE, or "dist" for the wheel that `make dist` built.
 set -euo pipefail
-COMPILE=$1
+if [ "$1" = dist ]; then
+  AGENT_OPTIONS=(--file docker/Dockerfile --build-context wheel=dist)
+else
+  AGENT_OPTIONS=(--file docker/Dockerfile --build-arg "PILOTFISH_COMPILE=$1")
+fi
 
 import_bases() {
   tar -C /usr/bin -c catatonit | docker import --change 'ENTRYPOINT ["/catatonit", "-P"]' - registry.example/pause:1
@@ -32,8 +37,8 @@ build_released_game() {
 docker image inspect python:3.11-slim-trixie > /dev/null 2>&1 || import_bases
 for name in "${@:2}"; do
   case $name in
-    full) build registry.example/pilotfish:local --file docker/Dockerfile --build-arg "PILOTFISH_COMPILE=$COMPILE" . ;;
-    slim) build registry.example/pilotfish:local-slim --file docker/Dockerfile --build-arg "PILOTFISH_COMPILE=$COMPILE" --target slim . ;;
+    full) build registry.example/pilotfish:local "${AGENT_OPTIONS[@]}" . ;;
+    slim) build registry.example/pilotfish:local-slim "${AGENT_OPTIONS[@]}" --target slim . ;;
     game) build registry.example/roleplay:local --file examples/roleplay/Dockerfile . ;;
     release-*) build_release "${name#release-}" ;;
     game-*) build_released_game "${name#game-}" ;;
