@@ -25,6 +25,8 @@ SPILL_FACTOR: Final = 3.0
 because a few milliseconds do not justify leaving the zone.
 """
 PICKS_MAX: Final = 4
+HASHED_PICKS_MAX: Final = 32
+"""The keys of a failed region must land on one endpoint each, even if that region has most of the ring."""
 
 
 class Cluster(EndpointSet):
@@ -58,6 +60,8 @@ class Cluster(EndpointSet):
         """See `agent.core.inference.service`."""
         self._state_owners: StateOwners | None = None
         self._rotate_at = 0.0
+        self.diverted: Endpoint | None = None
+        """Replaces the next pick (`divert`)."""
 
     def inherit(self, old: "Cluster", now: float) -> None:
         """Take over the runtime state of the cluster that this one replaces in a reload."""
@@ -77,6 +81,11 @@ class Cluster(EndpointSet):
                 endpoint.inherit(before, self.service.balance.slow_start > 0.0)
             elif earlier:
                 self._begin_ramp(endpoint, now)
+        if self.failover is not None:
+            earlier_regions = {region.name: region for region in old.regions}
+            for region in self.regions:
+                if region.name in earlier_regions:
+                    region.inherit(earlier_regions[region.name])
         self._signals.dirty = True
 
     # -- admission
@@ -168,6 +177,15 @@ class Cluster(EndpointSet):
             owners = self._state_owners = StateOwners()
         return owners
 
+    def divert(self, now: float, target: bytes, hash_key: int) -> None:
+        """Before the `pick` for a request's first attempt: let the regional failover use the request as a probe or a trial."""
+        failover = self.failover
+        if failover is None:
+            return
+        self._refresh_if_due(now)
+        ring = self._all if self._hashing and hash_key >= 0 else None
+        self.diverted = failover.divert(now, target, None if ring is None else ring.choose(now, hash_key))
+
     def pick(self, now: float, hash_key: int = -1, avoid: Endpoint | None = None, failed: tuple[Endpoint, ...] = ()) -> Endpoint | None:
         """Choose the endpoint for an attempt, or None if none is available.
 
@@ -175,13 +193,18 @@ class Cluster(EndpointSet):
         endpoint of the previous attempt, is the last choice.
         """
         self._refresh_if_due(now)
+        diverted = self.diverted
+        if diverted is not None:
+            self.diverted = None
+            self.chose = None
+            return self._pass_breaker(now, diverted)
         chooser = self._all
         if chooser is None:
             return self._last_resort(now, avoid, failed)
         best: Endpoint | None = None
-        for turn in range(PICKS_MAX):
+        for turn in range(HASHED_PICKS_MAX if self._hashing else PICKS_MAX):
             endpoint = self._choose(now, hash_key, turn, chooser)
-            if not endpoint.usable and not self.panic:
+            if not endpoint.usable and not endpoint.in_panic:
                 continue
             if endpoint.breaker.state != CLOSED and not endpoint.breaker.could_allow(now):
                 continue
@@ -200,11 +223,28 @@ class Cluster(EndpointSet):
             best = self._usable_except(now, (avoid,)) or best
         if best is None or best is avoid:
             best = self._last_resort(now, avoid, failed) or best
-        if best is not None and best.breaker.state != CLOSED:
-            if not best.breaker.allow(now) and not best.breaker.advisory:
+        if best is None:
+            return None
+        if avoid is not None and best.rank > 0:
+            best = self._nearest_except(now, (*failed, avoid), best.rank) or best
+        return best if best.breaker.state == CLOSED else self._pass_breaker(now, best)
+
+    def _pass_breaker(self, now: float, endpoint: Endpoint) -> Endpoint | None:
+        if endpoint.breaker.state != CLOSED:
+            if not endpoint.breaker.allow(now) and not endpoint.breaker.advisory:
                 return None
             self._signals.dirty = True
-        return best
+        return endpoint
+
+    def _nearest_except(self, now: float, tried: tuple[Endpoint, ...], rank: int) -> Endpoint | None:
+        """A retry leaves a region only when no endpoint is left there. Returns one of a region before `rank`."""
+        for region in self.regions:
+            if region.rank >= rank:
+                break
+            untried = [endpoint for endpoint in region.usable if endpoint not in tried and endpoint.breaker.could_allow(now)]
+            if untried:
+                return untried[(self._random.u32() * len(untried)) >> 32]
+        return None
 
     def _last_resort(self, now: float, avoid: Endpoint | None, failed: tuple[Endpoint, ...]) -> Endpoint | None:
         """With no usable endpoint left, one that was steered around: it may have restarted, and failing the call would help no other."""
@@ -217,7 +257,7 @@ class Cluster(EndpointSet):
         busy: Endpoint | None = None
         for step in range(count):
             endpoint = self.endpoints[(start + step) % count]
-            if endpoint in tried or not (endpoint.healthy or self.panic):
+            if endpoint in tried or not (endpoint.healthy or endpoint.in_panic):
                 continue
             if endpoint.breaker.advisory or endpoint.breaker.could_allow(now):
                 if endpoint.busy_until <= now:
@@ -237,7 +277,9 @@ class Cluster(EndpointSet):
             cost = near.cost(now)
             if cost > near.initial_s:
                 far = self._other_zones[(self._random.u32() * len(self._other_zones)) >> 32]
-                if cost > SPILL_FACTOR * far.undecayed_cost() and not far.errs_more_than(near):
+                # Open streams make an endpoint costly. Only its latency justifies another region.
+                is_worth_the_distance = far.rank == near.rank or near.ewma_s > SPILL_FACTOR * far.ewma_s
+                if is_worth_the_distance and cost > SPILL_FACTOR * far.undecayed_cost() and far.may_relieve(near):
                     return local.cheaper(far, far.undecayed_cost(), near, cost)
             return near
         wider = self._wider
@@ -256,7 +298,7 @@ class Cluster(EndpointSet):
         if chooser is None or chooser.first is None:
             return None
         rival = chooser.second if endpoint is chooser.first else chooser.first
-        if rival is None or rival is avoid or not (rival.usable or self.panic) or not rival.breaker.could_allow(now):
+        if rival is None or rival is avoid or not (rival.usable or rival.in_panic) or not rival.breaker.could_allow(now):
             return None
         return rival
 
@@ -355,5 +397,14 @@ class Cluster(EndpointSet):
                 "breaker": self.refused[BREAKER_OPEN],
                 "concurrency": sum(self.refused[CONFIGURED_LIMIT:]),
             },
-            "endpoints": [endpoint.row(now) for endpoint in self.endpoints],
+            "endpoints": self._rows(now),
         }
+
+    def _rows(self, now: float) -> list[EndpointStatus]:
+        """The endpoints of an ejected region count as ejected until its next probe."""
+        rows = {endpoint: endpoint.row(now) for endpoint in self.endpoints}
+        for region in self.regions:
+            if region.is_ejected:
+                for endpoint in region.endpoints:
+                    rows[endpoint]["ejected_for_s"] = round(max(region.probe_schedule.due_at - now, 0.001), 3)
+        return list(rows.values())

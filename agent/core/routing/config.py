@@ -59,7 +59,8 @@ class Balance(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     slow_start: Duration = 0.0
     """Time for a new or recovered endpoint to ramp from 10 % to full weight. 0 disables slow start. Hashing policies ignore it."""
     panic_threshold: Share = 0.5
-    """Below this fraction of healthy endpoints, health is ignored and all receive traffic. 0 disables panic mode."""
+    """Below this fraction of healthy endpoints, health is ignored and all receive traffic. Each region is judged by itself, and only if
+    the others cannot take over. 0 disables panic mode."""
 
 
 class HealthCheck(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -89,7 +90,7 @@ class Outlier(Layered, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Outlier detection, as in Envoy: ejects endpoints that fail or are slow on real requests."""
 
     enabled: bool = True
-    """If false, no endpoint is ejected."""
+    """If false, no endpoint or region is ejected."""
     consecutive_5xx: Count = 5
     """Consecutive 5xx responses that eject an endpoint. 0 disables the rule."""
     consecutive_gateway: Count = 5

@@ -142,6 +142,8 @@ class Endpoint:
         self.ewma_at = now
         self.measured = False
         """Whether `ewma_s` is based on a request. An unmeasured endpoint has zero cost while idle."""
+        self.is_penalized = False
+        """Whether `ewma_s` still reflects a failed or abandoned request instead of a response."""
         self.streams = 0
         """Rises with each stream and falls with each other response. Above 0, most recent responses were streams."""
         self.decay_s = balance.ewma_decay if balance.ewma_decay > 0 else 0.001
@@ -189,7 +191,13 @@ class Endpoint:
         self.idle_load = 1.0
         """Baseline load when idle: 1, or more if it reports load from other clients (`peer_reports.RemoteLoads`)."""
         self.usable = True
-        """As of the cluster's last refresh."""
+        """As of the cluster's last refresh, like the next two."""
+        self.in_panic = False
+        """Whether its health is ignored, because too few endpoints are healthy."""
+        self.is_candidate = True
+        """Whether it may get a request that no usable endpoint can take, even if it is ejected."""
+        self.rank = 0
+        """Its region's place in the order of preference."""
         self._outlier = outlier
         self._signals = board
 
@@ -199,6 +207,7 @@ class Endpoint:
         self.ewma_s = old.ewma_s
         self.ewma_at = old.ewma_at
         self.measured = old.measured
+        self.is_penalized = old.is_penalized
         self.streams = old.streams
         self.healthy = old.healthy
         self.ejected_until = old.ejected_until
@@ -259,6 +268,8 @@ class Endpoint:
             self.window_requests += 1
             self.window_latency_s += latency_s
             self._observe(now, latency_s)
+            if self.is_penalized and self.ewma_s <= 2.0 * latency_s:
+                self.is_penalized = False
             judged_s = 0.0 if isolated else latency_s
             if breaker.enabled and not already_recorded and breaker.record(now, ok=True, latency_s=judged_s):
                 self._signals.dirty = True
@@ -266,6 +277,7 @@ class Endpoint:
         if outcome == CANCELLED or outcome == LOCAL:
             if outcome == CANCELLED and latency_s > self.ewma_s:
                 self._observe(now, latency_s)  # it took at least that long
+                self.is_penalized = True
             if breaker.probes_out and not already_recorded:
                 breaker.release()
                 self._signals.dirty = True
@@ -349,6 +361,7 @@ class Endpoint:
         # Refused connections cost a call almost nothing. A compounding penalty would keep the endpoint idle long after its restart.
         factor = 1.0 if is_refused and self.refuses_connections else FAILURE_FACTOR
         self._observe(now, max(latency_s, min(factor * self.ewma_s, FAILURE_MAX_S), FAILURE_MIN_S))
+        self.is_penalized = True
         self.setbacks += 1
         self.setback_at = now
 
@@ -383,11 +396,18 @@ class Endpoint:
         """Discard latency history when the endpoint returns to service."""
         self.measured = False
         self.ewma_s = self.initial_s
+        self.is_penalized = False
         self.setbacks = 0
 
     def errs_more_than(self, other: "Endpoint") -> bool:
         """Errors are quick, so such an endpoint looks fast and idle. A balancer must not move a request from `other` to it."""
         return self.error_share > other.error_share + SHARE_MARGIN
+
+    def may_relieve(self, nearer: "Endpoint") -> bool:
+        """Whether a request may spill here because `nearer` is costly. Failures send none to another region in this way."""
+        if self.rank > nearer.rank and (nearer.is_penalized or nearer.failure_share > 0.0):
+            return False
+        return not self.errs_more_than(nearer)
 
     def cost(self, now: float) -> float:
         """Return peak EWMA × weighted outstanding requests. An unused endpoint's latency decays with time.

@@ -1,4 +1,4 @@
-"""A service's endpoints and their eligibility: health, ejection, breakers, throttling, slow start and zones.
+"""A service's endpoints and their eligibility: health, ejection, breakers, throttling, slow start, zones and regions.
 
 Eligibility is refreshed only when an endpoint sets the dirty flag, a timer expires or the addresses change.
 """
@@ -12,11 +12,11 @@ from agent.core.routing.config import Service
 from agent.core.routing.endpoint import Endpoint, EndpointSignals, EndpointSpec
 from agent.core.routing.failed_operations import FailedOperations
 from agent.core.routing.outlier import OutlierDetector
-from agent.core.routing.zones import rings_of
+from agent.core.routing.region import Region
+from agent.core.routing.region_failover import RegionFailover
+from agent.core.routing.zones import FARTHEST, foreign_region, kept_share, ring_shares, rings_of
 
 EVENTS_MAX: Final = 256
-OVERPROVISION: Final = 1.4
-"""A zone keeps all its traffic while its usable fraction times this is at least 1 (Envoy's overprovisioning factor)."""
 REFRESH_THROTTLE_ABOVE: Final = 32
 """Refreshes are rate-limited for clusters with more endpoints than this."""
 REFRESH_INTERVAL_PER_ENDPOINT_S: Final = 0.00002
@@ -48,6 +48,11 @@ class EndpointSet:
         self.endpoints: list[Endpoint] = []
         self.outlier = OutlierDetector(service.outlier)
         self.panic = False
+        """Whether any region ignores health."""
+        self.regions: list[Region] = []
+        """In order of preference."""
+        self.failover: RegionFailover | None = None
+        """None with a single region, or without outlier detection."""
         self.events: deque[dict[str, Any]] = deque(maxlen=EVENTS_MAX)
         self._random = Random(seed)
         self._signals = EndpointSignals()
@@ -93,6 +98,7 @@ class EndpointSet:
         mean = sum(endpoint.weight for endpoint in kept) / len(kept) if kept else 1.0
         for endpoint in kept:
             endpoint.share = endpoint.weight / mean
+        self._group_regions()
         self._all = None
         self._refresh_after = 0.0
         self._signals.dirty = True
@@ -102,7 +108,43 @@ class EndpointSet:
         """Set the other regions' latency classes (`zones.latency_class`). An unlisted region counts as the farthest."""
         if classes != self._distances:
             self._distances = classes
+            self._group_regions()
             self._signals.dirty = True
+
+    def _group_regions(self) -> None:
+        """Assign the endpoints to regions. A region that remains keeps its state."""
+        known = {region.name: region for region in self.regions}
+        members: dict[str, list[Endpoint]] = {}
+        for endpoint in self.endpoints:
+            members.setdefault(foreign_region(endpoint, self.region), []).append(endpoint)
+        prefers_near = self.service.balance.zone_preference and not self._hashing
+        regions: list[Region] = []
+        for name in sorted(members):
+            region = known.get(name) or Region(name)
+            region.endpoints = members[name]
+            region.rank = 1 + self._distances.get(name, FARTHEST) if name and prefers_near else 0
+            for endpoint in region.endpoints:
+                endpoint.rank = region.rank
+            regions.append(region)
+        self.regions = sorted(regions, key=_rank_of)
+        if len(regions) > 1 and self.service.outlier.enabled:
+            failover = self.failover or RegionFailover(self._random, self._on_region_change)
+            failover.set_regions(self.regions)
+            self.failover = failover
+        else:
+            self.failover = None
+            for region in regions:
+                region.is_ejected = False
+
+    def _on_region_change(self, now: float, region: Region) -> None:
+        self._signals.dirty = True
+        self._refresh_after = 0.0
+        self.note(now, "region ejected" if region.is_ejected else "region returned", region=region.name or self.region)
+        if not region.is_ejected:
+            for endpoint in region.endpoints:
+                endpoint.ejected_until = 0.0  # the failures were the region's
+                endpoint.forget_failures()
+                self._back(endpoint, now)
 
     def set_health(self, address: str, healthy: bool, now: float) -> None:
         """Apply an active health check's result."""
@@ -114,6 +156,8 @@ class EndpointSet:
                 if healthy:
                     endpoint.ejected_until = 0.0  # the ejection predates the outage
                     self._back(endpoint, now)
+                    if self.failover is not None:
+                        self.failover.on_healthy(now, endpoint)
 
     def _back(self, endpoint: Endpoint, now: float) -> None:
         """Return an endpoint to service."""
@@ -140,38 +184,61 @@ class EndpointSet:
         refresh_at = now + 3600.0
         self._update_usual_failures(now)
         self._eject_consecutive(now)
-        usable: list[Endpoint] = []
-        healthy = 0
         for endpoint in self.endpoints:
             refresh_at = min(refresh_at, self._next_change(endpoint, now))
-            endpoint.usable = False
             if endpoint.ejected_until and endpoint.ejected_until <= now:
                 endpoint.ejected_until = 0.0
                 self.note(now, "returned", endpoint=endpoint.address)
                 self._back(endpoint, now)
-            if not endpoint.healthy or endpoint.ejected_until > now:
-                continue
-            healthy += 1
-            if not endpoint.breaker.could_allow(now):
-                continue
-            if endpoint.breaker.state == OPEN:
-                endpoint.forget_latency()  # otherwise its old latency would lose every comparison and no probe would be sent
-            usable.append(endpoint)
         self._has_ejected = any(endpoint.ejected_until > now for endpoint in self.endpoints)
-        usable = _without_throttled(usable, now)
+        self._judge_panic(now)
+        for endpoint in self.endpoints:
+            endpoint.usable = False
+            is_allowed = endpoint.breaker.advisory or endpoint.breaker.could_allow(now)
+            endpoint.is_candidate = is_allowed and (endpoint.healthy or endpoint.in_panic)
+        usable = self._usable_in([region for region in self.regions if not region.is_ejected], now)
         if not usable:
-            usable = [endpoint for endpoint in self.endpoints if endpoint.healthy and endpoint.breaker.could_allow(now)]  # ignore ejection
-        panic = bool(self.endpoints) and healthy < self.service.balance.panic_threshold * len(self.endpoints)
-        if panic != self.panic:
-            self.panic = panic
-            self.note(now, "panic" if panic else "panic over", usable=healthy, endpoints=len(self.endpoints))
-        if panic:
-            usable = [endpoint for endpoint in self.endpoints if endpoint.breaker.could_allow(now)]
+            usable = self._usable_in(self.regions, now)
         for endpoint in usable:
             endpoint.usable = True
+        for region in self.regions:
+            region.usable = [endpoint for endpoint in region.endpoints if endpoint.usable]
         self._usable = usable
         self._set_choosers(usable)
         self._refresh_at = refresh_at
+
+    def _judge_panic(self, now: float) -> None:
+        """A region ignores health only if too few of its endpoints are healthy, and the other regions cannot make up for them."""
+        counts = [len(_serving_among(region.endpoints, now)) for region in self.regions]
+        capacity = 0.0
+        for count, region in zip(counts, self.regions, strict=True):
+            if not region.is_ejected:
+                capacity += kept_share(count, len(region.endpoints))
+        has_relief = len(self.regions) > 1 and capacity >= 1.0
+        healthy = sum(counts)
+        panic = False
+        for count, region in zip(counts, self.regions, strict=True):
+            is_short = count < self.service.balance.panic_threshold * len(region.endpoints)
+            is_down_alone = count == 0 and healthy > 0
+            in_panic = is_short and not has_relief and not is_down_alone
+            panic = panic or in_panic
+            for endpoint in region.endpoints:
+                endpoint.in_panic = in_panic
+        if panic != self.panic:
+            self.panic = panic
+            self.note(now, "panic" if panic else "panic over", usable=healthy, endpoints=len(self.endpoints))
+
+    def _usable_in(self, regions: list[Region], now: float) -> list[Endpoint]:
+        allowed = [endpoint for region in regions for endpoint in region.endpoints if endpoint.breaker.could_allow(now)]
+        serving = _serving_among(allowed, now)
+        for endpoint in serving:
+            if endpoint.breaker.state == OPEN:
+                endpoint.forget_latency()  # otherwise its old latency would lose every comparison and no probe would be sent
+        usable = _without_throttled(serving, now) or [endpoint for endpoint in allowed if endpoint.healthy]  # ignore ejection
+        if self.panic:
+            chosen = set(usable)
+            return [endpoint for endpoint in allowed if endpoint.in_panic or endpoint in chosen]
+        return usable
 
     def _next_change(self, endpoint: Endpoint, now: float) -> float:
         """Return when the endpoint's next timed state change is due."""
@@ -195,17 +262,18 @@ class EndpointSet:
         if not self.service.balance.zone_preference:
             return
         rings = rings_of(self.endpoints, self.zone, self.region, self._distances)
+        shares = ring_shares(rings)
         near = [endpoint for endpoint in rings[0] if endpoint.usable]
         if near and len(near) < len(usable):
             self._local = make_chooser(policy, near, self._random)
-            self._local_share = min(1.0, OVERPROVISION * len(near) / len(rings[0]))
+            self._local_share = shares[0]
             self._other_zones = [endpoint for ring in rings[1:] for endpoint in ring if endpoint.usable]
         if len(rings) > 2:
-            for ring in rings[1:]:
+            for ring, share in zip(rings[1:], shares[1:], strict=True):
                 ring_usable = [endpoint for endpoint in ring if endpoint.usable]
                 if ring_usable:
                     self._wider.append(make_chooser(policy, ring_usable, self._random))
-                    self._wider_shares.append(min(1.0, OVERPROVISION * len(ring_usable) / len(ring)))
+                    self._wider_shares.append(share)
             if self._wider:
                 self._other_zones = self._wider[0].endpoints
 
@@ -215,7 +283,11 @@ class EndpointSet:
         if not signals.has_new_failure and signals.usual_failure_share == 0.0:
             return
         signals.has_new_failure = False
-        shares = sorted([endpoint.failure_share for endpoint in self._serving(now)])
+        serving = self._serving(now)
+        if len(self.regions) > 1:  # an idle region's record says nothing about today's requests
+            nearest = min([endpoint.rank for endpoint in serving if endpoint.usable], default=0)
+            serving = [endpoint for endpoint in serving if endpoint.rank == nearest]
+        shares = sorted([endpoint.failure_share for endpoint in serving])
         lower_quartile = (len(shares) - 1) // 4  # unlike the median, it holds when most endpoints are broken
         signals.usual_failure_share = shares[lower_quartile] if shares else 0.0
 
@@ -249,7 +321,7 @@ class EndpointSet:
         self.note(now, "ejected", endpoint=endpoint.address, rule=rule, seconds=seconds)
 
     def _serving(self, now: float) -> list[Endpoint]:
-        return [endpoint for endpoint in self.endpoints if endpoint.healthy and endpoint.ejected_until <= now]
+        return _serving_among(self.endpoints, now)
 
     def _serving_latency_s(self, now: float) -> float:
         """The mean latency of the endpoints that are not ejected."""
@@ -273,11 +345,9 @@ class EndpointSet:
                 self._signals.dirty = True
 
     def _has_replacement(self, endpoint: Endpoint, now: float) -> bool:
-        """Whether another endpoint can take this one's traffic."""
-        return any(
-            other is not endpoint and other.healthy and other.ejected_until <= now and other.breaker.state == CLOSED
-            for other in self.endpoints
-        )
+        """Whether another endpoint can take this one's traffic. A move to a farther region needs the evidence of `RegionFailover`."""
+        others = [other for other in self._serving(now) if other is not endpoint and other.rank <= endpoint.rank]
+        return any(other.breaker.state == CLOSED for other in others)
 
     def tick_endpoints(self, now: float) -> None:
         """Run periodic outlier detection and advance slow start."""
@@ -309,6 +379,14 @@ class EndpointSet:
         events = list(self.events)
         self.events.clear()
         return events
+
+
+def _rank_of(region: Region) -> int:
+    return region.rank
+
+
+def _serving_among(endpoints: list[Endpoint], now: float) -> list[Endpoint]:
+    return [endpoint for endpoint in endpoints if endpoint.healthy and endpoint.ejected_until <= now]
 
 
 def _without_throttled(endpoints: list[Endpoint], now: float) -> list[Endpoint]:

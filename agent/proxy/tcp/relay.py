@@ -57,11 +57,15 @@ class Relay:
         code, problem = outcome.LOCAL, f"service {cluster.name} has no healthy endpoint"
         try:
             while not failed or self._may_retry(len(failed), clock() - began):
+                failover = cluster.failover
+                if not failed:
+                    cluster.divert(clock(), b"", self._hash_key)
                 previous, endpoint = endpoint, cluster.pick(clock(), self._hash_key, endpoint, failed)
                 if endpoint is None:
                     break
                 started = clock()
                 endpoint.begin(started)
+                region_call = None if failover is None else failover.begin(started, endpoint, b"")
                 code = outcome.CANCELLED
                 try:
                     await self._dial(endpoint, started)
@@ -72,6 +76,8 @@ class Relay:
                 finally:
                     if self.server is None:
                         endpoint.finish(clock(), clock() - started, code)
+                    if failover is not None and region_call is not None:
+                        failover.end(clock(), region_call, code if self.server is None else outcome.OK)
                 if endpoint is previous or len(cluster.endpoints) == 1:
                     break
                 failed += (endpoint,)

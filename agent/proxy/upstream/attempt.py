@@ -10,6 +10,7 @@ from agent.core.routing.cluster import Cluster
 from agent.core.routing.endpoint import Endpoint
 from agent.core.routing.predictive.estimator import Prediction
 from agent.core.routing.predictive.load_report import HEADER, parse_report
+from agent.core.routing.region import RegionCall
 from agent.proxy.datapath import DataPath, RoutePolicy
 from agent.proxy.reply import Reply
 from agent.proxy.sink import ResponseSink
@@ -98,6 +99,16 @@ class Attempt(AttemptHandler):
         """Whether this attempt won with a successful response."""
         self.over = False
         self.prediction: Prediction | None = None
+        self.region_call: RegionCall | None = None
+        """Set if the service has several regions."""
+
+    def _report_to_region(self, now: float, code: int) -> None:
+        call = self.region_call
+        if call is not None:
+            self.region_call = None
+            failover = self.forward.policy.cluster.failover
+            if failover is not None:
+                failover.end(now, call, code)
 
     def finish(self, now: float, code: int) -> None:
         """Report the outcome to the endpoint, at most once."""
@@ -109,6 +120,7 @@ class Attempt(AttemptHandler):
             if outcome.OK < code < outcome.OVERLOADED:
                 self.forward.policy.cluster.attribute_failure(now, self.endpoint, self.forward.request_target())
             self.endpoint.finish(now, latency, code, self.retry_after_s, self.answered, self.forward.policy.breaker is not None)
+            self._report_to_region(now, code)
             if self.answered:
                 self.endpoint.record_body(now - self.started - latency, is_rejection=self.is_rejection)
             if self.prediction is not None:
@@ -120,6 +132,7 @@ class Attempt(AttemptHandler):
             self.answered = True
             self.endpoint.answered(now, self.head_latency_s)
             cluster.answered(now, self.head_latency_s, target)
+            self._report_to_region(now, outcome.OK)
 
     def abandon(self, now: float) -> None:
         """Cancel the attempt."""

@@ -314,6 +314,9 @@ class Forward(AttemptOwner):
         bound = self.pinned if avoid is None else None
         if private is not None and bound is None and avoid is None and self.policy.shards is None:
             bound = private.endpoint_of(self.cluster)
+        failover = self.cluster.failover
+        if failover is not None and bound is None and avoid is None and self.policy.shards is None:
+            self.cluster.divert(now, self.head.target, self.hash_key)
         endpoint = bound if bound is not None else self._pick(now, avoid)
         if endpoint is None:
             if not hedge:
@@ -330,6 +333,8 @@ class Forward(AttemptOwner):
         if self.policy.predictive is not None and bound is None:
             self._predict(self.policy.predictive, attempt, now)
         endpoint.begin(now)
+        if failover is not None:
+            attempt.region_call = failover.begin(now, endpoint, self.head.target)
         pool = endpoint.pool or self.path.make_pool(self.cluster, endpoint)
         assert isinstance(pool, Pool)
         if private is not None:

@@ -7,11 +7,10 @@ from agent.core.routing.balance import Chooser, Random, RingHash
 from agent.core.routing.cluster import SPILL_FACTOR, Cluster
 from agent.core.routing.config import Service
 from agent.core.routing.endpoint import Endpoint, EndpointSpec
-from agent.core.routing.endpoint_set import OVERPROVISION
 from agent.core.routing.predictive.cost import SAMPLES_MIN, RequestClass
 from agent.core.routing.predictive.estimator import REPORT_TTL_S, EndpointStats, Estimator, congestion_bin
 from agent.core.routing.predictive.load_report import RESOURCES, pressure
-from agent.core.routing.zones import rings_of
+from agent.core.routing.zones import kept_share, ring_shares, rings_of
 from agent.core.statuses import UpstreamStatus
 
 LOAD_BOUND: Final = 1.25
@@ -30,7 +29,7 @@ class Locality:
         self.members = members
         self.usable = [endpoint for endpoint in members if endpoint.usable]
         self.chooser = Chooser(self.usable, random)
-        self.share = min(1.0, OVERPROVISION * len(self.usable) / len(members))
+        self.share = kept_share(len(self.usable), len(members))
         self.weight = sum(endpoint.weight for endpoint in self.usable)
         self.ring = ring
         """Includes unusable members, so that a failure moves only that endpoint's keys."""
@@ -165,7 +164,7 @@ class PredictiveCluster(Cluster):
 
     def _much_slower(self, endpoint: Endpoint, other: Endpoint) -> bool:
         """Whether the predicted gain justifies giving up locality or affinity."""
-        if other.errs_more_than(endpoint):
+        if not other.may_relieve(endpoint):
             return False
         seconds = self._expected_s(endpoint)
         return seconds > endpoint.initial_s and other.setbacks == 0 and seconds > SPILL_FACTOR * self._expected_s(other)
@@ -204,7 +203,12 @@ class PredictiveCluster(Cluster):
             regions.setdefault(endpoint.region or self.region, []).append(endpoint)
         if by_distance:  # the nearest localities are then those of the agent's own region
             regions.pop(self.region, None)
-        self._localities = [self._locality(group) for group in groups if _has_usable(group)]
+        self._localities = []
+        for group, share in zip(groups, ring_shares(groups), strict=True):
+            if _has_usable(group):
+                locality = self._locality(group)
+                locality.share = share
+                self._localities.append(locality)
         self._regions = {name: self._locality(group) for name, group in regions.items() if _has_usable(group)}
 
     def _locality(self, members: list[Endpoint]) -> Locality:
