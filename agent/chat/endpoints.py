@@ -201,7 +201,10 @@ _CONVERSATIONS: Final = (
         "personas/{name}/messages",
         "conversations.edit_message",
         summary="Edit a message or select an alternative",
-        query=for_browsers(*CONSISTENCY, CONVERSATION, required(ID)),
+        query=(
+            *for_browsers(*CONSISTENCY, CONVERSATION, required(ID)),
+            Parameter("from_transcript", "The edit only follows a chat client's transcript, so a later transcript may undo it"),
+        ),
         body=model.MessageEdit,
         response=DocumentWritten,
         access=rules.write_persona,

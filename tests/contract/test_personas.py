@@ -45,6 +45,7 @@ def test_retention_is_per_user_and_spares_new_memories(persona):
     assert ids(persona.recall(100, user="ann")) == [*(f"a{number}" for number in range(18)), "a22", "new"]
     assert ids(persona.recall(100, user="bo")) == ["bo"]
     persona.forget("a0")
+    persona.forget("a22")
     persona.remember("changed", id="a22", importance=1, user="bo")
     assert ids(persona.recall(2)) == ["a22", "a1"] and ids(persona.recall(user="bo")) == ["a22", "bo"]
     assert len(persona.recall(100)) == 20
@@ -102,6 +103,34 @@ def test_corrected_memory_keeps_its_user(sidecar, persona):
     assert [(memory.content, memory.user) for memory in persona.recall()] == [("In June", "yan")] * 2
     sidecar.documents.erase("yan")
     assert persona.recall() == []
+
+
+@pytest.mark.parametrize("memory_id", ["birthday", "yan/birthday"], ids=["plain", "prefixed"])
+def test_a_memory_never_replaces_another_users(persona, memory_id):
+    persona.remember("In May", id=memory_id, user="yan")
+    with pytest.raises(Conflict, match="another user") as refusal:
+        persona.remember("In July", id=memory_id, user="zed")
+    assert "yan" not in str(refusal.value).replace(memory_id, "")
+    persona.remember("In June", id=memory_id)
+    assert [(memory.content, memory.user) for memory in persona.recall()] == [("In June", "yan")]
+    persona.forget(memory_id)
+    persona.remember("In July", id=memory_id, user="zed")
+    assert [(memory.content, memory.user) for memory in persona.recall()] == [("In July", "zed")]
+
+
+def test_simultaneous_memories_with_one_id_are_kept_or_refused(persona):
+    def remember(user):
+        try:
+            persona.remember(f"About {user}", id="birthday", user=user)
+        except Conflict:
+            return None
+        return user
+
+    with ThreadPoolExecutor(8) as pool:
+        accepted = set(pool.map(remember, [f"user{number}" for number in range(16)])) - {None}
+    assert accepted
+    for user in accepted:
+        assert [memory.content for memory in persona.recall(user=user)] == [f"About {user}"]
 
 
 def test_concurrent_memories_leave_exactly_the_limit(persona):

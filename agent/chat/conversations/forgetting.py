@@ -4,6 +4,7 @@ A *trace* is the text's fingerprint, followed by checksums of its first longer s
 In a message without text, a checksum of its attachments or tool calls stands for the text.
 A forgotten message stays in its place with no content, and has its traces in its metadata.
 A deleted one leaves them with the last message of the selected branch.
+An edited one has the traces of the texts that a backend has replaced.
 """
 
 import re
@@ -22,7 +23,8 @@ from agent.chat.scoring.fingerprints import fingerprint, without_reasoning
 FORGOTTEN: Final = "forgotten"
 DELETED: Final = "deleted_traces"
 DELETED_TEXT: Final = "deleted_text"
-"""The payload key of a message that its client has dropped. It holds the text for one more turn."""
+"""The payload key of a message that its client has dropped. It holds the hidden text."""
+EDITED: Final = "edited_traces"
 SENTENCES_MAX: Final = 12
 SENTENCE_BYTES_MIN: Final = 12
 TITLE_LENGTH: Final = 60
@@ -63,6 +65,11 @@ def left_by(version: Alternative) -> list[Trace]:
     return [trace_of(text)] if text else read(version.metadata, FORGOTTEN)
 
 
+def left_by_all_texts(version: Alternative) -> list[Trace]:
+    """Like `left_by`, with the traces of the version's texts before a backend edited it."""
+    return read(version.metadata, EDITED) + left_by(version)
+
+
 def held_by(message: StoredMessage, key: str) -> list[Trace]:
     return [trace for one in message.versions() for trace in read(one.metadata, key)]
 
@@ -75,7 +82,7 @@ def erasing_edits(message: StoredMessage) -> list[MessageEdit]:
     versions = sorted(message.versions(), key=lambda one: one.id == message.selected_id)
     edits = []
     for one in versions:
-        metadata = {**quoting.marked(one.metadata, "", ""), FORGOTTEN: left_by(one)}
+        metadata = {**quoting.marked(one.metadata, "", ""), FORGOTTEN: left_by_all_texts(one)}
         edits.append(MessageEdit("", metadata, selected=one.id))
     return edits
 
@@ -126,18 +133,32 @@ def fingerprint_of(message: StoredMessage) -> int:
 def with_traces(metadata: Metadata, message: StoredMessage | Alternative) -> Metadata:
     """Add a message's traces to the metadata that is about to replace its own."""
     is_empty = not (message.content or message.payload)
-    keys = (DELETED, FORGOTTEN) if is_empty else (DELETED,)
+    keys = (DELETED, EDITED, FORGOTTEN) if is_empty else (DELETED, EDITED)
     kept = {key: traces for key in keys if (traces := read(message.metadata or {}, key))}
     return kept | metadata
+
+
+def shows_resending_client(message: StoredMessage) -> bool:
+    """Tell whether the message is evidence that a chat client resends its chat."""
+    return not {"generated_by", DELETED}.isdisjoint(message.metadata or {})
+
+
+def after_editing(replaced: Alternative, edited: Alternative) -> Metadata | None:
+    """Return the edited version's new metadata, or None if the edit has replaced no text or has left its own traces."""
+    current = left_by(edited)
+    if left_by(replaced) == current or FORGOTTEN in edited.metadata:
+        return None
+    traces = [trace for trace in read(replaced.metadata, EDITED) + left_by(replaced) if trace not in current]
+    original, later = traces[:1], traces[1:]
+    return {**edited.metadata, EDITED: original + later[-TRACES_MAX:]} if traces else None
 
 
 def after_deleting(deleted: StoredMessage, last: StoredMessage) -> Metadata | None:
     """Return the last message's new metadata, or None if no client resends this chat."""
     metadata = last.metadata or {}
-    marks = {"generated_by", DELETED}
-    if marks.isdisjoint(metadata) and marks.isdisjoint(deleted.metadata or {}):
+    if not (shows_resending_client(last) or shows_resending_client(deleted)):
         return None
-    traces = held_by(deleted, DELETED) + [trace for one in deleted.versions() for trace in left_by(one)]
+    traces = held_by(deleted, DELETED) + [trace for one in deleted.versions() for trace in left_by_all_texts(one)]
     return {**metadata, DELETED: (read(metadata, DELETED) + traces)[-TRACES_MAX:]} if traces else None
 
 

@@ -6,12 +6,12 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
 
-from msgspec import Raw
+from msgspec import UNSET, Raw
 from msgspec.json import Decoder
 from msgspec.structs import replace
 
 from agent.chat.conversations import conversation_model as conversation
-from agent.chat.conversations import history, importing
+from agent.chat.conversations import history, importing, redaction
 from agent.chat.conversations.changes import ConversationChanges, Delta, parse_cursor
 from agent.chat.conversations.conversation_model import MESSAGES
 from agent.chat.conversations.listing import PAGE_MAX, ConversationListing, ConversationQuery
@@ -242,8 +242,14 @@ class ConversationApi:
     async def edit_message(self, call: Call) -> Response:
         change = call.read_body(_MESSAGE_EDIT)
         message_id = required_id(call, "a message's ID")
-        edit = partial(conversation.edit, message_id=message_id, change=change, now=time.time())
-        selection = Selection().add(MESSAGES, keys=[message_id], newest=1 if change.branch else 0)
+        now = time.time()
+        edit = partial(conversation.edit, message_id=message_id, change=change, now=now)
+        newest = 1 if change.branch else 0
+        has_text = change.content is not UNSET or change.payload is not UNSET
+        if has_text and not call.plan.flag("from_transcript"):
+            edit = partial(redaction.edit_for_good, edit=edit, message_id=message_id, now=now)
+            newest = redaction.LATEST_MESSAGES
+        selection = Selection().add(MESSAGES, keys=[message_id], newest=newest)
         return await self.commit(call, ConversationWrite(await self._key(call), edit, "", selection))
 
     async def delete_message(self, call: Call) -> Response:

@@ -3,7 +3,7 @@
 import time
 from collections.abc import Awaitable, Callable, Sequence
 
-from agent.chat.conversations import branches, deleted_branches, history
+from agent.chat.conversations import branches, deleted_branches, history, redaction
 from agent.chat.conversations import conversation_model as conversation
 from agent.chat.conversations.conversation_model import MESSAGES
 from agent.chat.conversations.pruning import Pruner
@@ -30,7 +30,9 @@ class MessageAddition:
         if new.alternative_to:
             self.response["alternative"] = message_id
         keys = [message_id, new.reply_to, new.alternative_to]
-        self.selection = Selection().add(MESSAGES, keys=keys, oldest=1 if keep else 0, newest=1 if new.branch else 0)
+        may_replace = new.id is not None and not new.streaming
+        newest = redaction.LATEST_MESSAGES if may_replace else int(new.branch)
+        self.selection = Selection().add(MESSAGES, keys=keys, oldest=1 if keep else 0, newest=newest)
         self._persona = persona
         self._id = message_id
         self._keep = keep
@@ -47,6 +49,10 @@ class MessageAddition:
             self._path = history.path_through(replica, self.key, self.new.reply_to)
 
     def edit(self, editor: Editor) -> None:
+        """Adding a message again replaces its content, which is an edit."""
+        redaction.edit_for_good(editor, self._add, self.new.alternative_to or self._id, self._time)
+
+    def _add(self, editor: Editor) -> None:
         if dropped := conversation.add(editor, self._persona, self._id, self.new, self._keep, self._time, self._path):
             self.response["dropped"] = dropped
 

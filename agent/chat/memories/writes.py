@@ -4,7 +4,7 @@ Each memory is a document. While the store has format 1, version 0.2 may still r
 until that is full. In format 2, each write moves some of them out.
 
 In the spread layout, a memory about a user lies in that user's partition. All users share one space of memory IDs, so a request that
-names an ID first looks for the places that hold it.
+names an ID first looks for the places that hold it. It never replaces another user's memory.
 """
 
 import asyncio
@@ -35,7 +35,7 @@ from agent.documents.interface.owners import Operation
 from agent.documents.interface.scans import Reader, Scanner
 from agent.documents.interface.service import NotOwnerError, Versioned
 from agent.documents.keys import DocumentKey
-from agent.runtime.api.errors import ApiError
+from agent.runtime.api.errors import NO, ApiError
 
 MOVES_PER_WRITE: Final = 250
 EVICTIONS_PER_WRITE: Final = 256
@@ -98,6 +98,31 @@ def _remove_shared(replica: Replica, persona: str, memory_ids: list[str]) -> Cha
     return replica.write(shared_key(persona), Write(lambda editor: memory_model.remove(editor, *memory_ids)))
 
 
+def _taken(memory_id: str) -> str:
+    return f"id: found {memory_id!r}, which a memory about another user has; use an ID for each user, such as USER/{memory_id}"
+
+
+def _places_to_replace(memory: Memory, places: list[Place]) -> list[Place]:
+    """Raises ApiError (409) if the ID is another user's. Several users have the same ID only after writes at the same moment."""
+    users = {place.user for place in places if place.user}
+    if memory.user is None:
+        if len(users) > 1:
+            raise ApiError(409, "conflict", f"id: found {memory.id!r}, which memories about several users have; name the `user`", NO)
+        return places
+    if users and memory.user not in users:
+        raise ApiError(409, "conflict", _taken(memory.id), NO)
+    return [place for place in places if not place.user or place.user == memory.user]
+
+
+def _write_own(editor: Editor, key: DocumentKey, memory: Memory, vector: bytes) -> None:
+    """Another user may have taken the ID since the request looked for it."""
+    if memory.id in editor.document.field(("memories",)).children:
+        holders = {stored.memory.user for stored in memory_model.read(key, editor.document) if stored.memory.id == memory.id}
+        if holders - {None, "", memory.user}:
+            raise EditError("conflict", _taken(memory.id))
+    memory_model.write(editor, memory, vector)
+
+
 def _remove_evicted(editor: Editor, shared_id: str | None) -> None:
     names = [shared_id] if shared_id else list(editor.document.field(("memories",)).children)
     memory_model.remove(editor, *names)
@@ -146,10 +171,11 @@ class Memories:
     ) -> Versioned[None]:
         """Store or replace a memory. `write` has the request's idempotency key and guard. A memory that names no user keeps its own."""
         places: list[Place] = []
-        if not is_new and (self._layout.is_spread or memory.user is None):
+        if not is_new:
             is_named_for_user = memory.user is not None and user_in(memory.id) == memory.user
             partitions = {partition_of(persona), partition_of(memory.id)} if is_named_for_user else None
             places = await self._find(persona, memory.id, partitions, deadline)
+        places = _places_to_replace(memory, places)
         if memory.user is None and places:
             memory = replace(memory, user=max(places, key=lambda place: place.time).user)
         key = self.key(own_key(persona, memory.id), memory.user)
@@ -226,7 +252,7 @@ class Memories:
             write = self._layout.unless_spread(write)
         if memory is None:
             return await self._delete(key, change.memory_id, write._replace(edit=Editor.delete))
-        edit = partial(memory_model.write, memory=memory, vector=change.vector)
+        edit = partial(_write_own, key=key, memory=memory, vector=change.vector)
         written = await self._store(key, memory.id, write._replace(edit=edit, subject=memory.user or ""))
         if random.random() * self._config.memories_max > COUNTED_PER_WRITE:
             return written

@@ -33,6 +33,7 @@ LISTED_MAX: Final = 1000
 """Of chats, and of facts."""
 FACTS_MAX: Final = 10_000
 PAGE_CHATS: Final = 200
+PAGE_MESSAGES: Final = 100
 
 
 class _Chat(Struct):
@@ -73,6 +74,23 @@ def _listed(chat: _Chat) -> model.ListedChat:
     if not isinstance(time, float | int):
         time = 0.0
     return model.ListedChat(chat.id, stories.story_of(chat.id), title, chat.message_count, time)
+
+
+def _stored_texts(message: StoredMessage) -> list[str]:
+    texts = []
+    for version in message.versions():
+        texts.append(version.content if isinstance(version.content, str) else "")
+        texts.append(forgetting.hidden_text(version.payload or {}))
+    return list(dict.fromkeys(filter(None, texts)))
+
+
+def _is_forgotten(message: StoredMessage) -> bool:
+    return not any(version.content or version.payload for version in message.versions())
+
+
+def _check_own(user: str, conversation: str) -> None:
+    if not conversation.startswith(f"{user}/"):
+        raise forbidden(f"conversation: expected a name that starts with '{user}/'")
 
 
 async def _chats(calls: PersonaCalls, prefix: str) -> AsyncIterator[_Chat]:
@@ -146,6 +164,15 @@ class MemoryApi:
         context = await calls.query(Context, "context.gather", query)
         return model.Recollection(context.memories, context.passages)
 
+    async def messages(self, call: Call, chat: model.ChatSelection) -> model.StoredMessages:
+        """Recall never finds hidden text, so this list is the user's way to forget it."""
+        calls, user = await self._authorize(call)
+        _check_own(user, chat.conversation)
+        page = await calls.all_branches(chat.conversation, PAGE_MESSAGES, chat.before)
+        stored = [one.message for one in page if not _is_forgotten(one.message)]
+        listed = [model.ListedMessage(one.id, one.author, one.time, _stored_texts(one)) for one in stored]
+        return model.StoredMessages(listed, page[0].position if len(page) == PAGE_MESSAGES else "")
+
     async def pin(self, call: Call, pin: model.NewPin) -> model.ListedFact:
         calls, user = await self._authorize(call)
         digest = blake2b(f"{pin.story}/{pin.content}".encode(), digest_size=8).hexdigest()
@@ -161,8 +188,7 @@ class MemoryApi:
         if what.story:
             return await _forget_story(calls, user, what.story)
         assert what.conversation is not None
-        if not what.conversation.startswith(f"{user}/"):
-            raise forbidden(f"conversation: expected a name that starts with '{user}/'")
+        _check_own(user, what.conversation)
         chat = await _find_chat(calls, what.conversation)
         if what.message:
             return await _forget_passage(calls, user, chat, what.message)

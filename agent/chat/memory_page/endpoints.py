@@ -44,6 +44,7 @@ def _route(method: str, action: str, summary: str, body: type | None, response: 
 API: Final = typed_api(
     _route("GET", "overview", "List a user's chats with a persona, and its facts about them", None, model.MemoryOverview),
     _route("POST", "recall", "Show what a question would recall", model.MemoryQuestion, model.Recollection),
+    _route("POST", "messages", "List a chat's stored messages, with their hidden texts", model.ChatSelection, model.StoredMessages),
     _route("POST", "pin", "Store a fact about the user with the highest importance", model.NewPin, model.ListedFact),
     _route("POST", "forget", "Forget a fact, a passage, a chat or a story", model.Forgetting, model.Forgotten),
     name="The persona's name",

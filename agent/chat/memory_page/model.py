@@ -35,6 +35,27 @@ class MemoryOverview(Struct, frozen=True):
     """The user has further chats or facts."""
 
 
+class ChatSelection(Struct, frozen=True, forbid_unknown_fields=True):
+    conversation: ForBrowsers[Name]
+    before: ForBrowsers[Annotated[str, Meta(max_length=200)]] = ""
+    """The `earlier` of the previous page."""
+
+
+class ListedMessage(Struct, frozen=True):
+    id: str
+    author: str
+    time: float
+    texts: list[str]
+    """Every text that is stored for it, also those that the history no longer shows. Empty for an attachment or a tool call alone."""
+
+
+class StoredMessages(Struct, frozen=True):
+    messages: list[ListedMessage]
+    """Of all branches, oldest first. Forgotten ones are left out."""
+    earlier: str
+    """Empty on the first page of the chat."""
+
+
 class MemoryQuestion(Struct, frozen=True, forbid_unknown_fields=True):
     question: ForBrowsers[Annotated[str, Meta(min_length=1, max_length=16_000)]]
     story: ForBrowsers[StoryName] = ""

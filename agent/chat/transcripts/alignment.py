@@ -1,9 +1,9 @@
 """Compares a transcript with a stored chat, and plans the changes that store what was said.
 
 1. **Only the client changes history.** New messages are stored as they were sent. A stored one
-   changes when a later request shows it changed or gone (`differences.py`).
+   is hidden when a later request shows it changed or gone, and keeps its text (`differences.py`).
 2. **A guess only decides what recall quotes** (`scaffolding.py`, `conversations/quoting.py`).
-3. **A chat without a name continues only on distinctive evidence** (`continuation.py`).
+3. **A chat without a name continues only on distinctive evidence** (`same_chat.py`).
 4. **A caller that names its chat is trusted**: no message of its counts as a background call.
 """
 
@@ -58,7 +58,6 @@ class Alignment:
         self._learn_scaffolding()
         self._differences = Differences(self.place, "\n".join(transcript.instructions), self.scaffolding)
         self.switches = self._differences.switches
-        self.erased = self._differences.erased
         self.ignored = self._differences.ignored
         rewrites = {one.kept.message.id: one for one in self._guesses + self._differences.rewrites}
         self.rewrites = list(rewrites.values())

@@ -1,7 +1,7 @@
-"""Finds where a transcript continues a stored chat, and whether it is that chat at all."""
+"""Finds where a transcript continues a stored chat."""
 
 from functools import cached_property
-from itertools import dropwhile, pairwise, takewhile
+from itertools import dropwhile, takewhile
 from typing import Final
 
 from agent.chat.conversations import forgetting
@@ -20,8 +20,6 @@ from agent.chat.transcripts.messages import (
 from agent.chat.transcripts.wording import STOCK_LETTERS_MAX
 
 CONVINCING_MATCHES: Final = 3
-SHARED_OPENING_MAX: Final = 24
-"""More common messages than this are no preset's opening."""
 EDITED_DEPTH_MAX: Final = 4
 """A user who goes back by more messages than this may have branched the chat."""
 RESTARTS_MAX: Final = 3
@@ -163,55 +161,7 @@ class Continuation:
         replies = [place for place, kept in enumerate(shown) if kept.is_generated]
         return bool(replies) and 0 < shown[replies[-1]].notes.length < replies[-1]
 
-    def is_same_chat(self, *, is_current: bool = True) -> bool:
-        """Tell whether the transcript has distinctive evidence of being this chat.
-
-        Chats share greetings and short lines. These suffice only if the client sends what was
-        expected, or goes back in the chat that the user has just written in, which `is_current`.
-        """
-        strong = [match for match in self.matches if match.share >= STRONG_SHARE]
-        if not self.matches:
-            return False
-        replies = [anchor for anchor in self.anchors if anchor.share >= STRONG_SHARE]
-        long_replies = sum(reply.letters > STOCK_LETTERS_MAX for reply in replies)
-        goes_back = any(kept.role == USER for kept in self.abandoned)
-        if self.is_expected() or long_replies > 1 or (long_replies and self.has_last_reply and not goes_back):
-            return True
-        unchanged = sum(match.share == 1 and match.sent == match.kept for match in self.matches)
-        if is_current and replies and self.is_whole and unchanged == len(self.history):
-            return True  # the turns after it were not stored, as during an outage
-        if goes_back and not replies:
-            return len(self.matches) > SHARED_OPENING_MAX and self._abandons_adopted_turn()
-        is_distinctive = any(match.is_distinctive for match in strong + self.anchors)
-        if not replies and self._repeats_only_turn():
-            return is_current or (is_distinctive and (bool(self.added) or not self.abandoned))
-        if 1 in (len(self.matches), self.newest) and not self._has_usual_start():  # it may be another chat's greeting
-            is_last_reply = self.newest == 1 and self.history[-1].shows(self.messages[0])
-            return is_current and is_last_reply and self.latest.resends
-        tolerated = len(self.matches) if len(self.matches) > 1 or long_replies else 0
-        has_unknown_start = self.matches[0].sent - self.start > tolerated
-        if goes_back and has_unknown_start and len(strong) < CONVINCING_MATCHES:
-            return False
-        conflicts = self._conflicts()
-        in_place = [one for one in replies if one.is_distinctive and one.sent == one.kept]
-        if self.is_whole and in_place and len(self.matches) >= conflicts:
-            return True
-        if conflicts > 1 and len(self.matches) < 2 * conflicts:  # long chats share lines by chance
-            latest = [match for match in strong if match.sent >= self.newest - CONVINCING_MATCHES]
-            return len(latest) >= CONVINCING_MATCHES and len({one.kept - one.sent for one in latest}) == 1
-        is_plain = bool(replies) and not conflicts and self.has_last_reply
-        return is_distinctive or len(strong) >= CONVINCING_MATCHES + conflicts or (is_current and is_plain)
-
-    def _conflicts(self) -> int:
-        """Count the resent messages that stand where the chat has other ones."""
-        bounds = [Match(self.start - 1, -1), *self.matches, Match(self.newest, len(self.history))]
-        conflicts = 0
-        for before, after in pairwise(bounds):
-            stored = sum(not kept.is_set_aside for kept in self.history[before.kept + 1 : after.kept])
-            conflicts += max(min(after.sent - before.sent - 1, stored), 0)
-        return conflicts
-
-    def _has_usual_start(self) -> bool:
+    def has_usual_start(self) -> bool:
         """Tell whether the transcript starts with the chat, or is as long as the client's window."""
         if self.is_whole and all(kept.is_set_aside for kept in self.history[: self.matches[0].kept]):
             return True
@@ -222,7 +172,7 @@ class Continuation:
     def is_expected(self) -> bool:
         """Tell whether the transcript is simply this chat's next request."""
         is_at_end = self.has_last_reply and bool(self.anchors) and not self.abandoned
-        return is_at_end and len(self.matches) >= self.newest - self.start and self._has_usual_start()
+        return is_at_end and len(self.matches) >= self.newest - self.start and self.has_usual_start()
 
     def is_certain(self) -> bool:
         """Tell whether no other chat can fit better."""
@@ -230,20 +180,6 @@ class Continuation:
             return self.anchors[-1].is_distinctive or len(self.anchors) > 1
         long_replies = sum(anchor.letters > STOCK_LETTERS_MAX for anchor in self.anchors)
         return long_replies > 1 and self.has_last_reply and not self.abandoned
-
-    def _abandons_adopted_turn(self) -> bool:
-        """Chats with the same examples part at the greeting or the first message. An edit in a chat from elsewhere parts earlier."""
-        first_reply = next((index for index, kept in enumerate(self.abandoned) if kept.is_generated), len(self.abandoned))
-        sides = [kept.role for kept in self.abandoned[:first_reply]]
-        return USER in sides and ASSISTANT in sides[sides.index(USER) :]
-
-    def _repeats_only_turn(self) -> bool:
-        """Whether the chat has had one turn at most, and the transcript repeats it, and not just its "Hi"."""
-        turns = sum(kept.is_generated for kept in self.history)
-        end = len(self.history) - turns
-        is_repeated = any(self.history[match.kept].role == USER and match.kept >= end - 2 for match in self.matches)
-        says_more = turns and self.added and self.added[0].role == USER and not self.matches[-1].is_distinctive
-        return self.is_whole and turns <= 1 and is_repeated and not says_more and self._conflicts() <= 1
 
     def fit(self) -> tuple[float, int]:
         """Greater for the more likely chat."""

@@ -2,21 +2,20 @@
 
 from collections.abc import Collection
 from functools import cached_property
-from itertools import pairwise
 from typing import Final, NamedTuple
 
 from msgspec import UNSET
 from msgspec.structs import replace
 
 from agent.chat.conversations import branches, forgetting
-from agent.chat.conversations.payloads import attachments_checksum, text_of
+from agent.chat.conversations.payloads import text_of
 from agent.chat.personas.model import Payload
 from agent.chat.scoring.fingerprints import fingerprint
 from agent.chat.transcripts import matching, omissions, revisions, scaffolding
 from agent.chat.transcripts.concurrent_turns import overtaken_messages
 from agent.chat.transcripts.continuation import BEFORE_START, Continuation
 from agent.chat.transcripts.matching import Match
-from agent.chat.transcripts.messages import DELETED, USER, KeptMessage, SentMessage, latest_notes
+from agent.chat.transcripts.messages import USER, KeptMessage, SentMessage, latest_notes
 from agent.chat.transcripts.omissions import Stretch
 from agent.chat.transcripts.revisions import Revision
 from agent.chat.transcripts.wording import DISTINCTIVE_LETTERS, key_of, line_key
@@ -53,8 +52,6 @@ class Differences:
     def __init__(self, place: Continuation, instructions: str, known: Collection[int]) -> None:
         self.switches: list[Switch] = []
         self.rewrites: list[Rewrite] = []
-        self.erased: list[KeptMessage] = []
-        """Deleted messages whose gap has not grown, as it would if the client were trimming."""
         self.ignored: list[SentMessage] = []
         """The resent messages that have no stored counterpart, or only a forgotten one."""
         self.shown: dict[str, int] = {}
@@ -108,25 +105,6 @@ class Differences:
         self.omitted = replaced | verdict.notes
         self.rewrites += [Rewrite(kept, "", is_deletion=True) for kept in verdict.deleted if not self._is_quoted(kept)]
         self.rewrites += [Rewrite(kept, kept.text, kept.text) for kept in verdict.restored if not kept.traces]
-        if not self._place.abandoned:
-            steady = [one for one in stretches if one.messages[0].message.id not in verdict.notes]
-            self.erased = [kept for one in steady for kept in self._deleted_attachments(one)]
-            self.erased += [kept for one in steady for kept in one.messages if kept.payload.get(DELETED)]
-
-    def _deleted_attachments(self, stretch: Stretch) -> list[KeptMessage]:
-        """Find the photos and files without a caption that were deleted with the next message.
-
-        One that is missing by itself stays, since clients leave those out to save tokens.
-        """
-        deleted = []
-        for kept, following in pairwise(stretch.messages):
-            if kept.text or not following.payload.get(DELETED):
-                continue
-            checksum = attachments_checksum(kept.payload)
-            resent = (attachments_checksum(sent.payload or {}) for sent in self._messages)
-            if checksum and checksum not in resent:
-                deleted.append(kept)
-        return deleted
 
     def _is_withdrawn(self, kept: KeptMessage) -> bool:
         """Tell whether a missing message was only the client's instruction."""
@@ -212,7 +190,7 @@ class Differences:
             return
         if len(sent.identity.text) >= SHOWN_SHARE * len(kept.identity.text):
             self.shown[kept.message.id] = index
-        if forgetting.is_copy(sent.text, kept.traces):
+        if kept.is_replaced_text(sent) or forgetting.is_copy(sent.text, kept.traces):
             self.ignored.append(sent)
             return
         is_marked = bool(sent.original) or kept.content != kept.speech

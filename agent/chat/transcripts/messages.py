@@ -1,5 +1,6 @@
 """The two sides of an alignment: the messages that a client sends, and those of a stored chat."""
 
+from copy import copy
 from functools import cached_property
 from typing import Any, Final, NamedTuple
 
@@ -153,6 +154,8 @@ class KeptMessage:
         """The IDs of those that are not selected."""
         self.is_generated = any(GENERATED_BY in one.metadata for one in message.versions())
         self._user = user
+        self._replaced: Identity | None = None
+        """The client's copy of a text that a backend has replaced. The message is then compared as that text."""
 
     def _identity_of(self, version: Alternative) -> Identity:
         text = version.content if isinstance(version.content, str) else ""
@@ -162,17 +165,46 @@ class KeptMessage:
         return KeptMessage(self.message, self._user, speech)
 
     def with_resent_text(self, transcript: list[SentMessage], newest: int, history: list["KeptMessage"]) -> "KeptMessage":
-        """Lend a forgotten message the text of the client's copy, so that it keeps its place."""
+        """Lend a forgotten or edited message the text of the client's copy, so that it keeps its place."""
         if self.text or not self.traces:
+            return self._as_before_edits(transcript, newest, history)
+        sent = self._copy_in(transcript, newest, history, self.traces)
+        return self if sent is None else KeptMessage(self.message, self._user, resent=sent.text)
+
+    def _as_before_edits(self, transcript: list[SentMessage], newest: int, history: list["KeptMessage"]) -> "KeptMessage":
+        """Only comparisons use the client's copy. Whatever is stored comes from `text` and `content`, which stay as edited."""
+        edited = [one for one in self.message.versions() if forgetting.EDITED in one.metadata]
+        if not edited or any(map(self.has, transcript)):
             return self
+        for version in edited:
+            traces = forgetting.read(version.metadata, forgetting.EDITED)
+            sent = self._copy_in(transcript, newest, history, traces)
+            if sent is None:
+                continue
+            lent = copy(self)
+            if version.id == self.message.selected_id:
+                lent.identity = lent._replaced = sent.identity
+                lent.wording = sent.wording
+            else:
+                lent.versions = {**self.versions, sent.identity: version.id}
+            return lent
+        return self
+
+    def _copy_in(
+        self, transcript: list[SentMessage], newest: int, history: list["KeptMessage"], traces: list[forgetting.Trace]
+    ) -> SentMessage | None:
+        """Return the exact copy of a removed text, or else a resent message that has most of it."""
         for sent in transcript:
-            if sent.role == self.role and forgetting.is_copy(sent.text, self.traces, exactly=True):
-                return KeptMessage(self.message, self._user, resent=sent.text)
+            if sent.role == self.role and forgetting.is_copy(sent.text, traces, exactly=True):
+                return sent
         common = stored_sentences(history, self.role)
         for sent in transcript[:newest]:
-            if sent.role == self.role and forgetting.is_copy(sent.text, self.traces, common=common):
-                return KeptMessage(self.message, self._user, resent=sent.text)
-        return self
+            if sent.role == self.role and forgetting.is_copy(sent.text, traces, common=common):
+                return sent
+        return None
+
+    def is_replaced_text(self, sent: SentMessage) -> bool:
+        return sent.identity == self._replaced
 
     @cached_property
     def sentence_keys(self) -> list[int]:
@@ -207,6 +239,8 @@ class KeptMessage:
         has_text = sent.identity in self.versions or self.shows(sent)
         if not has_text:
             return False
+        if self.is_replaced_text(sent):
+            return True
         if self.traces and (sent.text or forgetting.is_copy(sent.traced_text, self.traces)):
             return True
         return not is_other_message(sent.payload or {}, self.payload)

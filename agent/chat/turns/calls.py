@@ -26,15 +26,6 @@ class _Page(Struct):
     messages: list[Raw]
 
 
-class _Listed(Struct):
-    id: str
-    metadata: Any = None
-
-
-class _Listing(Struct):
-    conversations: list[_Listed]
-
-
 class _Position(Struct):
     position: str = ""
 
@@ -100,14 +91,10 @@ class PersonaCalls:
         page = await self.query(_Page, "conversations.history", conversation=conversation, limit=str(limit))
         return list(map(read_message, page.messages))
 
-    async def all_branches(self, conversation: str, limit: int) -> list[Placed]:
-        page = await self.query(_Page, "conversations.history", conversation=conversation, limit=str(limit), all_branches="true")
+    async def all_branches(self, conversation: str, limit: int, before: str = "") -> list[Placed]:
+        options = {"limit": str(limit), "all_branches": "true", "before": before}
+        page = await self.query(_Page, "conversations.history", conversation=conversation, **options)
         return [Placed(read_message(raw), decode(raw, type=_Position).position) for raw in page.messages if bytes(raw).startswith(b"{")]
-
-    async def title(self, conversation: str) -> object:
-        page = await self.query(_Listing, "conversations.list_of_persona", prefix=conversation)
-        metadata = next((one.metadata for one in page.conversations if one.id == conversation), None)
-        return metadata.get("title") if isinstance(metadata, dict) else None
 
     async def add_batch(self, conversation: str, batch: MessageImport) -> None:
         await self.call("conversations.import_messages", batch, conversation=conversation)

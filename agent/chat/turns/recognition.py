@@ -20,6 +20,7 @@ from agent.chat.transcripts.continuation import STRONG_SHARE, Continuation, is_f
 from agent.chat.transcripts.differences import Rewrite
 from agent.chat.transcripts.messages import NOTES, USER, KeptMessage, SentMessage, latest_notes, newest_start
 from agent.chat.transcripts.prompts import Prompt
+from agent.chat.transcripts.same_chat import is_same_chat
 from agent.chat.transcripts.wording import DISTINCTIVE_LETTERS, line_key
 from agent.chat.turns.calls import PersonaCalls
 from agent.chat.turns.exact_resend import ALIGNED_END, is_exact_resend
@@ -67,7 +68,7 @@ def _resends_whole(place: Continuation) -> bool:
 
 def _is_source(place: Continuation) -> bool:
     """Tell whether the transcript comes from this chat of another story."""
-    return bool(place.anchors or _resends_whole(place)) and place.is_same_chat(is_current=False)
+    return bool(place.anchors or _resends_whole(place)) and is_same_chat(place, is_current=False)
 
 
 def _may_change_start(place: Continuation) -> bool:
@@ -214,7 +215,7 @@ class Recognition:
 
     def _is_same(self, chat: Chat) -> bool:
         latest = max(time.time() - CURRENT_S, *map(self._written_at, self._histories))
-        return chat.alignment.place.is_same_chat(is_current=self._written_at(chat.conversation) >= latest)
+        return is_same_chat(chat.alignment.place, is_current=self._written_at(chat.conversation) >= latest)
 
     def _likelihood(self, chat: Chat) -> tuple[bool, int, tuple[float, int], float]:
         place = chat.alignment.place

@@ -18,6 +18,7 @@ def traces_in(history: list[KeptMessage]) -> list[forgetting.Trace]:
         if not kept.is_deleted:
             traces += kept.traces
         traces += forgetting.held_by(kept.message, forgetting.DELETED)
+        traces += forgetting.held_by(kept.message, forgetting.EDITED)
     return traces
 
 

@@ -24,18 +24,12 @@ from agent.runtime.api.errors import ApiError
 
 CHANGES_MAX: Final = 64
 """To earlier messages, per request. The next one goes on."""
-ERASURES_MAX: Final = 12
 BATCH_BYTES_MAX: Final = 1024 * 1024
 NAME_LENGTH_MAX: Final = 200
 
 
 def _can_change(kept: KeptMessage) -> bool:
     return len(kept.message.versions()) < ALTERNATIVES_MAX
-
-
-def _is_erasable(kept: KeptMessage) -> bool:
-    """Tell speech from tool calls and results, which clients leave out by themselves."""
-    return kept.role in (USER, ASSISTANT) and not kept.identity.tool_calls
 
 
 def _derived_id(*origin: object) -> str:
@@ -110,8 +104,6 @@ class ChatWriter:
         rewrites += [(other, rewrite) for other, some in self._recognition.other_rewrites.items() for rewrite in some]
         for conversation, rewrite in rewrites[:CHANGES_MAX]:
             await self._edit_if_possible(conversation, rewrite.kept, _edit_for(rewrite))
-        for kept in list(filter(_is_erasable, self._chat.alignment.erased))[:ERASURES_MAX]:
-            await self._erase(kept)
         return await self._store_end()
 
     def count_skipped(self) -> int:
@@ -207,18 +199,8 @@ class ChatWriter:
             if error.code not in ("too_large", "message_not_found"):
                 raise
 
-    async def _erase(self, kept: KeptMessage) -> None:
-        """Erase a deleted message's text, and the title made from it. The client can resend it."""
-        conversation = self._chat.conversation
-        if kept.role == USER and forgetting.is_title_of(kept.message, await self._calls.title(conversation)):
-            patch = ConversationEdit({"title": None}, self._request.user)
-            await self._calls.call("conversations.patch_metadata", patch, conversation=conversation)
-        payload = {"role": kept.role, DELETED: ""}
-        for edit in forgetting.erasing_edits(kept.message):
-            await self._edit_if_possible(conversation, kept, replace(edit, payload=payload))
-
     async def _edit(self, conversation: str, message_id: str, edit: MessageEdit) -> None:
-        await self._calls.call("conversations.edit_message", edit, conversation=conversation, id=message_id)
+        await self._calls.call("conversations.edit_message", edit, conversation=conversation, id=message_id, from_transcript="true")
 
     # -- the new messages and the reply
 

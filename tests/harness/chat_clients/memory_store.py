@@ -3,12 +3,13 @@
 import asyncio
 import time
 from collections import defaultdict
+from functools import partial
 from typing import NamedTuple
 
 from msgspec.json import decode, encode
 
 from agent.chat.completions.model_output import ModelOutput
-from agent.chat.conversations import branches, forgetting, importing, recalled_branches
+from agent.chat.conversations import branches, forgetting, importing, recalled_branches, redaction
 from agent.chat.conversations import conversation_model as conversation
 from agent.chat.conversations.conversation_model import MESSAGES
 from agent.chat.conversations.stored_message import merge_versions
@@ -78,6 +79,12 @@ class MemoryStore:
         last_shown = [entries[0].key for entries in self._events(name)[-2:]]
         self._write(name, lambda editor: conversation.delete_for_good(editor, message.id, time.time(), "", last_shown))
 
+    def redact(self, name, place, content):
+        """Edit a message, as a backend does."""
+        message = merge_versions(self._events(name)[place])
+        edit = partial(conversation.edit, message_id=message.id, change=MessageEdit(content), now=time.time())
+        self._write(name, lambda editor: redaction.edit_for_good(editor, edit, message.id, time.time()))
+
     def pop(self, name):
         """Remove the last message without a trace, as if it had never been stored."""
         message = merge_versions(self._events(name)[-1])
@@ -133,8 +140,6 @@ class MemoryStore:
         if handler == "conversations.history":
             events = self._events(name, all_branches="all_branches" in parameters)[-int(parameters["limit"]) :]
             return encode({"messages": list(map(conversation.render, events))})
-        if handler == "conversations.list_of_persona":
-            return encode({"conversations": []})
         if handler == "conversations.edit_message":
             self._edit(name, parameters["id"].decode(), decode(body, type=MessageEdit))
         elif handler == "conversations.delete_message":

@@ -13,7 +13,13 @@ from tests.harness.process.browser import Browser
 from tests.harness.wait import wait_until
 from tests.integration.completions.test_completions import User, model_says, user_says
 
-ACTIONS = {"overview": None, "recall": {"question": "Who?"}, "pin": {"content": "Is tall"}, "forget": {"story": "winter"}}
+ACTIONS = {
+    "overview": None,
+    "messages": {"conversation": "ann/inn"},
+    "recall": {"question": "Who?"},
+    "pin": {"content": "Is tall"},
+    "forget": {"story": "winter"},
+}
 PHONE_WIDTH = 360
 
 
@@ -175,12 +181,18 @@ def test_the_page_works_at_a_phones_width(agent, sidecar, model, tmp_path):
         ann.say([], "Where do I live, at which address?", extra_headers={"Pilotfish-Store": "false"})
         assert "afraid of the sea" in model.recalled and "Harbour" not in model.recalled
 
+        click("#chats button")
+        browser.shows("#messages", "Reply")
+        assert "Harbour" not in browser.text("#messages")
+        click("#messages .danger")
+        browser.shows("#messages", "Nothing is stored here")
+
         browser.evaluate("{ const it = document.querySelector('#story'); it.value = 'winter'; it.dispatchEvent(new Event('change')) }")
         browser.shows("#chats", "Frost")
         click("#forget-story")
         wait_until(lambda: "Frost" not in browser.text("#chats"), "the story to go")
         assert "2 messages" in browser.text("#chats") and "Harbour" not in browser.text("#chats")
-        click("#chats button")
+        click("#chats .danger")
         browser.shows("#chats", "No chats yet")
         click("#facts button")
         browser.shows("#facts", "No facts yet")
@@ -221,15 +233,54 @@ def test_a_removed_passage_leaves_the_export_and_no_transcript_restores_it(agent
 
 
 @pytest.mark.parametrize("earlier", [[], ["Hello."]])
-def test_a_message_deleted_in_the_client_leaves_the_export_until_the_client_shows_it(agent, sidecar, model, earlier):
+def test_a_message_deleted_in_the_client_is_hidden_until_the_user_forgets_it(agent, sidecar, model, earlier):
     ann = User(agent, sidecar)
     start = ann.say([{"role": "assistant", "content": "Welcome."}], *earlier)
     model.replies += ["So you live in Harbour Lane.", "I have noted Harbour Lane."]
     secret = ann.say(ann.say(start, "My address is Harbour Lane.")[:-1], None)
     later = ann.say(secret, "It rains.")[len(secret) :]
     later = ann.say(start + later, "It snows.", "It thaws.", "It blooms.")[len(start) :]
+    assert "Harbour" not in str(ann.stored())
+    assert "Harbour" not in str(ann.persona.context(ann.name, "What is my address?"))
+
+    key = managing_key(sidecar, ann)
+    listed = request(agent, key, "messages", {"conversation": ann.chat}).json()["messages"]
+    hidden = [message for message in listed if "Harbour" in str(message["texts"])]
+    assert [sorted(message["texts"]) for message in hidden] == [
+        ["My address is Harbour Lane."],
+        ["I have noted Harbour Lane.", "So you live in Harbour Lane."],
+    ]
+    for message in hidden:
+        request(agent, key, "forget", {"conversation": ann.chat, "message": message["id"]}).raise_for_status()
+    ann.say(secret + later, "Good night.")
     assert "Harbour" not in str(sidecar.documents.export(ann.name))
-    assert ann.say(secret + later, "Good night.") == ann.stored()
+
+
+def test_a_long_chat_is_listed_in_pages_and_only_for_its_user(agent, sidecar):
+    ann = User(agent, sidecar)
+    chat = f"{ann.name}/old"
+    messages = [{"id": str(number), "author": ann.name, "time": number + 1, "content": f"Line {number}"} for number in range(130)]
+    ann.persona.import_messages(chat, messages, user=ann.name)
+    latest = request(agent, managing_key(sidecar, ann), "messages", {"conversation": chat}).json()
+    first = request(agent, managing_key(sidecar, ann), "messages", {"conversation": chat, "before": latest["earlier"]}).json()
+    assert [one["id"] for one in first["messages"] + latest["messages"]] == [one["id"] for one in messages]
+    assert first["earlier"] == ""
+    assert request(agent, managing_key(sidecar, User(agent, sidecar)), "messages", {"conversation": chat}).status_code == 403
+
+
+@pytest.mark.parametrize("method", ["edit_message", "add_message"])
+def test_a_backends_edit_holds_against_the_clients_copy(agent, sidecar, method):
+    ann = User(agent, sidecar)
+    transcript = ann.say([], "My card is 4111 1111, so please book the room.", "Is breakfast included?")
+    masked = "My card is [removed], so please book the room."
+    question = ann.history()[0]
+    if method == "edit_message":
+        ann.persona.edit_message(ann.chat, question.id, content=masked)
+    else:
+        ann.persona.add_message(ann.chat, ann.name, masked, id=question.id)
+    ann.say(transcript, "Thank you.", "Good night.")
+    assert "4111 1111" not in str(sidecar.documents.export(ann.name))
+    assert [message.content for message in ann.history()[::2]] == [masked, "Is breakfast included?", "Thank you.", "Good night."]
 
 
 def test_a_named_fork_of_an_old_chat_restores_no_forgotten_passage(agent, sidecar):

@@ -56,15 +56,25 @@ def test_a_fork_of_a_long_chat_restores_no_early_message():
 
 
 @pytest.mark.parametrize("chat", ["", "day"])
-@pytest.mark.parametrize(("place", "url", "other"), [(2, "cat.png", "dog.png"), (4, "dog.png", "cat.png")])
-def test_a_deleted_photo_without_a_caption_is_erased_until_it_is_resent(chat, place, url, other):
+@pytest.mark.parametrize(("place", "url"), [(2, "cat.png"), (4, "dog.png")])
+def test_an_omitted_photo_stays_and_is_not_stored_again(chat, place, url):
     client = Client(chat=chat)
     whole = client.say([], "Hello.", photo("cat.png"), photo("dog.png"), "It rains.")
     later = client.say(whole[:place] + whole[place + 2 :], "It snows.", "It thaws.", "It blooms.")
-    assert url not in client.service.export()
-    assert other in client.service.export()
+    assert url in client.service.export()
     client.say(whole + later[6:], "It hails.")
     assert client.service.export().count(url) == 1
+
+
+@pytest.mark.parametrize("chat", ["", "day"])
+def test_an_omitted_turn_is_hidden_and_keeps_its_text_until_it_is_forgotten(chat):
+    store = MemoryStore()
+    name = play(store, ["u1 g1", "u1 g1 u9 g9", "u1 g1 u9 g9 u2 g2", *map(turns, range(3, 7))], chat)
+    assert stored(store) == [[*texts("u1 g1"), "", "", *texts(turns(5, first=2))]]
+    assert sentence("u9") in store.export() and sentence("g9") in store.export()
+    store.forget(name, 2)
+    play(store, [f"u1 g1 u9 g9 {turns(6, first=2)}"], chat)
+    assert sentence("u9") not in store.export()
 
 
 def test_a_photo_stays_if_the_client_leaves_out_nothing_else():

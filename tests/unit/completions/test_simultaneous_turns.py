@@ -1,6 +1,7 @@
 """A turn that another device never saw is no deleted turn."""
 
 import asyncio
+import json
 
 import pytest
 
@@ -28,7 +29,14 @@ class SlowStore(MemoryStore):
 
 
 def missing_from(store, script):
-    return [one["content"] for one in payloads(script) if one["content"] not in store.export()]
+    """Return the texts that are not the content of any version."""
+    versions = [version for message in json.loads(store.export()) for version in message.get("alternatives", [message])]
+    contents = {version["content"] for version in versions}
+    return [one["content"] for one in payloads(script) if one["content"] not in contents]
+
+
+def hidden_in(store, script):
+    return [text for text in missing_from(store, script) if text in store.export()]
 
 
 @pytest.mark.parametrize("chat", ["", "day"])
@@ -47,12 +55,12 @@ def test_simultaneous_turns_all_stay(chat, device, first_try, others):
 
 @pytest.mark.parametrize("chat", ["", "day"])
 @pytest.mark.parametrize("device", [PHONE, LAPTOP])
-def test_a_turn_that_is_deleted_before_a_regeneration_is_erased(chat, device):
+def test_a_turn_that_is_deleted_before_a_regeneration_is_hidden(chat, device):
     store = MemoryStore()
     play(store, [turns(1), turns(2), f"{turns(2)} u9 g9"], chat, metadata=PHONE)
     before = [f"{turns(2)} u9 g9 u3 g3", f"{turns(2)} u9 g9 u3 g3 u4 g8"]
     play(store, [*before, *map(turns, range(4, 8))], chat, metadata=device)
-    assert sentence("u9") not in store.export()
+    assert hidden_in(store, "u9") == [sentence("u9")]
     assert missing_from(store, turns(7)) == []
 
 
@@ -61,7 +69,7 @@ def test_a_device_can_delete_the_others_turn_that_it_has_seen(chat):
     store = MemoryStore()
     play(store, [turns(1), "u1 g1 u9 g9"], chat, metadata=PHONE)
     play(store, ["u1 g1 u9 g9 u2 g2", *map(turns, range(3, 6))], chat, metadata=LAPTOP)
-    assert sentence("u9") not in store.export()
+    assert hidden_in(store, "u9") == [sentence("u9")]
     assert missing_from(store, turns(5)) == []
 
 
@@ -98,5 +106,5 @@ def test_a_turn_whose_reply_has_changed_can_be_deleted(chat, changes, reply):
     first = f"{turns(2)} u9 g9"
     play(store, [turns(1), turns(2), first, *(f"{first} {one}" for one in changes)], chat)
     play(store, [f"{turns(2)} u9 {reply} u3 g3", *map(turns, range(4, 8))], chat)
-    assert sentence("u9") not in store.export()
+    assert hidden_in(store, "u9") == [sentence("u9")]
     assert missing_from(store, turns(7)) == []

@@ -3,6 +3,7 @@
 import pytest
 
 from agent.chat.transcripts import older_part
+from agent.chat.transcripts.same_chat import is_same_chat
 from tests.harness.chat_clients.notation import continuation, ids, sent, turns
 
 CUT = {"is_whole": False}
@@ -112,7 +113,7 @@ def test_a_named_chat_goes_back_without_a_generated_reply_only_on_evidence(trans
     ],
 )
 def test_a_chat_is_the_same_only_with_more_in_common_than_chance_gives(transcript, chat, options, is_same):
-    assert continuation(transcript, chat, **options).is_same_chat() is is_same
+    assert is_same_chat(continuation(transcript, chat, **options)) is is_same
 
 
 @pytest.mark.parametrize(
@@ -127,7 +128,7 @@ def test_a_chat_is_the_same_only_with_more_in_common_than_chance_gives(transcrip
 )
 def test_a_long_adopted_chat_can_be_edited_before_its_first_generated_reply(common, rest, is_same):
     start = " ".join(f"a{number}" for number in range(common))
-    assert continuation(f"{start} u9", f"{start} {rest}").is_same_chat() is is_same
+    assert is_same_chat(continuation(f"{start} u9", f"{start} {rest}")) is is_same
 
 
 @pytest.mark.parametrize(

@@ -4,6 +4,7 @@ import { h } from "./dom.js";
 const TIMEOUT_MS = 30_000;
 const element = (id) => document.getElementById(id);
 let key = "";
+let openChat = null;
 let overview = { user: "", chats: [], facts: [] };
 
 async function request(path, body) {
@@ -55,7 +56,26 @@ function passageItem({ conversation, id, author, author_name, content, time }) {
 
 function chatItem({ conversation, title, messages, time }) {
   const warning = `Delete "${title}" from the character's memory? Delete it in your chat client too, or its next message stores it again.`;
-  return item(title, `${messages} messages, ${day(time)}`, { conversation }, warning);
+  const open = h("button", {}, "Show");
+  open.addEventListener("click", reporting(() => showChat({ conversation, title, before: "" })));
+  const row = item(title, `${messages} messages, ${day(time)}`, { conversation }, warning);
+  row.lastChild.before(open);
+  return row;
+}
+
+/** Shows a page of everything that a chat has stored, including the text that its client has since left out or replaced. */
+async function showChat(chat) {
+  const isListed = overview.chats.some((one) => one.conversation === chat?.conversation && one.story === story());
+  openChat = isListed ? chat : null;
+  element("chat").hidden = !openChat;
+  if (!openChat) return;
+  const { conversation, title, before } = openChat;
+  const { messages, earlier } = await memory("messages", { conversation, before });
+  const contentOf = ({ texts }) => texts.join("\n\n") || "(An attachment or a tool call)";
+  fill("messages", messages.map((one) => passageItem({ ...one, conversation, content: contentOf(one) })), "Nothing is stored here.");
+  element("chat-title").textContent = title;
+  element("earlier").hidden = !earlier;
+  element("earlier").value = earlier;
 }
 
 async function showRecalled() {
@@ -72,6 +92,7 @@ async function showStory() {
   fill("facts", facts.map(factItem), "No facts yet.");
   fill("chats", overview.chats.filter((chat) => chat.story === story()).map(chatItem), "No chats yet.");
   element("forget-story").hidden = !story();
+  await showChat(openChat);
   await showRecalled();
 }
 
@@ -89,6 +110,7 @@ async function refresh() {
 async function choosePersona() {
   const select = element("persona");
   for (const id of ["recalled", "facts", "chats"]) element(id).replaceChildren();
+  await showChat(null);
   if (!select.value) {
     const name = prompt("The character's name, as in your chat client");
     if (name) select.prepend(h("option", { value: name }, name));
@@ -121,3 +143,4 @@ element("story").addEventListener("change", reporting(showStory));
 element("ask").addEventListener("submit", reporting(showRecalled));
 element("pin").addEventListener("submit", reporting(pin));
 element("forget-story").addEventListener("click", reporting(forgetStory));
+element("earlier").addEventListener("click", reporting(() => showChat({ ...openChat, before: element("earlier").value })));
