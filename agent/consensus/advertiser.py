@@ -17,6 +17,8 @@ class Advertiser:
         self._service = service
         self.groups = 0
         """Number of visible groups with this name. More than one means a split brain."""
+        self.replicas: list[str] = []
+        """The other live members, to which this agent keeps connections."""
 
     def poll(self, seen: dict[str, ObservedMember]) -> None:
         """Process the other agents' advertisements, update connections and publish our own."""
@@ -49,6 +51,7 @@ class Advertiser:
             in_our_group = member.info.group_id == group_id and member.info.role in (LEARNER, VOTER, LEADER)
             if (member.name in named or (in_our_group and group_id)) and len(wanted) < CONNECTIONS_MAX:
                 wanted[member.name] = (member.info.address, member.info.port)
+        self.replicas = list(wanted)
         self._service.transport.want(wanted)
 
     def own_info(self) -> MemberInfo:

@@ -11,6 +11,7 @@ from agent.consensus.directory import MemberDirectory, ObservedMember
 from agent.consensus.host import Host
 from agent.consensus.lifecycle import Lifecycle
 from agent.consensus.messaging import Messenger
+from agent.consensus.replica_link import ReplicaLink
 from agent.core.gossip.facts import LEADER, VOTER
 from agent.core.machine.machine import Machine
 from agent.core.machine.registry import Registry
@@ -60,6 +61,8 @@ class GroupState:
         """The membership that other agents advertised at the last poll."""
         self.advertised_leader = ""
         """The agent that advertises itself as leader."""
+        self.replica_link = ReplicaLink(self._probe)
+        """Used only by an agent without a replica."""
 
     def host(self) -> Host | None:
         member = self.lifecycle.member
@@ -86,7 +89,10 @@ class GroupState:
         if host is not None and host.leader:
             if name := self.messenger.name_of(host.leader):
                 return name if name != self.name else ""
-        return self.advertised_leader
+        return self.replica_link.leader or self.advertised_leader
+
+    def _probe(self, name: str) -> None:
+        self.send_message(name, messages.Queries((messages.PROBE,)))
 
     def _relays(self) -> list[str]:
         """The voters. None in Byzantine mode, where a voter may forge messages."""

@@ -16,11 +16,12 @@ from agent.consensus.machine_time import MachineTime
 from agent.consensus.modes.conflicts import Conflicts
 from agent.consensus.read_queue import ReadQueue
 from agent.consensus.stats import HostStats
-from agent.core.machine.envelope import seal
+from agent.core.machine.envelope import TICK, seal
 from agent.core.machine.footprints import blind_keys_in, keys_in
 from agent.core.machine.machine import Machine
 from agent.core.machine.outcome import Outcome
 from agent.core.machine.renewals import Renewals
+from agent.core.machine.shared import NEVER_MS
 from agent.core.modes.epoch import BYZANTINE, FAST, ORDERED
 from agent.core.raft.fast.keys import Keys
 from agent.core.replica import io
@@ -196,7 +197,10 @@ class Host:
         self.feed(Change(self._ticket, members))
 
     def transfer(self, to: int, callback: Callable[[str, int], None]) -> None:
-        """Transfer leadership to `to`, or to the best candidate if 0."""
+        """Transfer leadership to `to`, or to the best candidate if 0. A tick goes first, so that the successor continues from now."""
+        if self.leads and self.mode != BYZANTINE and self.applier.machine.next_due() != NEVER_MS:
+            self._ticket += 1
+            self.feed(Propose(((self._ticket, seal(self.machine_ms(), 0, 0, 0, TICK)),)))
         self._ticket += 1
         self._admin_callbacks[self._ticket] = callback
         self.feed(Transfer(self._ticket, to))

@@ -14,6 +14,7 @@ from agent.core.machine.config import Limits
 from agent.core.machine.envelope import TICK, encode_command
 from agent.core.machine.machine import Machine
 from agent.core.machine.outcome import Outcome
+from agent.core.machine.ticks import next_tick_ms
 from agent.core.modes.epoch import BYZANTINE
 from agent.runtime.log import Logger
 
@@ -64,15 +65,15 @@ class LeaderTasks:
         self._pending = False
 
     def tick(self) -> None:
-        """Advance machine time if an expiry is due. In a Byzantine epoch every voter does so, since the leader may withhold ticks."""
+        """Advance machine time when a tick is due. In a Byzantine epoch, every voter makes up for ticks that the leader withholds."""
         host = self._host
         if not host.takes or self.ticking:
             return
-        late_ms = 0 if host.leads else OTHERS_MS
+        due_ms = next_tick_ms(self._machine) if host.leads else self._machine.next_due() + OTHERS_MS
         if host.leads and self._history_too_large():
             self.ticking = True
             host.submit(_Tick(self, time.monotonic(), encode_command(SetLimits({"history_bytes": self._history_size}))))
-        elif host.machine_ms() >= self._machine.next_due() + late_ms:
+        elif host.machine_ms() >= due_ms:
             self.ticking = True
             host.submit(_Tick(self, time.monotonic()))
 

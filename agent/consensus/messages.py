@@ -32,11 +32,21 @@ class CommandResult(Struct, frozen=True, array_like=True, gc=False):
 
 
 class Query(Struct, frozen=True, array_like=True, gc=False):
-    """A state machine query, encoded by `agent.state`. `lease` is as in `io.Read`."""
+    """A state machine query, encoded by `agent.state`. `lease` is as in `io.Read`. An empty `question` cancels the ticket's query.
+
+    With `max_staleness_s`, the read is stale. Version 0.7 ignores that field and `timeout_s`.
+    """
 
     ticket: Number
     lease: bool
     question: bytes
+    max_staleness_s: float | None = None
+    timeout_s: float = 0.0
+
+
+PROBE_TICKET: Final = 0
+PROBE: Final = Query(PROBE_TICKET, lease=True, question=b"")
+"""Asks a replica who leads. The result's `outcome` is the name of the sender's stream."""
 
 
 class Commands(Struct, frozen=True, array_like=True, tag=1):

@@ -21,6 +21,8 @@ AGAIN: Final = frozenset(("not_leader", "lost", "transferring"))
 POLL_S: Final = 0.02
 REFRESH_S: Final = 10.0
 """How long background refreshes continue after the last stale read."""
+IDLE_REFRESH_S: Final = 10.0
+"""Interval between refreshes otherwise. Without them, an idle follower could not bound its staleness once the majority is lost."""
 
 
 class _PendingRead:
@@ -50,6 +52,7 @@ class Reader:
         """The state machine has all that was committed before this moment."""
         self._stale_until = -inf
         self._stale_s = 1.0
+        self._idle_refresh_at = -inf
         self._refreshing: asyncio.TimerHandle | None = None
         self.counts: dict[str, int] = {}
         self.failed: dict[str, int] = {}
@@ -120,6 +123,13 @@ class Reader:
             self._timer = self._loop.call_later(POLL_S, self._poll)
 
     # -- bounded staleness
+
+    def refresh_if_idle(self) -> None:
+        now = time.monotonic()
+        host = self._host()
+        if host is not None and host.leader and now >= self._idle_refresh_at and self.age_s() >= IDLE_REFRESH_S:
+            self._idle_refresh_at = now + 1.0
+            host.read(lambda reason, index: self._refreshed(now, reason))
 
     def _keep_fresh(self, now: float, max_staleness_s: float) -> None:
         if max_staleness_s == inf:

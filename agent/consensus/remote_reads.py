@@ -1,110 +1,114 @@
-"""Serves reads for agents without a replica. The responder first makes sure its copy is fresh.
+"""Sends the queries of an agent without a replica, and sends them again whenever its `ReplicaLink` starts a new stream.
 
-Queries and responses are opaque bytes here; `agent.state` defines them.
+Queries and responses are opaque bytes here; `agent.state` defines them. A query changes nothing, so the first response from any replica
+ends it.
 """
 
 import asyncio
+import secrets
 import time
 from collections.abc import Callable
-from typing import Final, Literal, Protocol
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
 
-from agent.consensus.messages import CommandResult, Queries, Query, QueryResults
+from agent.consensus.messages import CommandResult, Queries, Query
+from agent.consensus.replica_link import Demand, ReplicaLink
 
 WAITING_MAX: Final = 10_000
+"""Limit on open queries, not counting held ones: their callers have limits of their own."""
 POLL_S: Final = 0.1
-ANSWER_BYTES_MAX: Final = 7 * 1024 * 1024
-"""Fits a 1 MiB value with worst-case JSON escaping, and still fits one peer transport record."""
+REPLICA_FAILURES: Final = frozenset(("timeout", "stopped", "off"))
+"""Failures of one replica, or of one moment. The query is sent again until its deadline."""
 
 Answer = Callable[[str, bytes], None]
 """Called once, with ("", response) or (reason, b"")."""
 
 
-class ReadableGroup(Protocol):
-    """The group operations that remote reads need: finding the leader, messaging and refreshing the local copy."""
-
-    def leader_name(self) -> str: ...
-    def send_message(self, name: str, message: Queries | QueryResults) -> bool: ...
-    def read(self, consistency: Literal["linearizable", "lease"], ready: Callable[[str, int], None]) -> None: ...
-
-
-class _PendingRead:
-    __slots__ = ("answer", "deadline", "to")
-
-    def __init__(self, answer: Answer, deadline: float, to: str) -> None:
-        self.answer = answer
-        self.deadline = deadline
-        self.to = to
+@dataclass(slots=True)
+class _OpenQuery:
+    query: Query
+    answer: Answer
+    started_at: float
+    deadline: float
 
 
 class RemoteReader:
-    """`agent.state` sets `on_query`, which runs a query on the local state machine and raises ValueError if it is malformed."""
+    """`send(name, message)` sends to a replica. Its results must be passed to `take_results`."""
 
-    def __init__(self, service: ReadableGroup) -> None:
-        self._service = service
+    def __init__(self, link: ReplicaLink, send: Callable[[str, Queries], bool]) -> None:
+        self._link = link
+        self._send = send
         self._loop = asyncio.get_running_loop()
-        self.on_query: Callable[[bytes], bytes] = _reject_query
-        self._pending: dict[int, _PendingRead] = {}
-        self._last = 0
+        self._reads: dict[int, _OpenQuery] = {}
+        self._held: dict[int, _OpenQuery] = {}
+        self._failed: set[int] = set()
+        # A replica may still answer the held queries of this agent's previous process.
+        self._last_ticket = secrets.randbelow(2**62)
         self._timer: asyncio.TimerHandle | None = None
-        self.served = 0
+        link.resenders.append(self._resend_all)
 
-    def query(self, question: bytes, lease: bool, answer: Answer, timeout_s: float) -> None:
-        """Send a query to the leader. `answer` is called once, never synchronously."""
-        name = self._service.leader_name()
-        if not name or len(self._pending) >= WAITING_MAX:
-            self._loop.call_soon(answer, "busy" if name else "timeout", b"")
-            return
-        self._last += 1
-        self._pending[self._last] = _PendingRead(answer, time.monotonic() + timeout_s, name)
-        if not self._service.send_message(name, Queries((Query(self._last, lease, question),))):
-            self._loop.call_soon(self._end, self._last, "timeout", b"")
+    def query(
+        self, question: bytes, consistency: str, answer: Answer, timeout_s: float, max_staleness_s: float, hold_s: float
+    ) -> Callable[[], None]:
+        """Send a query, and return a function that cancels it. `answer` is called at most once, never synchronously."""
+        if not hold_s and len(self._reads) >= WAITING_MAX:
+            return self._loop.call_soon(answer, "busy", b"").cancel
+        self._last_ticket += 1
+        ticket, now = self._last_ticket, time.monotonic()
+        bound_s = max_staleness_s if consistency == "stale" else None
+        query = Query(ticket, consistency != "linearizable" and bound_s is None, question, bound_s, timeout_s)
+        table = self._held if hold_s else self._reads
+        table[ticket] = _OpenQuery(query, answer, now, now + timeout_s + hold_s)
+        self._transmit(query)
+        self._link.want(Demand.BACKGROUND)
         if self._timer is None:
-            self._timer = self._loop.call_later(POLL_S, self._expire)
+            self._timer = self._loop.call_later(POLL_S, self._poll)
+        return partial(self._cancel, ticket)
+
+    def take_results(self, results: tuple[CommandResult, ...]) -> None:
+        for result in results:
+            if result.reason in REPLICA_FAILURES:
+                self._failed.add(result.ticket)
+            else:
+                self._end(result.ticket, result.reason, result.outcome)
+
+    def _transmit(self, query: Query) -> None:
+        if self._link.replica:
+            self._send(self._link.replica, Queries((query,)))
+
+    def _resend_all(self) -> None:
+        self._failed.clear()
+        for opened in (*self._reads.values(), *self._held.values()):
+            self._transmit(opened.query)
+
+    def _cancel(self, ticket: int) -> None:
+        self._reads.pop(ticket, None)
+        if self._held.pop(ticket, None) is not None:
+            self._transmit(Query(ticket, lease=True, question=b""))
 
     def _end(self, ticket: int, reason: str, data: bytes) -> None:
-        pending = self._pending.pop(ticket, None)
-        if pending is not None:
-            pending.answer(reason, data)
+        opened = self._reads.pop(ticket, None) or self._held.pop(ticket, None)
+        if opened is not None:
+            opened.answer(reason, data)
 
-    def _expire(self) -> None:
-        self._timer = None
+    def _poll(self) -> None:
         now = time.monotonic()
-        for ticket in [ticket for ticket, pending in self._pending.items() if pending.deadline <= now]:
-            self._end(ticket, "timeout", b"")
-        if self._pending:
-            self._timer = self._loop.call_later(POLL_S, self._expire)
-
-    def take(self, name: str, message: Queries | QueryResults) -> None:
-        """Handle another agent's queries or responses."""
-        if isinstance(message, QueryResults):
-            for result in message.items:
-                self._end(result.ticket, result.reason, result.outcome)
-            return
-        for item in message.items:
-            self._serve(name, item)
-
-    def _serve(self, name: str, item: Query) -> None:
-        self.served += 1
-
-        def ready(reason: str, index: int) -> None:
-            data = b""
-            if not reason:
-                try:
-                    data = self.on_query(item.question)
-                except ValueError:
-                    reason = "invalid"
-            if len(data) > ANSWER_BYTES_MAX:
-                reason, data = "too_large", b""
-            self._service.send_message(name, QueryResults((CommandResult(item.ticket, reason, data),)))
-
-        self._service.read("lease" if item.lease else "linearizable", ready)
+        self._timer = None
+        is_overdue = any(now - opened.started_at >= POLL_S for opened in self._reads.values())
+        self._link.want(Demand.URGENT if is_overdue else Demand.BACKGROUND)
+        failed, self._failed = self._failed, set()
+        for ticket in failed:
+            if opened := self._reads.get(ticket) or self._held.get(ticket):
+                self._transmit(opened.query)
+        expired = [opened.query for table in (self._reads, self._held) for opened in table.values() if opened.deadline <= now]
+        if self._reads or self._held:
+            self._timer = self._loop.call_later(POLL_S, self._poll)
+        for query in expired:
+            self._end(query.ticket, "timeout" if query.max_staleness_s is None else "stale", b"")
 
     def stop(self) -> None:
+        for ticket in (*self._reads, *self._held):
+            self._end(ticket, "stopped", b"")
         if self._timer is not None:
             self._timer.cancel()
-        for ticket in list(self._pending):
-            self._end(ticket, "stopped", b"")
-
-
-def _reject_query(question: bytes) -> bytes:
-    raise ValueError("this agent does not serve remote reads")

@@ -23,13 +23,15 @@ from agent.consensus.leader_tasks import TICK_S, LeaderTasks
 from agent.consensus.lifecycle import Membership
 from agent.consensus.member_state import MemberStateError
 from agent.consensus.modes.switcher import ModeSwitcher
+from agent.consensus.query_server import QueryHandler, QueryServer
 from agent.consensus.reader import Consistency, Reader
-from agent.consensus.remote_reads import RemoteReader
+from agent.consensus.remote_reads import Answer, RemoteReader
+from agent.consensus.replica_link import Demand
 from agent.consensus.status import GroupStatus
 from agent.core.gossip.facts import MEMBER_ROLES
 from agent.core.machine.outcome import Outcome
 from agent.core.machine.registry import Registry
-from agent.core.modes.epoch import NAMES
+from agent.core.modes.epoch import BYZANTINE, NAMES
 from agent.core.replica.io import Changed, Storage
 from agent.core.swim.messages import Place
 from agent.core.wal.errors import WalCorrupt
@@ -84,7 +86,8 @@ class Consensus(GroupState):
         self.forwarder = Forwarder(self)
         self.messenger.on_lost = self._on_lost
         self.reader = Reader(self.host)
-        self.remote_reader = RemoteReader(self)
+        self.remote_reader = RemoteReader(self.replica_link, self.send_message)
+        self.query_server = QueryServer(self, self.send_message)
         self.modes = ModeSwitcher(self, self.forwarder)
         self.admin_commands = AdminCommands(self, self.modes)
         self.leader_tasks: LeaderTasks | None = None
@@ -108,7 +111,9 @@ class Consensus(GroupState):
         return self._leader_loss.is_lasting and not self.off and not self._has_leader()
 
     def _has_leader(self) -> bool:
-        """A member must receive the leader's heartbeats: gossip also names a leader that it cannot reach."""
+        """A member must receive the leader's heartbeats, and a client a replica's answers: gossip also names an unreachable leader."""
+        if self.client_only:
+            return self.replica_link.has_leader
         host = self.host()
         if host is not None and report.state(self) == "member":
             return host.leader != 0
@@ -140,13 +145,15 @@ class Consensus(GroupState):
             return
         self.reader.read(consistency, ready, timeout_s or self.config.timing.request, max_staleness_s)
 
-    def query(self, question: bytes, lease: bool, answer: Callable[[str, bytes], None], timeout_s: float) -> None:
-        """Run a query on a remote replica once its copy is fresh. `answer` is never called synchronously."""
-        self.remote_reader.query(question, lease, answer, timeout_s)
+    def query(
+        self, question: bytes, consistency: Consistency, answer: Answer, timeout_s: float, max_staleness_s: float = inf, hold_s: float = 0.0
+    ) -> Callable[[], None]:
+        """Run a query on a remote replica once its copy is fresh, and return a function that cancels it."""
+        return self.remote_reader.query(question, consistency, answer, timeout_s, max_staleness_s, hold_s)
 
-    def answer_with(self, answer: Callable[[bytes], bytes]) -> None:
-        """Set the handler that runs other agents' queries on the local copy. It must raise ValueError for a malformed query."""
-        self.remote_reader.on_query = answer
+    def answer_with(self, handler: QueryHandler) -> None:
+        """Set the handler that runs other agents' queries on the local copy."""
+        self.query_server.handler = handler
 
     async def propose(
         self, command: bytes, timeout_s: float = 0.0, session: int = 0, request: int = 0, acked: int = 0, *, safe: bool = False
@@ -252,6 +259,8 @@ class Consensus(GroupState):
 
     def _on_lost(self, name: str) -> None:
         self.forwarder.lost(name)
+        self.query_server.lost(name)
+        self.replica_link.lost(name)
         for watcher in self.lost_watchers:
             watcher(name)
 
@@ -281,12 +290,22 @@ class Consensus(GroupState):
         self.advertiser.poll(self.seen)
         self.transport.recheck()
         self.detours.poll(self.leader_name())
+        if self.client_only:
+            self._poll_replica_link()
         host = self.host()
         if self.leader_tasks is not None and host is not None:
             self.leader_tasks.poll({**self.seen, self.name: self.advertiser.own_seen()})
+        if host is not None and host.mode != BYZANTINE:  # where a read costs a round of signed messages
+            self.reader.refresh_if_idle()
         self.modes.poll()
         self._leader_loss.poll(self._has_leader())
         self.forwarder.leader_changed()
+
+    def _poll_replica_link(self) -> None:
+        if self.forwarder.in_flight:
+            self.replica_link.want(Demand.URGENT)
+        reachable = [name for name in self.advertiser.replicas if self.transport.connected(name) or name in self.messenger.detours]
+        self.replica_link.poll(reachable, self.advertised_leader)
 
     async def _rejoin(self, member: Membership) -> None:
         """Discard a membership that the group removed, so that the agent can rejoin under a new ID."""
@@ -305,14 +324,31 @@ class Consensus(GroupState):
             self.forwarder.take_commands(name, message.items)
         elif isinstance(message, messages.Outcomes):
             self.forwarder.take_outcomes(message.items)
-        elif isinstance(message, messages.Queries | messages.QueryResults):
-            self.remote_reader.take(name, message)
+        elif isinstance(message, messages.Queries):
+            self._take_queries(name, message.items)
+        elif isinstance(message, messages.QueryResults):
+            self._take_query_results(name, message.items)
         elif isinstance(message, messages.GlobalEnvelope):
             self.on_global_message(name, message.payload)
         elif isinstance(message, messages.Consent | messages.Window):
             self.modes.take(name, message)
         else:
             self.admin_commands.take(name, message)
+
+    def _take_queries(self, name: str, queries: tuple[messages.Query, ...]) -> None:
+        for query in queries:
+            if query.ticket != messages.PROBE_TICKET:
+                self.query_server.take_query(name, query)
+            elif (host := self.host()) is None or self.leaving:
+                self.query_server.answer_probe(name, "", "stopped")
+            else:
+                self.query_server.answer_probe(name, self.name if host.leads else self.messenger.name_of(host.leader), "")
+
+    def _take_query_results(self, name: str, results: tuple[messages.CommandResult, ...]) -> None:
+        if results and results[0].ticket == messages.PROBE_TICKET:
+            self.replica_link.on_probe_result(name, results[0])
+        else:
+            self.remote_reader.take_results(results)
 
     # -- shutdown
 
@@ -363,7 +399,7 @@ class Consensus(GroupState):
             "group_id": f"{lifecycle.group_id:x}" if lifecycle.group_id else "",
             "member": lifecycle.member_state.member if config.role != "client" else 0,
             "state": report.state(self),
-            "ready": not self.off and bool(self.leads or self.leader_name()),
+            "ready": not self.off and bool(self.leads or self.leader_name()) and not self.has_lost_leader,
             "reason": self.off or (lifecycle.why if not self.client_only and (host is None or not host.leader) else ""),
             "role": MEMBER_ROLES[self.advertiser.own_info().role],
             "leader": host.leader if host is not None else 0,

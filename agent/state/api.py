@@ -3,6 +3,7 @@
 from agent.runtime.api.server import ApiServer
 from agent.state.context import StateContext
 from agent.state.endpoints import API
+from agent.state.query_handler import QueryHandler
 from agent.state.service import Service
 
 
@@ -16,15 +17,17 @@ class StateApi(StateContext):
     def __init__(self, service: Service, server: ApiServer, agent_id: str = "", scope: str = "local") -> None:
         server.mount(API, self, scope)
         super().__init__(service, server, agent_id)
-        service.answer_with(self.remote_reads.answer)
+        self.queries = QueryHandler(self, server.router)  # it indexes the routes, so they must be mounted
+        service.answer_with(self.queries.serve)
         service.watchers.append(self._applied)
         server.on_stop.append(self.stop)
 
     def _applied(self, index: int) -> None:
         machine = self.service.machine
         if machine is not None:
-            self.hub.on_applied(machine)
-            self.waits.on_applied(machine)
+            self.clock.on_applied(machine)
+            self.local_hub.on_applied(machine)
+            self.topics.on_applied(machine)
 
     def stop(self) -> None:
         """Called by the server once it accepts no more requests."""

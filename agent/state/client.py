@@ -16,19 +16,18 @@ from agent.core.machine.outcome import Outcome
 from agent.core.machine.records import Event
 from agent.core.machine.sorted_keys import end_of_prefix
 from agent.runtime.api.errors import ApiError
-from agent.runtime.api.json_bytes import from_base64
 from agent.state.context import StateContext
 from agent.state.errors import of_outcome, of_reason
 from agent.state.kv import PAGE_BYTES
 from agent.state.outcomes import value_of
-from agent.state.remote_reads import ReadResponse
-from agent.state.remote_watches import POLL_S, REQUEST_TIMEOUT_S
+from agent.state.polled_queries import bytes_in
+from agent.state.queries import ReadResponse
 from agent.state.watch_hub import Watch
 from agent.state.watches import check_room
 
 T = TypeVar("T")
 PAGE_KEYS: Final = 1000
-ATTEMPT_S: Final = 2.0
+UNAWAITED_S: Final = 5.0
 
 
 class Item(NamedTuple):
@@ -53,6 +52,9 @@ class _Signal(asyncio.Event):
     def send_events(self, watch: Watch, events: list[Event]) -> None:
         self.set()
 
+    def send_progress(self, watch: Watch, revision: int) -> None:
+        pass
+
     def compacted(self, watch: Watch, oldest: int, revision: int) -> None:
         self.set()
 
@@ -76,7 +78,7 @@ class StateClient:
             if error.code != "too_large" or limit == 1:
                 raise
             return await self.page(start, end, deadline, max(limit // 8, 1))
-        items = [Item(_bytes(item, "key"), _bytes(item, "value"), item["mod_revision"], item["lease"]) for item in page["items"]]
+        items = [Item(bytes_in(item, "key"), bytes_in(item, "value"), item["mod_revision"], item["lease"]) for item in page["items"]]
         return Page(items, page["revision"], page["more"])
 
     async def scan(self, prefix: bytes, deadline: float) -> AsyncIterator[Item]:
@@ -107,7 +109,7 @@ class StateClient:
 
     def submit_unawaited(self, command: Struct) -> None:
         with suppress(ApiError):
-            self._state.writes.submit_internal(encode_command(command), lambda reason, outcome: None, REQUEST_TIMEOUT_S)
+            self._state.writes.submit_internal(encode_command(command), lambda reason, outcome: None, UNAWAITED_S)
 
     async def wait_for_change(self, keys: list[bytes], after: int, deadline: float) -> None:
         """Return when one of the keys may have changed after this revision, or at the deadline."""
@@ -118,8 +120,6 @@ class StateClient:
         try:
             with suppress(TimeoutError):
                 async with asyncio.timeout_at(deadline):
-                    if state.service.client_only:
-                        return await self._poll_for_change(min(keys), max(keys) + b"\0", after)
                     for watch in watches:
                         state.hub.add(watch)
                     await changed.wait()
@@ -127,18 +127,6 @@ class StateClient:
             state.stats.watches -= 1
             for watch in watches:
                 state.hub.drop(watch)
-
-    async def _poll_for_change(self, start: bytes, end: bytes, after: int) -> None:
-        while True:
-            await asyncio.sleep(POLL_S)
-            parameters = {"start": start, "end": end, "after": b"%d" % after, "limit": b"1", "values": b"false"}
-            try:
-                page = await self._query("GET /v1/events", parameters, self._loop.time() + REQUEST_TIMEOUT_S)
-            except ApiError:
-                return
-            if page["events"] or page["more"]:
-                return
-            after = page["revision"]
 
     async def _fresh_machine(self, deadline: float) -> Machine:
         service = self._state.service
@@ -148,16 +136,8 @@ class StateClient:
         return service.machine
 
     async def _query(self, operation: str, parameters: dict[str, bytes], deadline: float) -> Any:
-        """A query that went to a failed leader gets no response, so each attempt is short."""
-        query = partial(self._state.remote_reads.query, operation, b"", parameters)
-        while True:
-            try:
-                response: ReadResponse = await self._await(partial(query, min(self._left(deadline), ATTEMPT_S)))
-                break
-            except ApiError as error:
-                if error.status < 500 or self.now() + POLL_S >= deadline:
-                    raise
-            await asyncio.sleep(POLL_S)
+        query = partial(self._state.remote_reads.query, operation, b"", parameters, self._left(deadline))
+        response: ReadResponse = await self._await(query)
         document = json.loads(response.body)
         if response.status != 200:
             raise ApiError(response.status, document["error"], document["detail"])
@@ -173,7 +153,3 @@ class StateClient:
         if reason or result is None:
             raise of_reason(reason, command=is_command)
         return result
-
-
-def _bytes(item: dict[str, str], name: str) -> bytes:
-    return item[name].encode() if name in item else from_base64(item[f"{name}_base64"]) or b""

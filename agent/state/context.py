@@ -3,18 +3,22 @@
 import asyncio
 
 from agent.runtime.api.server import ApiServer
+from agent.state.clock import MachineClock
 from agent.state.lease_owners import LeaseOwners
+from agent.state.outages import Outages
 from agent.state.reads import Reads
 from agent.state.remote_reads import RemoteReads
+from agent.state.remote_watches import RemoteWatchHub
 from agent.state.service import Service
 from agent.state.stats import StateStats
+from agent.state.topics import Topics
 from agent.state.waits import Waits
-from agent.state.watch_hub import WatchHub
+from agent.state.watch_hub import Hub, WatchHub
 from agent.state.writes import Writes
 
 
 class StateContext:
-    """Create it after registering the routes: `RemoteReads` indexes them."""
+    """`reads`, `hub` and `waits` work alike with and without a local replica."""
 
     def __init__(self, service: Service, server: ApiServer, agent_id: str) -> None:
         self.service = service
@@ -24,9 +28,17 @@ class StateContext:
         self.loop = asyncio.get_running_loop()
         self.wheel = server.wheel
         self.stats = StateStats()
-        self.remote_reads = RemoteReads(service, server.router)
+        self.clock = MachineClock()
+        self.remote_reads = RemoteReads(service)
         self.reads = Reads(service, self.remote_reads)
         self.writes = Writes(service, self.stats)
         self.owners = LeaseOwners(service)
-        self.hub = WatchHub(service, self.config, self.stats, self.wheel)
-        self.waits = Waits(self.loop)
+        self.local_hub = WatchHub(service, self.config, self.stats)
+        self.hub: Hub = RemoteWatchHub(self.remote_reads, self.stats) if service.client_only else self.local_hub
+        self.topics = Topics()
+        self.waits = Waits(service, self.topics, self.remote_reads)
+        self.outages = Outages(service)
+
+    @property
+    def has_room_for_watch(self) -> bool:
+        return self.stats.watches < self.config.watches_max

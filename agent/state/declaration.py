@@ -5,6 +5,7 @@ from dataclasses import dataclass
 
 from agent.runtime.api.call import Call
 from agent.runtime.api.declaration import AccessRule, Endpoint
+from agent.runtime.api.plan import Route
 from agent.runtime.api.router import Handler
 
 
@@ -16,3 +17,7 @@ class StateEndpoint(Endpoint[Handler]):
     """The leases and sessions that a request uses, whose owners access control checks."""
     is_remote_read: bool = False
     """Whether an agent without a replica may forward the request. The handler then gets only a `ReadContext`."""
+
+
+def is_remote_read(route: Route) -> bool:
+    return isinstance(route.endpoint, StateEndpoint) and route.endpoint.is_remote_read

@@ -16,6 +16,7 @@ from agent.runtime.api.errors import ApiError, bad
 from agent.runtime.api.json_bytes import key_json
 from agent.runtime.api.plan import parse_int
 from agent.state.bodies import LeaseBody, SessionBody
+from agent.state.clock import MachineClock
 from agent.state.context import StateContext
 from agent.state.kv import ttl_of
 from agent.state.lease_owners import attached_keys
@@ -87,37 +88,36 @@ def revoke(api: StateContext, call: Call) -> None:
 
 def one_lease(api: StateContext, call: Call) -> None:
     _id(call, "lease")
-    api.reads.add(call, _lease)
+    api.reads.add(call, partial(_lease, api.clock))
 
 
-def _lease(machine: Machine, call: Call) -> None:
+def _lease(clock: MachineClock, machine: Machine, call: Call) -> None:
     lease = machine.leases.table.get(_id(call, "lease"))
     if lease is None:
         raise ApiError(404, "lease_not_found", "the lease does not exist or has expired", revision=machine.revision)
     keys = sorted(attached_keys(machine, lease.id))
     document: LeaseDetails = {
-        **_lease_json(machine, lease),
+        **_lease_json(clock, machine, lease),
         "keys": [key_json(key) for key in keys[:KEYS_MAX]],
         "more": len(keys) > KEYS_MAX,
     }
     call.answer(document, machine.revision)
 
 
-def _lease_json(machine: Machine, lease: Lease) -> LeaseSummary:
-    left_ms = lease.expires_ms - machine.time_ms
-    return {"lease": lease.id, "ttl_s": lease.ttl_ms / 1000, "left_s": left_ms / 1000}
+def _lease_json(clock: MachineClock, machine: Machine, lease: Lease) -> LeaseSummary:
+    return {"lease": lease.id, "ttl_s": lease.ttl_ms / 1000, "left_s": clock.left_s(machine, lease.expires_ms)}
 
 
 def all_leases(api: StateContext, call: Call) -> None:
-    api.reads.add(call, _leases)
+    api.reads.add(call, partial(_leases, api.clock))
 
 
-def _leases(machine: Machine, call: Call) -> None:
+def _leases(clock: MachineClock, machine: Machine, call: Call) -> None:
     after = call.plan.number("after", 0)
     table = machine.leases.table
     # IDs only increase, so the table is sorted.
     ids = list(islice((id for id in table if id > after), LEASES_MAX + 1))
-    document: Leases = {"leases": [_lease_json(machine, table[id]) for id in ids[:LEASES_MAX]], "more": len(ids) > LEASES_MAX}
+    document: Leases = {"leases": [_lease_json(clock, machine, table[id]) for id in ids[:LEASES_MAX]], "more": len(ids) > LEASES_MAX}
     call.answer(document, machine.revision)
 
 
@@ -147,10 +147,10 @@ def end_session(api: StateContext, call: Call) -> None:
 
 def one_session(api: StateContext, call: Call) -> None:
     _id(call, "session")
-    api.reads.add(call, _session)
+    api.reads.add(call, partial(_session, api.clock))
 
 
-def _session(machine: Machine, call: Call) -> None:
+def _session(clock: MachineClock, machine: Machine, call: Call) -> None:
     id = _id(call, "session")
     session = machine.sessions.table.get(id)
     if session is None:
@@ -159,7 +159,7 @@ def _session(machine: Machine, call: Call) -> None:
     document: Session = {
         "session": id,
         "ttl_s": lease.ttl_ms / 1000,
-        "left_s": (lease.expires_ms - machine.time_ms) / 1000,
+        "left_s": clock.left_s(machine, lease.expires_ms),
         "window": session.window,
         "highest": session.highest,
         "acked": session.floor,

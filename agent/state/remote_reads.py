@@ -1,128 +1,134 @@
-"""Forwards reads from agents without a replica to one that has it, which runs the normal handler."""
+"""How an agent without a replica reads and waits: it sends queries to one that has it, where `query_handler.py` serves them."""
 
+import asyncio
 from collections.abc import Callable
-from types import SimpleNamespace
-from typing import TYPE_CHECKING, Final
+from math import inf
+from typing import Final
 
 import msgspec
-from msgspec import Struct
 
-from agent.core.http.head import RequestHead
-from agent.core.machine.machine import Machine
-from agent.runtime.api.call import BufferedCall, Call
+from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError
-from agent.runtime.api.plan import CallPlan, Route, Sender
-from agent.state.declaration import StateEndpoint
+from agent.state import polled_queries
+from agent.state.conditions import Condition
+from agent.state.declaration import is_remote_read
 from agent.state.errors import of_reason
-from agent.state.lease_owners import LEASE_INFO
-from agent.state.service import Service
+from agent.state.queries import LATEST, UPDATE, Hold, KeyChange, ReadRequest, ReadResponse, Update
+from agent.state.service import Consistency, Service
 
-if TYPE_CHECKING:
-    from agent.runtime.api.router import Router
+__all__ = ["ReadResponse", "RemoteReads", "Subscription"]
 
-
-class ReadRequest(Struct, frozen=True, array_like=True):
-    operation: str
-    name: bytes
-    parameters: dict[str, bytes]
-    json: bool
-
-
-class ReadResponse(Struct, frozen=True, array_like=True):
-    status: int
-    kind: bytes
-    body: bytes
-    fields: bytes
-
+HOLD_S: Final = 10.0
+"""How long a replica holds a query. It bounds what the replica keeps for an agent that has vanished."""
+TIMEOUT_S: Final = 5.0
+PAUSE_S: Final = 0.2
+"""The pause after a query that failed, or that the replica could not hold."""
+EVENTS_MAX: Final = 1000
 
 ReadCallback = Callable[[str, ReadResponse | None], None]
 _encoder: Final = msgspec.msgpack.Encoder()
-_request_decoder: Final = msgspec.msgpack.Decoder(ReadRequest)
 _response_decoder: Final = msgspec.msgpack.Decoder(ReadResponse)
-
-
-def _is_remote_read(route: Route) -> bool:
-    return isinstance(route.endpoint, StateEndpoint) and route.endpoint.is_remote_read
-
-
-class _ImmediateReads:
-    """Runs reads immediately. The caller has already ensured that the state is fresh."""
-
-    def __init__(self, machine: Machine) -> None:
-        self._machine = machine
-
-    def add(self, call: Call, answer: Callable[[Machine, Call], None]) -> None:
-        answer(self._machine, call)
+_update_decoder: Final = msgspec.msgpack.Decoder(Update)
 
 
 class RemoteReads:
-    """The client and server sides of remote reads. The group calls `answer` with another agent's request."""
-
-    def __init__(self, service: Service, router: "Router") -> None:
+    def __init__(self, service: Service) -> None:
         self._service = service
-        routes = [route for methods in router.routes.values() for route in methods.values()]
-        self._routes = {route.label: route for route in routes if _is_remote_read(route)}
-        self._routes[LEASE_INFO.label] = LEASE_INFO
 
-    def query(self, operation: str, name: bytes, parameters: dict[str, bytes], timeout_s: float, callback: ReadCallback) -> None:
-        """Send a read. `callback` is called once, asynchronously, with a failure reason or the response."""
+    def send(
+        self,
+        request: ReadRequest,
+        callback: ReadCallback,
+        timeout_s: float,
+        consistency: Consistency = "linearizable",
+        max_staleness_s: float = inf,
+    ) -> Callable[[], None]:
+        """Send a query, and return a function that cancels it. `callback` is called later, with a failure reason or the response."""
 
         def on_response(reason: str, data: bytes) -> None:
             try:
-                found = _response_decoder.decode(data) if not reason else None
+                response = None if reason else _response_decoder.decode(data)
             except (msgspec.MsgspecError, ValueError):
-                reason, found = "timeout", None
-            callback(reason, found)
+                reason, response = "timeout", None
+            callback(reason, response)
 
-        self._service.query(
-            _encoder.encode(ReadRequest(operation, name, parameters, json=True)), lease=False, answer=on_response, timeout_s=timeout_s
-        )
+        hold_s = request.hold.seconds if request.hold is not None else 0.0
+        return self._service.query(_encoder.encode(request), consistency, on_response, timeout_s, max_staleness_s, hold_s)
 
-    def forward(self, call: Call, callback: Callable[[Call, ReadResponse], None]) -> None:
-        """Forward a client's read."""
+    def query(self, operation: str, name: bytes, parameters: dict[str, bytes], timeout_s: float, callback: ReadCallback) -> None:
+        """Send a linearizable read for the agent's own use."""
+        self.send(ReadRequest(operation, name, parameters, json=True), callback, timeout_s)
+
+    def forward(self, call: Call, respond: Callable[[Call, ReadResponse], None]) -> None:
+        """Forward a client's read. `respond` may raise ApiError."""
         plan = call.plan
-        if not _is_remote_read(plan.route):
+        if not is_remote_read(plan.route):
             raise ApiError(503, "not_ready", "this agent has no copy of the state: ask one that has (`consensus.role` voter or learner)")
-        request = _encoder.encode(ReadRequest(plan.route.label, plan.name, plan.parameters, plan.sender.json))
 
-        def on_response(reason: str, data: bytes) -> None:
+        def on_response(reason: str, response: ReadResponse | None) -> None:
             if call.answered:
                 return
             try:
-                if reason:
+                if response is None:
                     raise of_reason(reason, command=False)
-                callback(call, _response_decoder.decode(data))
+                respond(call, response)
             except ApiError as error:
                 call.fail(error)
-            except (msgspec.MsgspecError, ValueError):
-                call.fail(of_reason("timeout", command=False))
 
-        self._service.query(request, plan.consistency == "lease", on_response, plan.timeout_s)
+        request = ReadRequest(plan.route.label, plan.name, plan.parameters, plan.sender.json)
+        self.send(request, on_response, plan.timeout_s, plan.consistency, plan.max_staleness_s)
 
-    def answer(self, data: bytes) -> bytes:
-        """Serve another agent's read from the current state. Raises ValueError if it is malformed."""
-        machine = self._service.machine
-        try:
-            request = _request_decoder.decode(data)
-        except msgspec.MsgspecError as found:
-            raise ValueError(str(found)) from None
-        route = self._routes.get(request.operation)
-        if route is None or route.handler is None or machine is None:
-            raise ValueError(f"{request.operation} is not supported as a remote read")
-        head = RequestHead(1, [], 0, b"GET", b"/")
-        sender = Sender(head)
-        sender.json = request.json
-        parameters = {name: value for name, value in request.parameters.items() if name not in _HANDLED_PARAMETERS}
-        call = BufferedCall(CallPlan(sender, "GET", route, request.name, parameters, 1.0))
-        api = SimpleNamespace(reads=_ImmediateReads(machine))
-        try:
-            route.handler(api, call)
-        except ApiError as error:
-            call.fail(error)
-        if not call.answered:
-            raise ValueError(f"{request.operation} has no answer")
-        return _encoder.encode(ReadResponse(call.status, call.kind, call.response_body, call.fields))
+    def subscribe(self, condition: Condition, not_before: int, on_met: Callable[[Update], None]) -> "Subscription":
+        """Call `on_met` once the condition has a result."""
+
+        def on_update(update: Update) -> None:
+            if update.result is not None:
+                on_met(update)
+            else:
+                subscription.ask(condition, update.index if update.index != LATEST else subscription.not_before)
+
+        subscription = Subscription(self, on_update)
+        subscription.ask(condition, not_before)
+        return subscription
 
 
-_HANDLED_PARAMETERS: Final = frozenset(("consistency", "max_staleness", "timeout", "wait"))
-"""Parameters that the forwarding agent has already handled."""
+class Subscription:
+    """Holds one query at a time at a replica, and repeats it after a failure. Each `ask` leads to one call of `on_update`."""
+
+    def __init__(self, remote: RemoteReads, on_update: Callable[[Update], None]) -> None:
+        self.is_open = False
+        """Whether `on_update` is still to be called."""
+        self.not_before = LATEST
+        self._remote = remote
+        self._on_update = on_update
+        self._loop = asyncio.get_running_loop()
+        self._must_pause = False
+        self._cancel_step: Callable[[], None] = lambda: None
+
+    def ask(self, until: Condition | KeyChange, not_before: int) -> None:
+        self.is_open, self.not_before = True, not_before
+        hold = Hold(until, not_before, HOLD_S)
+        if self._must_pause:
+            self._send_later(hold, EVENTS_MAX)
+        else:
+            self._send(hold, EVENTS_MAX)
+
+    def cancel(self) -> None:
+        self.is_open = False
+        self._cancel_step()
+
+    def _send_later(self, hold: Hold, events_max: int) -> None:
+        self._cancel_step = self._loop.call_later(PAUSE_S, self._send, hold, events_max).cancel
+
+    def _send(self, hold: Hold, events_max: int) -> None:
+        def on_response(reason: str, response: ReadResponse | None) -> None:
+            if response is None:
+                self._send_later(hold, 1 if reason == "too_large" else events_max)
+                return
+            update = _update_decoder.decode(response.body) if response.kind == UPDATE else polled_queries.update_of(hold.until, response)
+            self.is_open = False
+            self._must_pause = not (update.was_held or update.has_news)
+            self._on_update(update)
+
+        consistency: Consistency = "linearizable" if hold.not_before == LATEST else "stale"
+        self._cancel_step = self._remote.send(polled_queries.request_of(hold, events_max), on_response, TIMEOUT_S, consistency)

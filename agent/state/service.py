@@ -49,14 +49,23 @@ class Service(Protocol):
     def has_lost_leader(self) -> bool:
         """Whether this agent had a leader, and has been without one for longer than an election takes."""
 
-    def query(self, question: bytes, lease: bool, answer: Callable[[str, bytes], None], timeout_s: float) -> None:
-        """Run a query through a remote replica's `answer_with` handler, once its copy is fresh.
+    def query(
+        self,
+        question: bytes,
+        consistency: Consistency,
+        answer: Callable[[str, bytes], None],
+        timeout_s: float,
+        max_staleness_s: float = inf,
+        hold_s: float = 0.0,
+    ) -> Callable[[], None]:
+        """Run a query through a remote replica's `answer_with` handler, once its copy is fresh. Return a function that cancels it.
 
-        `answer` receives a failure reason (empty on success) and the response, never synchronously.
+        `answer` receives a failure reason (empty on success) and the response, never synchronously. The handler may hold the query for
+        `hold_s`, which is added to the timeout.
         """
 
-    def answer_with(self, answer: Callable[[bytes], bytes]) -> None:
-        """Set the handler for other agents' queries. It must raise ValueError for a malformed query."""
+    def answer_with(self, handler: Callable[[bytes, Callable[[bytes], None]], Callable[[], None] | None]) -> None:
+        """Set the handler for other agents' queries: `QueryHandler.serve`."""
 
     def status(self) -> Mapping[str, object]:
         """Return at least member, group, role, term, leader, leader_name, commit, applied, ready and reason."""

@@ -9,6 +9,7 @@ from agent.runtime.api.wire import date, to_json
 from agent.runtime.timer_wheel import Alarm
 from agent.state.context import StateContext
 from agent.state.event_encoding import event_text
+from agent.state.outages import INTERRUPTED
 from agent.state.watch_hub import Watch
 
 RETRY_MS: Final = 2_000
@@ -50,6 +51,7 @@ class EventStream:
             b"Connection: close\r\n\r\nretry: %d\n\n" % (date(), RETRY_MS)
         )
         self._schedule_heartbeat()
+        self.api.outages.add(self._on_outage)
         self._on_begin(self)
 
     def on_data(self, data: bytes) -> None:
@@ -77,14 +79,23 @@ class EventStream:
             self.over = True
             self.api.stats.watches -= 1
             self.api.wheel.drop(self.alarm)
+            self.api.outages.drop(self._on_outage)
             self._on_end()
 
     def on_deadline(self, now: float) -> None:
         if self.over or self._stalled:
             self.api.stats.slow += not self.over
             self.transport.abort()
+        elif self.watch is not None:
+            self.send_progress(self.watch, self.api.hub.reached(self.watch))
         else:
             self.write(BEAT)
+
+    def _on_outage(self, has_begun: bool) -> None:
+        if has_begun:
+            self.send_event("interrupted", INTERRUPTED)
+        else:
+            self.send_event("resumed", {})
 
     # -- output
 
@@ -105,6 +116,10 @@ class EventStream:
                 parts.append(b"id: %d\n" % event.revision)
             parts.append(event_text(event, watch.values))
         self.write(b"".join(parts))
+
+    def send_progress(self, watch: Watch, revision: int) -> None:
+        """An ID without an event moves the client's `Last-Event-ID` on."""
+        self.write(b"id: %d\n%b" % (revision, BEAT))
 
     def compacted(self, watch: Watch, oldest: int, revision: int) -> None:
         self.send_event("compacted", {"oldest": oldest, "revision": revision})

@@ -2,22 +2,26 @@
 
 A watch is only a cursor into the history, so a slow client uses no extra memory. While the client keeps up, the watch is *live* and
 gets events as they are applied. A stalled watch later catches up from the history, or ends with `compacted` if those events are gone.
+So that the client of a quiet watch can always resume, it is told the revision well before the history has moved past the last one it knows.
 """
 
 import asyncio
 from typing import Final, Protocol
 
-from agent.core.machine.history import Compacted
+from agent.core.machine.history import Compacted, event_size
 from agent.core.machine.machine import Machine
 from agent.core.machine.records import Event
 from agent.runtime.api.config import ApiConfig
-from agent.runtime.timer_wheel import TimerWheel
 from agent.state import system_keys
 from agent.state.service import Service
 from agent.state.stats import StateStats
 
 BATCH_MAX: Final = 1_024
 """Events per step, so that a watch catching up does not block the event loop."""
+PROGRESS_PER_HISTORY: Final = 4
+"""Progress reports while the history is replaced once."""
+PROGRESS_BYTES_MIN: Final = 65_536
+"""Spares a young history, which is small but has dropped nothing, from a report for every write."""
 
 
 class Sink(Protocol):
@@ -25,9 +29,12 @@ class Sink(Protocol):
 
     @property
     def ready(self) -> bool:
-        """Whether more can be written. When this becomes true again, the sink calls `WatchHub.resume`."""
+        """Whether more can be written. When this becomes true again, the sink calls `Hub.resume`."""
 
     def send_events(self, watch: "Watch", events: list[Event]) -> None: ...
+    def send_progress(self, watch: "Watch", revision: int) -> None:
+        """Report that the watch has had all its events up to this revision."""
+
     def compacted(self, watch: "Watch", oldest: int, revision: int) -> None:
         """Report that the watch ended because its events were compacted."""
 
@@ -67,11 +74,24 @@ def page(events: list[Event], limit: int, bytes_max: int, values: bool) -> int:
     return len(events)
 
 
+class Hub(Protocol):
+    def add(self, watch: Watch) -> None:
+        """Register a watch and start delivering its events."""
+
+    def drop(self, watch: Watch) -> None: ...
+    def resume(self, watch: Watch) -> None:
+        """Continue once the watch's sink is ready again."""
+
+    def reached(self, watch: Watch) -> int:
+        """The revision up to which the sink has had all events."""
+
+
 class WatchHub:
-    def __init__(self, service: Service, config: ApiConfig, stats: StateStats, wheel: TimerWheel) -> None:
+    """The hub of an agent with a replica."""
+
+    def __init__(self, service: Service, config: ApiConfig, stats: StateStats) -> None:
         self.config = config
         self.stats = stats
-        self.wheel = wheel
         self.loop = asyncio.get_running_loop()
         self._service = service
         self._watches: dict[Watch, None] = {}
@@ -84,18 +104,13 @@ class WatchHub:
         self._position = 0
         """Live watches have received all events up to this revision."""
         self._generation = -1
+        self._unreported_bytes = 0
+        """What the history has gained since the last progress report."""
 
-    @property
-    def full(self) -> bool:
-        return self.stats.watches >= self.config.watches_max
-
-    @property
-    def position(self) -> int:
-        machine = self._service.machine
-        return machine.revision if machine is not None else self._position
+    def reached(self, watch: Watch) -> int:
+        return max(watch.cursor, self._position) if watch.live else watch.cursor
 
     def add(self, watch: Watch) -> None:
-        """Register a watch and start delivering its events."""
         self._watches[watch] = None
         self.resume(watch)
 
@@ -129,6 +144,8 @@ class WatchHub:
             if batch:
                 self.stats.events += len(batch)
                 watch.sink.send_events(watch, batch)
+            elif len(events) >= BATCH_MAX:
+                watch.sink.send_progress(watch, watch.cursor)
             if truncated or len(events) >= BATCH_MAX:
                 self.loop.call_soon(self.resume, watch)
                 return
@@ -186,11 +203,27 @@ class WatchHub:
                 behind, self._behind = self._behind, {}
                 for watch in behind:
                     self.resume(watch)
+                self._unreported_bytes += sum(map(event_size, events))
+                if self._is_progress_due(machine):
+                    self._report_progress()
                 return
         # After a large batch or a snapshot, each watch catches up separately.
         self._suspend_all(machine)
         for watch in list(self._watches):
             self.resume(watch)
+
+    def _is_progress_due(self, machine: Machine) -> bool:
+        history = machine.kv.history
+        is_full = len(history) >= machine.shared.limits.history_events
+        is_worthwhile = is_full or self._unreported_bytes >= PROGRESS_BYTES_MIN
+        return is_worthwhile and self._unreported_bytes * PROGRESS_PER_HISTORY >= history.bytes
+
+    def _report_progress(self) -> None:
+        self._unreported_bytes = 0
+        for watch in [watch for watch in self._watches if watch.live and watch.cursor < self._position]:
+            if watch.live and watch.sink.ready:
+                watch.cursor = self._position
+                watch.sink.send_progress(watch, self._position)
 
     def _deliver_live(self, events: list[Event]) -> None:
         by_watch: dict[Watch, list[Event]] = {}

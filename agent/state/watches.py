@@ -1,9 +1,11 @@
 """Request handlers for watches (event stream, WebSocket, long poll) and election observers."""
 
-from typing import Any, Final
+import json
+from collections.abc import Callable
+from functools import partial
+from typing import Final
 
 from agent.core.machine.history import Compacted
-from agent.core.machine.locks import ELECTIONS
 from agent.core.machine.machine import Machine
 from agent.core.machine.records import Event
 from agent.core.machine.sorted_keys import end_of_prefix
@@ -11,11 +13,13 @@ from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError, bad
 from agent.runtime.api.plan import CallPlan, parse_int
 from agent.runtime.api.websocket import wants_websocket
-from agent.state import remote_watches
+from agent.state.conditions import ElectionChange
 from agent.state.context import StateContext
+from agent.state.errors import leader_lost
 from agent.state.event_encoding import event_json
 from agent.state.kv import PAGE_BYTES
-from agent.state.locks import election_json
+from agent.state.queries import LATEST, ReadResponse
+from agent.state.reads import relay_response
 from agent.state.responses import Election, ErrorDetails, Events
 from agent.state.sse import EventStream, is_of_another
 from agent.state.waits import Wait
@@ -51,7 +55,7 @@ def _after(plan: CallPlan) -> int:
 
 
 def check_room(api: StateContext) -> None:
-    if api.hub.full:
+    if not api.has_room_for_watch:
         raise ApiError(503, "busy", f"this agent has reached its limit of {api.config.watches_max} watches")
 
 
@@ -62,25 +66,35 @@ def watch(api: StateContext, call: Call) -> None:
     values = plan.flag("values", default=True)
     check_room(api)
     if wants_websocket(plan.sender.head):
-        if api.service.client_only:
-            raise ApiError(503, "not_ready", "this agent has no copy of the state: watch here without a WebSocket, or at another agent")
         call.become(WatchSocket(api, call, (start, end, after, values) if plan.parameters else None))
-        return
-    if api.service.client_only:
-        remote_watches.stream(api, call, after)
-        return
-    api.reads.add(call, lambda machine, call: _stream(api, machine, call, Watch(None, 0, start, end, after, values)))
+    else:
+        _open_stream(api, call, partial(_stream, api, call, Watch(None, 0, start, end, after, values)))
 
 
-def _stream(api: StateContext, machine: Machine, call: Call, watch: Watch) -> None:
-    check_room(api)
+def _open_stream(api: StateContext, call: Call, start: Callable[[int], None]) -> None:
+    """Call `start` with the store's revision, or fail the call."""
+
+    def on_revision(revision: int) -> None:
+        if call.answered or call.connection.disconnected:
+            return
+        try:
+            check_room(api)
+        except ApiError as error:
+            call.fail(error)
+        else:
+            start(revision)
+
+    api.reads.revision(call.plan, on_revision, call.fail)
+
+
+def _stream(api: StateContext, call: Call, watch: Watch, revision: int) -> None:
     if watch.cursor < 0:
-        watch.cursor = machine.revision
+        watch.cursor = revision
 
     def begin(stream: EventStream) -> None:
-        stream.send_event("open", {"revision": api.hub.position})
-        if is_of_another(call.plan, watch.cursor, machine.revision):
-            stream.compacted(watch, machine.revision, machine.revision)
+        stream.send_event("open", {"revision": revision})
+        if is_of_another(call.plan, watch.cursor, revision):
+            stream.compacted(watch, revision, revision)
             return
         stream.watch = watch
         api.hub.add(watch)
@@ -98,32 +112,49 @@ class Poll:
 
     ready = True
 
-    def __init__(self, api: StateContext, call: Call) -> None:
-        self.api = api
-        self.call = call
-        self.timer: Any = None
+    def __init__(self, api: StateContext, call: Call, after: int) -> None:
+        """Raises ApiError."""
+        check_room(api)
+        plan = call.plan
+        self._api = api
+        self._call = call
+        self._watch = Watch(self, 0, *watched(plan), after, plan.flag("values", default=True))
+        self._timer = api.loop.call_later(plan.seconds("wait", 0.0, WAIT_S_MAX), self._on_timeout)
+        self._is_over = False
+
+    def start(self) -> None:
+        self._api.stats.watches += 1
+        self._call.on_gone = self._stop
+        if self._call.plan.consistency != "stale":
+            self._api.outages.add(self._on_outage)
+        self._api.hub.add(self._watch)
 
     def send_events(self, watch: Watch, events: list[Event]) -> None:
-        self.stop(watch)
-        if not self.call.answered:
-            _send_events(self.call, events, watch.values)
+        self._stop()
+        _send_events(self._call, events, watch.values)
+
+    def send_progress(self, watch: Watch, revision: int) -> None:
+        self._stop()
+        _send_events(self._call, [], watch.values, revision)
 
     def compacted(self, watch: Watch, oldest: int, revision: int) -> None:
-        self.stop(watch)
-        if not self.call.answered:
-            self.call.fail(_compacted_error(oldest, revision))
+        self._stop()
+        self._call.fail(_compacted_error(oldest, revision))
 
-    def late(self, watch: Watch, revision: int) -> None:
-        self.stop(watch)
-        if not self.call.answered:
-            self.call.answer(Events(events=[], revision=revision, more=False), revision)
+    def _on_timeout(self) -> None:
+        self.send_progress(self._watch, self._api.hub.reached(self._watch))
 
-    def stop(self, watch: Watch) -> None:
-        if self.timer is not None:
-            self.timer.cancel()
-            self.timer = None
-            self.api.stats.watches -= 1
-        self.api.hub.drop(watch)
+    def _on_outage(self, has_begun: bool) -> None:
+        self._stop()
+        self._call.fail(leader_lost(command=False))
+
+    def _stop(self) -> None:
+        if not self._is_over:
+            self._is_over = True
+            self._timer.cancel()
+            self._api.stats.watches -= 1
+            self._api.outages.drop(self._on_outage)
+            self._api.hub.drop(self._watch)
 
 
 def events(api: StateContext, call: Call) -> None:
@@ -133,11 +164,18 @@ def events(api: StateContext, call: Call) -> None:
     wait_s = plan.seconds("wait", 0.0, WAIT_S_MAX)
     if "after" not in plan.parameters:
         raise bad("after", "nothing", "the revision after which events are wanted")
-    if wait_s > 0.0 and api.service.client_only:
-        check_room(api)
-        remote_watches.hold(api, call, plan.number("after", 0), wait_s)
-        return
-    api.reads.add(call, lambda machine, call: _events(api, machine, call))
+    if wait_s > 0.0:
+        api.reads.add(call, partial(_events, api), partial(_relay_or_wait, api))
+    else:
+        api.reads.add(call, partial(_events, api))
+
+
+def _relay_or_wait(api: StateContext, call: Call, response: ReadResponse) -> None:
+    found = json.loads(response.body)
+    if response.status != 200 or found["events"] or found["more"]:
+        relay_response(call, response)
+    else:
+        Poll(api, call, found["revision"]).start()
 
 
 def _events(api: StateContext, machine: Machine, call: Call) -> None:
@@ -169,14 +207,7 @@ def _events(api: StateContext, machine: Machine, call: Call) -> None:
         truncated = len(batch) < len(matching)
         _send_events(call, batch, watch.values, batch[-1].revision if truncated else max(cursor, after), more or truncated)
         return
-    check_room(api)
-    poll = Poll(api, call)
-    watch.sink = poll
-    watch.cursor = max(cursor, after)
-    api.stats.watches += 1
-    poll.timer = api.loop.call_later(wait_s, poll.late, watch, watch.cursor)
-    call.on_gone = lambda: poll.stop(watch)
-    api.hub.add(watch)
+    Poll(api, call, max(cursor, after)).start()
 
 
 def _send_events(call: Call, events: list[Event], values: bool, revision: int = -1, more: bool = False) -> None:
@@ -195,35 +226,32 @@ def _compacted_error(oldest: int, revision: int) -> ApiError:
 
 def observe(api: StateContext, call: Call) -> None:
     check_room(api)
-    if api.service.client_only:
-        raise ApiError(503, "not_ready", "this agent has no copy of the state: observe on an agent that has one, or poll the election")
-    api.reads.add(call, lambda machine, call: _observe(api, call))
+    _open_stream(api, call, lambda revision: call.become(Observer(api, call.plan).stream))
 
 
-def _observe(api: StateContext, call: Call) -> None:
-    name = call.plan.name
-    waits = api.waits
-    last_sent: list[Election | None] = [None]
-    streams: list[EventStream] = []
+class Observer:
+    """Streams an election's changes. A client that reads slowly gets only the latest."""
 
-    def send_if_changed(machine: Machine) -> bool:
-        current = election_json(machine, name)
-        if current != last_sent[0] and streams[0].ready:
-            last_sent[0] = current
-            streams[0].send_event("leader", current)
-        return False
+    def __init__(self, api: StateContext, plan: CallPlan) -> None:
+        self._api = api
+        self._name = plan.name
+        self._sent: Election | None = None
+        self._not_before = 0 if plan.consistency == "stale" else LATEST
+        self._wait: Wait | None = None
+        self.stream = EventStream(api, lambda stream: self._await_change(), self._stop)
+        self.stream.on_ready = self._await_change
 
-    wait = Wait((ELECTIONS, name), send_if_changed, lambda: None)
+    def _await_change(self) -> None:
+        if self._wait is None and self.stream.ready:
+            self._wait = Wait(ElectionChange(self._name, self._sent), self._send, self._not_before)
+            self._api.waits.add(self._wait)
 
-    def begin(stream: EventStream) -> None:
-        streams.append(stream)
-        waits.add(wait, api.service.machine, 0.0)
+    def _send(self, election: Election) -> None:
+        assert self._wait is not None
+        self._sent, self._not_before, self._wait = election, self._wait.not_before, None
+        self.stream.send_event("leader", election)
+        self._await_change()
 
-    def writable() -> None:
-        machine = api.service.machine
-        if machine is not None:
-            send_if_changed(machine)
-
-    stream = EventStream(api, begin, lambda: waits.drop(wait))
-    stream.on_ready = writable
-    call.become(stream)
+    def _stop(self) -> None:
+        if self._wait is not None:
+            self._api.waits.drop(self._wait)

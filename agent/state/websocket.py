@@ -4,7 +4,6 @@ from typing import Any, Final
 
 import msgspec
 
-from agent.core.machine.machine import Machine
 from agent.core.machine.records import Event
 from agent.runtime.api.bodies import bytes_field
 from agent.runtime.api.call import Call
@@ -14,9 +13,9 @@ from agent.runtime.api.wire import to_json
 from agent.runtime.timer_wheel import Alarm
 from agent.state.bodies import SocketBody, WatchBody
 from agent.state.context import StateContext
-from agent.state.errors import of_reason
 from agent.state.event_encoding import event_json
 from agent.state.kv import counted
+from agent.state.outages import INTERRUPTED
 from agent.state.txn import range_of
 from agent.state.watch_hub import Watch
 
@@ -50,6 +49,7 @@ class WatchSocket(WebSocket):
         transport.set_write_buffer_limits(high=self.api.config.watch_buffer)
         super().begin(transport)
         self._schedule_heartbeat()
+        self.api.outages.add(self._on_outage)
         if self._first is not None:
             self._open(0, self._first)
 
@@ -93,7 +93,7 @@ class WatchSocket(WebSocket):
         limit = self.api.config.watches_per_connection_max
         if id in self.watches:
             raise bad("id", id, "one that is not in use")
-        if len(self.watches) >= limit or self.api.hub.full:
+        if len(self.watches) >= limit or not self.api.has_room_for_watch:
             self._refuse(id, ApiError(503, "busy", f"there are {len(self.watches)} watches on this connection; at most {limit}"))
             return
         start, end, after, values = query
@@ -101,22 +101,20 @@ class WatchSocket(WebSocket):
         self.watches[id] = watch
         self.api.stats.watches += 1
 
-        def ready(reason: str, index: int) -> None:
-            if self.watches.get(id) is not watch:
-                return
-            machine: Machine | None = self.api.service.machine
-            if reason or machine is None:
+        def on_revision(revision: int) -> None:
+            if self.watches.get(id) is watch:
+                if watch.cursor < 0:
+                    watch.cursor = revision
+                self._send_json({"id": id, "open": {"revision": revision}})
+                self.api.hub.add(watch)
+
+        def on_error(error: ApiError) -> None:
+            if self.watches.get(id) is watch:
                 del self.watches[id]
                 self._drop(watch)
-                self._refuse(id, of_reason(reason or "stopped", command=False))
-                return
-            if watch.cursor < 0:
-                watch.cursor = machine.revision
-            self._send_json({"id": id, "open": {"revision": machine.revision}})
-            self.api.hub.add(watch)
+                self._refuse(id, error)
 
-        plan = self.call.plan
-        self.api.service.read(plan.consistency, ready, plan.timeout_s, plan.max_staleness_s)
+        self.api.reads.revision(self.call.plan, on_revision, on_error)
 
     def _drop(self, watch: Watch) -> None:
         self.api.hub.drop(watch)
@@ -125,6 +123,13 @@ class WatchSocket(WebSocket):
     def send_events(self, watch: Watch, events: list[Event]) -> None:
         documents = [event_json(event, watch.values) for event in events]
         self._send_json({"id": watch.id, "events": documents, "revision": events[-1].revision})
+
+    def send_progress(self, watch: Watch, revision: int) -> None:
+        self._send_json({"id": watch.id, "progress": {"revision": revision}})
+
+    def _on_outage(self, has_begun: bool) -> None:
+        for id in list(self.watches):
+            self._send_json({"id": id, "interrupted": INTERRUPTED} if has_begun else {"id": id, "resumed": {}})
 
     def compacted(self, watch: Watch, oldest: int, revision: int) -> None:
         if self.watches.pop(watch.id, None) is not None:
@@ -152,6 +157,7 @@ class WatchSocket(WebSocket):
         if not self.over:
             self.over = True
             self.api.wheel.drop(self.alarm)
+            self.api.outages.drop(self._on_outage)
             for watch in self.watches.values():
                 self._drop(watch)
             self.watches.clear()
@@ -161,10 +167,9 @@ class WatchSocket(WebSocket):
             self.api.stats.slow += not self.over
             self.transport.abort()
             return
-        revision = self.api.hub.position
-        for id, watch in list(self.watches.items()):
-            if watch.live:  # a lagging watch may still have earlier events to send
-                self._send_json({"id": id, "progress": {"revision": revision}})
+        for watch in list(self.watches.values()):
+            if watch.live:
+                self.send_progress(watch, self.api.hub.reached(watch))
         self._schedule_heartbeat()
 
     def end(self) -> None:

@@ -1,7 +1,7 @@
 """Submits commands under a session, so a retry at a new leader never executes twice.
 
 Requests without a client session use the agent's own. In-flight request numbers must fit the session's window; further requests wait
-for the oldest to finish.
+for the oldest to finish. If the store has no room for a session, commands go without one and are not retried, so that it can be emptied.
 """
 
 import asyncio
@@ -169,6 +169,9 @@ class Writes:
 
     def _opened(self, reason: str, outcome: Outcome | None) -> None:
         self._opening = False
+        if outcome is not None and outcome.error == "full":
+            self._submit_parked_without_session()
+            return
         if outcome is None or outcome.error or not isinstance(outcome.value, int):
             parked, self._parked = self._parked, deque()
             for write in parked:
@@ -182,6 +185,15 @@ class Writes:
         self._unpark()
         if self._keepalive_timer is None:
             self._keepalive_timer = self._loop.call_later(TTL_S / 5, self._keep_alive)
+
+    def _submit_parked_without_session(self) -> None:
+        parked, self._parked = self._parked, deque()
+        now = self._loop.time()
+        for write in parked:
+            if write.deadline <= now:
+                write.on_result("timeout", None)
+            else:
+                self._service.submit(write.data, write.on_result, write.deadline - now)
 
     def _keep_alive(self) -> None:
         """Keep an idle session alive and acknowledge its outcomes."""

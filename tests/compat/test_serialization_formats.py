@@ -106,8 +106,10 @@ RENAMED: dict[str, str] = {
     "agent.documents.queries.FeedItem": "agent.documents.changes.feed.FeedItem",
     "agent.documents.queries.FeedPart": "agent.documents.changes.feed.FeedPart",
     "agent.documents.queries.FeedQuery": "agent.documents.changes.feed.FeedQuery",
-    "agent.state.questions.Question": "agent.state.remote_reads.ReadRequest",
-    "agent.state.questions.Told": "agent.state.remote_reads.ReadResponse",
+    "agent.state.questions.Question": "agent.state.queries.ReadRequest",
+    "agent.state.questions.Told": "agent.state.queries.ReadResponse",
+    "agent.state.remote_reads.ReadRequest": "agent.state.queries.ReadRequest",
+    "agent.state.remote_reads.ReadResponse": "agent.state.queries.ReadResponse",
 }
 """A struct's dotted name in the old vectors -> its name today. Add an entry when a struct moves; never regenerate old vectors."""
 MOVED = {

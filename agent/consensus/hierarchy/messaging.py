@@ -4,7 +4,6 @@ An address is the name of a local agent, `@` plus an agent in another region, or
 """
 
 import time
-from collections.abc import Callable
 from math import inf
 from typing import Final, cast
 
@@ -21,10 +20,9 @@ UNREACHABLE_S: Final = 0.25
 
 
 class GlobalMessenger:
-    """Implements `forwarding.GlobalRouting` and the interface that `RemoteReader` needs."""
+    """Implements `forwarding.GlobalRouting`."""
 
-    def __init__(self, shared: GlobalState, read: Callable[[str, Callable[[str, int], None]], None]) -> None:
-        self._read = read
+    def __init__(self, shared: GlobalState) -> None:
         self._shared = shared
         self._region_transport = shared.region_transport
         self._unreachable_at: dict[int, float] = {}
@@ -77,10 +75,7 @@ class GlobalMessenger:
             replica.feed(Unreachable(member))
 
     def send_message(self, name: str, message: Queries | QueryResults) -> bool:
-        """Send a remote read or its response, between an agent without a replica and the regional leader."""
+        """Send a remote read or its response, between an agent without a replica and one that has it."""
         if isinstance(message, Queries):
             return self.send(name, messages.Queries(message.items))
         return self.send(name, messages.QueryResults(message.items))
-
-    def read(self, consistency: str, ready: Callable[[str, int], None]) -> None:
-        self._read(consistency, ready)

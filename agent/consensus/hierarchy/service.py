@@ -23,8 +23,9 @@ from agent.consensus.hierarchy.reader import WANTED_S, GlobalReader
 from agent.consensus.hierarchy.region_replica import RegionReplica
 from agent.consensus.hierarchy.status import GlobalStatus
 from agent.consensus.interfaces import Job
-from agent.consensus.messages import Queries, QueryResults
-from agent.consensus.remote_reads import RemoteReader
+from agent.consensus.query_server import QueryHandler, QueryServer
+from agent.consensus.reader import Consistency
+from agent.consensus.remote_reads import Answer, RemoteReader
 from agent.core.gossip.facts import RegionEndpoint
 from agent.core.hierarchy.part import LIMITS
 from agent.core.machine.commands import SetLimits
@@ -103,11 +104,12 @@ class Hierarchy(GlobalState):
         self.region_transport.on_replica = self._on_replica
         self.region_transport.on_service = lambda peer, payload: self._on_message(f"@{peer}", payload)
         self.region_transport.on_lost = self._on_lost
-        self.messenger = GlobalMessenger(self, self.read)
+        self.messenger = GlobalMessenger(self)
         self.forwarder = GlobalForwarder(self.messenger, self.stats)
         self.reader = GlobalReader(self)
         self.admin_commands = RegionCommands(self, self.messenger)
-        self.remote_reader = RemoteReader(self.messenger)
+        self.remote_reader = RemoteReader(consensus.replica_link, self.messenger.send_message)
+        self.query_server = QueryServer(self, self.messenger.send_message)
         self.bootstrapping = False
         self._previous_replica: RegionReplica | None = None
         """The previous replica, while its writes may still commit. The next one must wait for them."""
@@ -127,7 +129,7 @@ class Hierarchy(GlobalState):
         self._has_joined = False
         consensus.watchers.append(self._on_applied)
         consensus.changed_watchers.append(self._on_changed)
-        consensus.lost_watchers.append(self.forwarder.lost)
+        consensus.lost_watchers.extend((self.forwarder.lost, self.query_server.lost))
         consensus.on_global_message = self._on_message
 
     # -- commands and reads
@@ -180,11 +182,13 @@ class Hierarchy(GlobalState):
             return
         self.reader.read(consistency, ready, timeout_s or self.consensus.config.timing.request, max_staleness_s)
 
-    def query(self, question: bytes, lease: bool, answer: Callable[[str, bytes], None], timeout_s: float) -> None:
-        self.remote_reader.query(question, lease, answer, timeout_s)
+    def query(
+        self, question: bytes, consistency: Consistency, answer: Answer, timeout_s: float, max_staleness_s: float = inf, hold_s: float = 0.0
+    ) -> Callable[[], None]:
+        return self.remote_reader.query(question, consistency, answer, timeout_s, max_staleness_s, hold_s)
 
-    def answer_with(self, answer: Callable[[bytes], bytes]) -> None:
-        self.remote_reader.on_query = answer
+    def answer_with(self, handler: QueryHandler) -> None:
+        self.query_server.handler = handler
 
     # -- lifecycle
 
@@ -369,9 +373,10 @@ class Hierarchy(GlobalState):
         elif isinstance(message, messages.StatusResponse):
             self.on_status(message)
         elif isinstance(message, messages.Queries):
-            self.remote_reader.take(source, Queries(message.items))
+            for query in message.items:
+                self.query_server.take_query(source, query)
         else:
-            self.remote_reader.take(source, QueryResults(message.items))
+            self.remote_reader.take_results(message.items)
 
     def _on_replica(self, region: str, frame: Frame) -> None:
         part = self.part

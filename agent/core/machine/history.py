@@ -38,7 +38,7 @@ class History:
     def add(self, event: Event, events_max: int, bytes_max: int) -> None:
         events = self.events
         events.append(event)
-        self.bytes += _size(event)
+        self.bytes += event_size(event)
         if self.bytes > bytes_max or len(events) - self.begin > events_max:
             self._trim(events_max, bytes_max)
 
@@ -47,7 +47,7 @@ class History:
         begin = self.begin
         while begin < len(events) and (len(events) - begin > events_max or self.bytes > bytes_max):
             event = events[begin]
-            self.bytes -= _size(event)
+            self.bytes -= event_size(event)
             self.compacted = event.revision
             events[begin] = _GONE  # release the value, which may be large
             begin += 1
@@ -75,7 +75,7 @@ class History:
     def load(self, compacted: int, events: Iterable[Event]) -> None:
         self.events = list(events)
         self.begin = 0
-        self.bytes = sum(map(_size, self.events))
+        self.bytes = sum(map(event_size, self.events))
         self.compacted = compacted
 
 
@@ -83,7 +83,7 @@ def _revision(event: Event) -> int:
     return event.revision
 
 
-def _size(event: Event) -> int:
+def event_size(event: Event) -> int:
     record = event.record
     return EVENT_BYTES + len(event.key) + (len(record.value) if record is not None else 0)
 

@@ -10,7 +10,10 @@ from collections.abc import Callable
 from math import inf
 from typing import Any
 
-from agent.consensus.remote_reads import ANSWER_BYTES_MAX
+from agent.consensus.messages import Queries, QueryResults
+from agent.consensus.query_server import QueryHandler, QueryServer
+from agent.consensus.remote_reads import RemoteReader
+from agent.consensus.replica_link import ReplicaLink
 from agent.core.machine.config import Limits
 from agent.core.machine.envelope import TICK, seal
 from agent.core.machine.machine import Machine
@@ -31,7 +34,6 @@ class SingleNodeService:
         self.machine: Machine | None = Machine(limits=limits) if through is None else None
         self.through = through
         """The replica to query, if this service has no state of its own."""
-        self.answers: Callable[[bytes], bytes] = lambda question: b""
         self.watchers: list[Callable[[int], None]] = []
         self.has_lost_leader = False
         self.refuse = ""
@@ -52,6 +54,13 @@ class SingleNodeService:
         self._asked: list[Ready] = []
         self._scheduled = False
         self._ticking = self._loop.call_later(TICK_S, self._tick)
+        self.clients: dict[str, SingleNodeService] = {}
+        self.query_server = QueryServer(self, self._send_results)
+        link = ReplicaLink(lambda name: None)
+        link.replica = "alone"
+        self.remote_reader = RemoteReader(link, self._send_queries)
+        if through is not None:
+            through.clients[str(id(self))] = self
 
     # -- Service
 
@@ -93,21 +102,31 @@ class SingleNodeService:
     def client_only(self) -> bool:
         return self.through is not None
 
-    def query(self, question: bytes, lease: bool, answer: Callable[[str, bytes], None], timeout_s: float) -> None:
-        through = self.through
+    def query(
+        self,
+        question: bytes,
+        consistency: Consistency,
+        answer: Callable[[str, bytes], None],
+        timeout_s: float,
+        max_staleness_s: float = inf,
+        hold_s: float = 0.0,
+    ) -> Callable[[], None]:
+        if self.through is None or self.refuse:
+            return self._loop.call_soon(answer, self.refuse or "timeout", b"").cancel
+        return self.remote_reader.query(question, consistency, answer, timeout_s, max_staleness_s, hold_s)
 
-        def asked(reason: str, index: int) -> None:
-            assert through is not None
-            data = through.answers(question) if not reason else b""
-            answer(*(("too_large", b"") if len(data) > ANSWER_BYTES_MAX else (reason, data)))
+    def answer_with(self, handler: QueryHandler) -> None:
+        self.query_server.handler = handler
 
-        if through is None or self.refuse:
-            self._loop.call_soon(answer, self.refuse or "timeout", b"")
-        else:
-            through.read("linearizable", asked, timeout_s)
+    def _send_queries(self, name: str, message: Queries) -> bool:
+        assert self.through is not None
+        for query in message.items:
+            self._loop.call_soon(self.through.query_server.take_query, str(id(self)), query)
+        return True
 
-    def answer_with(self, answer: Callable[[bytes], bytes]) -> None:
-        self.answers = answer
+    def _send_results(self, name: str, message: QueryResults) -> bool:
+        self._loop.call_soon(self.clients[name].remote_reader.take_results, message.items)
+        return True
 
     def status(self) -> dict[str, Any]:
         index = self.machine.index if self.machine is not None else 0
@@ -144,6 +163,7 @@ class SingleNodeService:
 
     def stop(self) -> None:
         self._ticking.cancel()
+        self.remote_reader.stop()
 
     def _now_ms(self) -> int:
         return int((time.monotonic() - self._began) * 1000)

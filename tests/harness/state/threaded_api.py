@@ -10,6 +10,7 @@ from typing import Any, TypeVar
 from urllib.parse import quote
 
 import jsonschema
+from msgspec.structs import replace
 
 from agent.core.machine.config import Limits
 from agent.core.machine.machine import Machine
@@ -26,7 +27,12 @@ DOCUMENT = openapi.document([openapi.API, API])
 
 
 class StateRig:
-    """`run` executes code on the API's loop; the other methods act as an external client."""
+    """`run` executes code on the API's loop; the other methods act as an external client.
+
+    With the `role` client, requests go to an agent without a replica. `api` and `server` are then that agent's, and `service` the group.
+    """
+
+    role = "voter"
 
     def __init__(self, limits: Limits | None = None, listen: str = "127.0.0.1:0", **settings: Any) -> None:
         self._limits = limits
@@ -43,15 +49,18 @@ class StateRig:
         self.wide = SingleNodeService(self._limits)
         self.wide_api = StateApi(self.wide, self.server, "rig", "global")
         self.asking = SingleNodeService(through=self.service)
-        self.remote_server = ApiServer(ApiConfig(listen="127.0.0.1:0"))
+        self.remote_server = ApiServer(replace(self._config, listen="127.0.0.1:0"))
         self.remote_api = StateApi(self.asking, self.remote_server, "asking")
         self._stopping = asyncio.Event()
         await self.server.start()
         await self.remote_server.start()
+        self.replica_api, replica_server = self.api, self.server
+        if self.role == "client":
+            self.api, self.server = self.remote_api, self.remote_server
         self._started.set()
         await self._stopping.wait()
         await self.remote_server.stop()
-        await self.server.stop()
+        await replica_server.stop()
         self.asking.stop()
         self.wide.stop()
         self.service.stop()

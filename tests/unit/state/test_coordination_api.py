@@ -7,16 +7,22 @@ from typing import Any
 
 import pytest
 
+from agent.core.machine.commands import Put
+from agent.core.machine.config import Limits
+from agent.core.machine.envelope import encode_command
 from tests.harness.proxy.client import RawClient
 from tests.harness.state.threaded_api import StateRig, request, state_rig
 from tests.harness.wait import wait_until
 from tests.unit.state.test_watch_api import Watcher
 
+pytestmark = pytest.mark.usefixtures("role")
+
 
 @pytest.fixture
 def stopped_rig(monkeypatch: pytest.MonkeyPatch) -> Iterator[StateRig]:
     """A rig whose machine time advances only through `pass_time`."""
-    monkeypatch.setattr("tests.harness.state.single_node.time", SimpleNamespace(monotonic=lambda: 0.0))
+    for module in ("tests.harness.state.single_node", "agent.state.clock"):
+        monkeypatch.setattr(f"{module}.time", SimpleNamespace(monotonic=lambda: 0.0))
     with state_rig() as rig:
         yield rig
 
@@ -276,3 +282,40 @@ def test_excess_waiter_is_rejected(rig: StateRig) -> None:
         small.run(lambda: setattr(small.api.waits, "_count", waits.WAITS_MAX))
         assert small.json("POST", "/v1/locks/l", {"lease": two, "wait": "5s"}, status=429)["error"] == "busy"
         wait_until(lambda: small.json("GET", "/v1/locks/l")["waiting"] == 0, "its place given up")
+
+
+def test_waiting_writes_nothing_and_leaves_nothing_behind(stopped_rig: StateRig, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("agent.state.remote_reads.HOLD_S", 0.01)
+    rig = stopped_rig
+    one, two = lease(rig), lease(rig)
+    rig.json("POST", "/v1/locks/l", {"lease": one})
+    waiter = begun(rig, "POST", "/v1/locks/l", {"lease": two, "wait": "60s"})
+    party = begun(rig, "POST", "/v1/barriers/b/enter", {"lease": two, "parties": 2, "wait": "60s"})
+    waiting(rig, 2)
+    index, reads = rig.machine.index, rig.service.reads
+    if rig.role == "client":
+        wait_until(lambda: rig.service.reads > reads + 10, "the queries to be renewed")
+    assert rig.machine.index == index
+    rig.json("DELETE", f"/v1/locks/l?lease={one}")
+    assert answer(waiter)["lease"] == two
+    party.close()
+    wait_until(lambda: rig.run(lambda: not rig.replica_api.queries.held and not rig.machine.shared.watched), "the waits' end")
+
+
+def test_waiter_learns_that_its_lease_was_revoked(rig: StateRig) -> None:
+    one, two = lease(rig), lease(rig)
+    rig.json("POST", "/v1/elections/e", {"lease": one})
+    candidate = begun(rig, "POST", "/v1/elections/e", {"lease": two, "wait": "60s"})
+    waiting(rig, 1)
+    rig.json("DELETE", f"/v1/leases/{two}")
+    assert answer(candidate, 404)["error"] == "lease_not_found"
+
+
+def test_store_without_room_for_a_session_can_be_emptied() -> None:
+    with state_rig(Limits(leases=3)) as rig:
+        for number in range(3):
+            command = encode_command(Put(b"k%d" % number, b"", ttl_ms=60_000))
+            rig.run(lambda command=command: rig.service.submit(command, lambda reason, outcome: None, 5.0))
+        assert rig.json("POST", "/v1/sessions", {}, status=507)["error"] == "full"
+        assert rig.json("DELETE", "/v1/kv?prefix=k")["deleted"] == 3
+        rig.json("POST", "/v1/sessions", {}, status=201)

@@ -6,6 +6,8 @@ import pytest
 from tests.harness.state.threaded_api import StateRig, ask, request, state_rig
 from tests.harness.wait import wait_until
 
+pytestmark = pytest.mark.usefixtures("role")
+
 
 def opened(rig: StateRig, **body: Any) -> int:
     session = rig.json("POST", "/v1/sessions", body, status=201)["session"]

@@ -7,6 +7,8 @@ import pytest
 from agent.core.machine.config import Limits
 from tests.harness.state.threaded_api import StateRig, ask, key_path, request, state_rig
 
+pytestmark = pytest.mark.usefixtures("role")
+
 
 def test_raw_value_round_trips_with_revision_headers(rig: StateRig) -> None:
     value = bytes(range(256))
@@ -230,6 +232,7 @@ def test_reads_choose_their_consistency(rig: StateRig) -> None:
         assert rig.json("GET", "/v1/kv/k?" + query, status=400)["error"] == "bad_request"
 
 
+@pytest.mark.parametrize("role", ["voter"], indirect=True)
 def test_concurrent_reads_share_one_read_index(rig: StateRig) -> None:
     rig.ask("PUT", "/v1/kv/k", b"v")
     before = rig.run(lambda: rig.service.reads)
@@ -255,27 +258,27 @@ def test_concurrent_reads_share_one_read_index(rig: StateRig) -> None:
 def test_failures_report_their_reason(rig: StateRig, reason: str, status: int, code: str, applied: str) -> None:
     with rig.client() as client:
         ask(client, "PUT", "/v1/kv/k", b"v")
-        rig.run(lambda: setattr(rig.service, "refuse", reason))
+        rig.run(lambda: setattr(rig.api.service, "refuse", reason))
         reply = ask(client, "PUT", "/v1/kv/k", b"w")
         found = json.loads(reply.body)
         assert (reply.status, found["error"], found["applied"]) == (status, code, applied)
         assert (reply.header("retry-after") is not None) is (status in (429, 503))
         reply = ask(client, "GET", "/v1/kv/k")
         assert reply.status == status and "applied" not in json.loads(reply.body)
-        rig.run(lambda: setattr(rig.service, "refuse", ""))
+        rig.run(lambda: setattr(rig.api.service, "refuse", ""))
         assert ask(client, "PUT", "/v1/kv/k", b"x").status == 200
 
 
 def test_after_a_lasting_loss_of_the_leader_only_requests_with_a_timeout_reach_the_group(rig: StateRig) -> None:
     with rig.client() as client:
         ask(client, "PUT", "/v1/kv/k", b"v")
-        rig.run(lambda: setattr(rig.service, "has_lost_leader", True))
+        rig.run(lambda: setattr(rig.api.service, "has_lost_leader", True))
         write = ask(client, "PUT", "/v1/kv/k", b"w")
         read = ask(client, "GET", "/v1/kv/k")
         stale_read = ask(client, "GET", "/v1/kv/k?consistency=stale")
         patient_write = ask(client, "PUT", "/v1/kv/k?timeout=30s", b"x")
         patient_read = ask(client, "GET", "/v1/kv/k?timeout=30s")
-        rig.run(lambda: setattr(rig.service, "has_lost_leader", False))
+        rig.run(lambda: setattr(rig.api.service, "has_lost_leader", False))
     for refused in (write, read):
         assert (refused.status, json.loads(refused.body)["error"]) == (503, "no_leader")
     assert json.loads(write.body)["applied"] == "no"

@@ -41,11 +41,8 @@ def test_reads_match_those_of_a_replica(rig: StateRig) -> None:
     assert asking.ask("HEAD", "/v1/kv/a%2Fb").header("content-length") == "2"
 
 
-def test_unsupported_and_failed_remote_reads_are_reported(rig: StateRig) -> None:
+def test_failed_remote_reads_are_reported(rig: StateRig) -> None:
     asking = rig.through_remote()
-    assert asking.json("GET", "/v1/elections/e/observe", status=503)["error"] == "not_ready"
-    head = ["Connection: Upgrade", "Upgrade: websocket", "Sec-WebSocket-Version: 13", "Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA=="]
-    assert asking.json("GET", "/v1/watch", None, *head, status=503)["error"] == "not_ready"
     rig.run(lambda: setattr(rig.asking, "refuse", "timeout"))
     assert asking.json("GET", "/v1/kv/k", status=504)["error"] == "timeout"
 
@@ -61,7 +58,7 @@ def test_malformed_queries_are_rejected(rig: StateRig) -> None:
         msgspec.msgpack.encode(["x", b"", {}, True]),
     ):
         with pytest.raises(ValueError):  # noqa: PT011 - whatever it says
-            rig.run(lambda data=data: rig.api.remote_reads.answer(data))
+            rig.run(lambda data=data: rig.api.queries.serve(data, print))
 
 
 def test_watch_delivers_once_and_resumes(rig: StateRig) -> None:
@@ -110,3 +107,14 @@ def test_waits_end_when_their_turn_comes(rig: StateRig) -> None:
     assert answer(entering)["entered"] is True
     candidate = begun(asking, "POST", "/v1/elections/e", {"lease": one, "value": "here", "wait": "5s"})
     assert answer(candidate)["value"] == "here"
+
+
+def test_replica_that_cannot_hold_more_queries_is_polled(rig: StateRig, monkeypatch) -> None:
+    monkeypatch.setattr("agent.state.query_handler.HELD_MAX", 0)
+    watcher = Watcher(rig.through_remote(), "/v1/watch")
+    watcher.next()
+    reads = rig.service.reads
+    wait_until(lambda: rig.service.reads > reads + 1, "a repeated query")
+    rig.ask("PUT", "/v1/kv/k", b"")
+    assert watcher.next()[2]["key"] == "k"
+    watcher.close()

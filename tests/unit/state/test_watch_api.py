@@ -13,6 +13,8 @@ from tests.harness.proxy.client import RawClient
 from tests.harness.state.threaded_api import StateRig, ask, request, state_rig
 from tests.harness.wait import wait_until
 
+pytestmark = pytest.mark.usefixtures("role")
+
 
 class EventReader:
     """A reader of server-sent events."""
@@ -405,3 +407,51 @@ def test_counters_make_no_events(rig: StateRig) -> None:
     rig.ask("PUT", "/v1/kv/k", b"")
     assert watcher.next()[0] == "1"
     watcher.close()
+
+
+def test_heartbeat_of_a_quiet_watch_carries_the_revision(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("agent.state.remote_reads.HOLD_S", 0.05)
+    with state_rig(heartbeat=0.05) as rig:
+        watcher = Watcher(rig, "/v1/watch?key=quiet")
+        watcher.next()
+        rig.ask("PUT", "/v1/kv/other", b"")
+        watcher.client.until(b"id: 1\n: still here\n\n")
+        watcher.close()
+
+
+def test_quiet_watch_learns_the_revision_before_the_history_passes_it() -> None:
+    with state_rig(Limits(history_bytes=1_000_000)) as rig:
+        wire = Wire(rig, "/v1/watch?key=quiet")
+        wire.next()
+        with begun_poll(rig) as poll:
+            wait_until(lambda: rig.run(lambda: rig.api.stats.watches) == 2, "the long poll")
+            rig.ask("PUT", "/v1/kv/other", bytes(100_000))
+            assert json.loads(poll.reply().body) == {"events": [], "revision": 1, "more": False}
+        for _ in range(29):
+            rig.ask("PUT", "/v1/kv/other", bytes(100_000))
+        known = 0
+        while known < rig.machine.kv.history.compacted:
+            known = wire.next()["progress"]["revision"]
+        assert rig.json("GET", f"/v1/events?key=quiet&after={known}")["events"] == []
+
+
+def begun_poll(rig: StateRig) -> RawClient:
+    return rig.client().send(request("GET", "/v1/events?key=quiet&after=0&wait=30s"))
+
+
+def test_streams_report_a_lasting_outage_and_its_end(rig: StateRig) -> None:
+    watcher, observer = Watcher(rig, "/v1/watch"), Watcher(rig, "/v1/elections/e/observe")
+    wire = Wire(rig, "/v1/watch?prefix=")
+    watcher.next(), observer.next(), wire.next()
+    with begun_poll(rig) as poll:
+        wait_until(lambda: rig.run(lambda: rig.api.stats.watches) == 4, "the long poll")
+        rig.run(lambda: setattr(rig.api.service, "has_lost_leader", True))
+        assert json.loads(poll.reply().body)["error"] == "no_leader"
+    assert [stream.next()[1] for stream in (watcher, observer)] == ["interrupted"] * 2
+    assert wire.next()["interrupted"]["error"] == "no_leader"
+    rig.run(lambda: setattr(rig.api.service, "has_lost_leader", False))
+    assert [stream.next()[1] for stream in (watcher, observer)] == ["resumed"] * 2
+    assert wire.next() == {"id": 0, "resumed": {}}
+    rig.ask("PUT", "/v1/kv/k", b"")
+    assert watcher.next()[1] == "put"
+    watcher.close(), observer.close()
