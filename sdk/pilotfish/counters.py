@@ -65,12 +65,16 @@ class Barrier:
         return generation
 
     async def leave(self) -> None:
-        """Wait until all participants have left or died. On timeout, leave anyway and raise WaitOver."""
+        """Wait until all participants have left or died. On timeout, leave anyway and raise WaitOver.
+
+        Raises LeaseLost if this participant's lease was lost, since the others may then have gone on without it.
+        """
         lease, self._lease = self._lease, None
         if lease is None:
             raise RuntimeError(f"the barrier {self.name!r} is not entered")
         wait_s = LEAVE_WAIT_S if self._wait_s is None else self._wait_s
         try:
+            lease.check()
             body = {"lease": lease.id, "owner": self._owner, "wait": duration(wait_s)}
             await self._api.plain("POST", f"{self._path}/leave", body, waits_s=wait_s)
         finally:

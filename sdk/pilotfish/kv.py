@@ -248,12 +248,16 @@ class Kv:
         end: Octets | None = None,
         after: int | None = None,
         values: bool = True,
+        max_outage_s: float | None = None,
     ) -> Watch:
-        """Stream committed changes from now, or `after` a revision: `async for event in sidecar.kv.watch("users/")`."""
+        """Stream committed changes from now, or `after` a revision: `async for event in sidecar.kv.watch("users/")`.
+
+        With `max_outage_s`, iteration raises Unavailable once the watch has been interrupted for that long. It can be continued afterwards.
+        """
         query = {"key": _raw(key)} if key is not None else span(prefix, start, end)
         if not values:
             query["values"] = "false"
-        return Watch(self._api, query, after)
+        return Watch(self._api, query, after, max_outage_s)
 
 
 def _path(key: Octets) -> str:

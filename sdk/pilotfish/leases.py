@@ -31,6 +31,8 @@ class Lease:
         self._confirmed = confirmed
         self._keeper: asyncio.Task[None] | None = None
         self._ended = False
+        self._may_remain = False
+        """Whether the group may still have a lease that this client has given up as lost."""
         self._on_lost: list[Callable[[], None]] = []
 
     @property
@@ -40,7 +42,8 @@ class Lease:
 
     @property
     def is_lost(self) -> bool:
-        return self.lost.is_set()
+        """Also true if the TTL has run out while the event loop was blocked."""
+        return self.lost.is_set() or (not self._ended and not self.left_s)
 
     async def wait_lost(self, timeout_s: float | None = None) -> bool:
         """Wait up to `timeout_s` for the lease to be lost, and return whether it is."""
@@ -55,7 +58,7 @@ class Lease:
 
     def check(self) -> None:
         """Raise LeaseLost if the lease has ended."""
-        if not self._ended and time.monotonic() >= self._confirmed + self.ttl_s:
+        if self.is_lost:
             self.lose()
         if self.lost.is_set() or self._ended:
             raise LeaseLost(f"lease {self.id} ended: its keys are deleted and its locks are released", "lease_lost")
@@ -73,6 +76,7 @@ class Lease:
             await self.api.plain("POST", f"/v1/leases/{self.id}/keepalive", {}, max(self._confirmed + self.ttl_s - began, 0.05))
         except (LeaseLost, NotFound):
             self.lose()
+            self._may_remain = False
             raise
         self._confirmed = began
 
@@ -81,10 +85,13 @@ class Lease:
 
         Revocation continues if the caller is cancelled, as some frameworks do at every `await` after a client disconnects.
         """
-        if self._ended:
+        if self.is_lost:
+            self.lose()
+        if self._ended and not self._may_remain:
             return
         self._stop()
-        ending = asyncio.create_task(self._revoke())
+        self._may_remain = False
+        ending = asyncio.create_task(self._revoke_lost() if self.lost.is_set() else self._revoke())
         self.api.ending.add(ending)
         ending.add_done_callback(self._revoked)
         await asyncio.shield(ending)
@@ -95,8 +102,17 @@ class Lease:
             ending.exception()  # mark it as retrieved: the caller may have been cancelled
 
     async def _revoke(self) -> None:
-        with suppress(LeaseLost, NotFound):
+        try:
             await self.api.command("DELETE", f"/v1/leases/{self.id}")
+        except (LeaseLost, NotFound):
+            if self.left_s:  # it cannot have expired, so another client has revoked it since the last renewal
+                self.lost.set()
+
+    async def _revoke_lost(self) -> None:
+        """Spare the next holder the wait for the TTL, but do not keep the caller waiting for an agent that may be gone."""
+        with suppress(SidecarError, TimeoutError):
+            async with asyncio.timeout(CLOSE_S):
+                await ensure_ended(self, CLOSE_S)
 
     def abandon(self) -> None:
         """Stop renewing the lease and let it expire."""
@@ -128,6 +144,7 @@ class Lease:
         if self._ended or self.lost.is_set():
             return
         self.lost.set()
+        self._may_remain = True
         self._stop()
         for call in self._on_lost:
             try:
@@ -137,15 +154,15 @@ class Lease:
                 asyncio.get_running_loop().call_exception_handler(context)
 
     async def __aenter__(self: L) -> L:
+        self.check()
         self.keep_alive()
         return self
 
     async def __aexit__(self, kind: object, *_: object) -> None:
-        lost = self.lost.is_set()
         # If revocation fails, the lease expires. Do not mask the block's result or exception.
         with suppress(SidecarError):
             await self.revoke()
-        if lost and kind is None:
+        if self.lost.is_set() and kind is None:
             self.check()
 
 
@@ -183,6 +200,12 @@ async def let_go(lease: Lease) -> None:
     with suppress(SidecarError, TimeoutError):
         async with asyncio.timeout(CLOSE_S):
             await lease.revoke()
+
+
+async def ensure_ended(lease: Lease, timeout_s: float) -> None:
+    """Return once the group no longer has the lease. Raises SidecarError."""
+    with suppress(LeaseLost, NotFound):
+        await lease.api.plain("DELETE", f"/v1/leases/{lease.id}", None, timeout_s)
 
 
 async def wait_lost(lease: Lease, timeout_s: float | None) -> bool:

@@ -2,14 +2,15 @@
 
 import asyncio
 import json
-from collections.abc import AsyncIterator
-from contextlib import suppress
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import aclosing
 from typing import Any
 
 import aiohttp
 
 from pilotfish.errors import AgentUnreachable, LeaseLost, NotFound, NotOwner, OutcomeUnknown, Unavailable
 from pilotfish.leases import Lease
+from pilotfish.outage import Outage
 from pilotfish.ownership import Held, claim
 from pilotfish.transport import BACKOFF_S, BACKOFF_S_MAX, Api, duration, segment
 from pilotfish.types import Holder, Octets, to_json
@@ -102,34 +103,52 @@ class Election:
         response = await self._api.read(self._path, None, timeout_s)
         return Holder.of(response.json().get("leader"))
 
-    async def observe(self) -> AsyncIterator[Holder | None]:
-        """Yield the current leader, then each change, indefinitely. Rapid changes may be coalesced."""
+    async def observe(self, *, max_outage_s: float | None = None) -> AsyncIterator[Holder | None]:
+        """Yield the current leader, then each change, indefinitely. Rapid changes may be coalesced.
+
+        With `max_outage_s`, raises Unavailable once the agent has been unreachable, or has reported a lost leader, for that long.
+        """
+        outage = Outage(f"the observer of {self.name!r}", max_outage_s)
         pause = BACKOFF_S
         seen: Any = self
         while True:
             try:
-                response = await self._api.stream(f"{self._path}/observe", {}, {"Accept": "text/event-stream"}, SILENCE_S)
-                try:
-                    async for event, _, data in server_sent(response):
-                        if event == "leader":
-                            pause = BACKOFF_S
-                            leader = Holder.of(json.loads(data).get("leader"))
-                            if leader != seen:
-                                seen = leader
-                                yield leader
-                finally:
-                    response.close()
-            except (aiohttp.ClientError, TimeoutError, ConnectionError, OutcomeUnknown, AgentUnreachable):
-                pass
-            except Unavailable as error:
-                if error.code == "not_ready":  # an agent without a replica cannot stream changes, so poll it
-                    with suppress(Unavailable, OutcomeUnknown, AgentUnreachable):
-                        leader = await self.leader()
+                async with aclosing(self._leaders(outage)) as leaders:
+                    async for leader in leaders:
+                        pause = BACKOFF_S
                         if leader != seen:
                             seen = leader
                             yield leader
+            except (aiohttp.ClientError, TimeoutError, ConnectionError, OutcomeUnknown, AgentUnreachable, Unavailable) as error:
+                outage.begin(str(error) or "the agent has lost its leader, or does not respond")
+            outage.check()
             await asyncio.sleep(pause)
             pause = min(pause * 2, BACKOFF_S_MAX)
+
+    async def _leaders(self, outage: Outage) -> AsyncGenerator[Holder | None, None]:
+        """The leaders that one request reports."""
+        try:
+            response = await self._api.stream(f"{self._path}/observe", {}, {"Accept": "text/event-stream"}, SILENCE_S)
+        except Unavailable as error:
+            if error.code != "not_ready":
+                raise
+            leader = await self.leader()  # up to version 0.7, an agent without a replica cannot stream changes
+            outage.end()
+            yield leader
+            return
+        outage.end()
+        events = server_sent(response)
+        try:
+            while True:
+                async with asyncio.timeout(outage.left_s):
+                    event, _, data = await anext(events)
+                outage.on_event(event)
+                if event == "leader":
+                    yield Holder.of(json.loads(data).get("leader"))
+        except StopAsyncIteration:
+            return
+        finally:
+            response.close()
 
 
 async def _claimed(api: Api, path: str, body: dict[str, Any], wait_s: float) -> int:

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 
 from pilotfish.errors import AgentUnreachable, LeaseLost, Locked, LockLost, NotFound, OutcomeUnknown, SidecarError, Unavailable, WaitOver
-from pilotfish.leases import Lease, Leases, let_go
+from pilotfish.leases import Lease, Leases, ensure_ended, let_go
 from pilotfish.transport import BACKOFF_S, BACKOFF_S_MAX, Api
 
 WAIT_S_MAX: Final = 3600.0
@@ -57,33 +57,38 @@ class Held:
             self.lease.abandon()
 
     async def __aenter__(self) -> "Held":
+        self.check()
         return self
 
     async def __aexit__(self, kind: object, *_: object) -> None:
-        lost = self.lost.is_set()
         await self.release()
-        if lost and kind is None:
+        if self.is_lost and kind is None:
             raise LockLost(f"{self._description} {self.name!r} was lost while in use", "lock_lost")
 
 
 async def claim(api: Api, ttl_s: float, wait_s: float | None, attempt: Callable[[Lease, float], Awaitable[T]]) -> tuple[Lease, T]:
     """Run `attempt` under a new, renewed lease, waiting up to `wait_s` (None: forever; 0: no wait).
 
-    If an attempt's outcome is unknown, its lease is revoked before the retry. Otherwise this client would keep renewing an orphaned claim
-    that blocks the new one.
+    The lease that it returns is not lost. A failed attempt may have left a claim in the group, which would block the next one or count
+    twice in a barrier, so the next attempt begins only once that lease has ended.
     """
     began = time.monotonic()
     wait_end = None if wait_s is None else began + wait_s
     end = None if wait_s is None else began + max(wait_s, api.timeout_s)
     grant_timeout_s = None if wait_s == 0 else api.timeout_s  # a caller that waits for the lock also waits for a leader
     pause = BACKOFF_S
+    lease = await Leases(api).grant(ttl_s, timeout_s=grant_timeout_s)
+    is_spent = False
     while True:
-        lease = await Leases(api).grant(ttl_s, timeout_s=grant_timeout_s)
-        lease.keep_alive()
+        left_s = WAIT_S_MAX
         try:
-            left_s = WAIT_S_MAX if wait_end is None else max(wait_end - time.monotonic(), 0.0)
-            left_s = min(left_s, WAIT_S_MAX)
-            return lease, await attempt(lease, left_s)
+            if is_spent:
+                await ensure_ended(lease, api.timeout_s)
+                lease = await Leases(api).grant(ttl_s, timeout_s=grant_timeout_s)
+            is_spent = True
+            if wait_end is not None:
+                left_s = min(max(wait_end - time.monotonic(), 0.0), WAIT_S_MAX)
+            return lease, await _while_alive(lease, attempt, left_s)
         except _WAIT_EXPIRED:
             await let_go(lease)
             if left_s < WAIT_S_MAX:
@@ -97,3 +102,25 @@ async def claim(api: Api, ttl_s: float, wait_s: float | None, attempt: Callable[
             raise
         await asyncio.sleep(pause)
         pause = min(pause * 2, BACKOFF_S_MAX)
+
+
+async def _while_alive(lease: Lease, attempt: Callable[[Lease, float], Awaitable[T]], wait_s: float) -> T:
+    """Renew the lease and run the attempt. Raises LeaseLost as soon as the lease is lost."""
+    lease.keep_alive()
+    is_waiting = True
+
+    def interrupt() -> None:
+        if is_waiting:
+            limit.reschedule(0.0)
+
+    try:
+        async with asyncio.timeout(None) as limit:
+            lease.on_lost(interrupt)
+            result = await attempt(lease, wait_s)
+    except TimeoutError:
+        lease.check()
+        raise
+    finally:
+        is_waiting = False
+    lease.check()
+    return result

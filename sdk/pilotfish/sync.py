@@ -234,6 +234,7 @@ class Lease:
 
     @property
     def is_lost(self) -> bool:
+        """Also true if the TTL has run out while the event loop was blocked."""
         return self.asynchronous.is_lost
 
     def wait_lost(self, timeout_s: float | None = None) -> bool:
@@ -439,9 +440,12 @@ class Election:
         """Return the current leader, or None."""
         return self._portal.run(self.asynchronous.leader(timeout_s=timeout_s))
 
-    def observe(self) -> Iterator[Holder | None]:
-        """Yield the current leader, then each change, indefinitely. Rapid changes may be coalesced."""
-        return self._portal.iterate(self.asynchronous.observe())
+    def observe(self, *, max_outage_s: float | None = None) -> Iterator[Holder | None]:
+        """Yield the current leader, then each change, indefinitely. Rapid changes may be coalesced.
+
+        With `max_outage_s`, raises Unavailable once the agent has been unreachable, or has reported a lost leader, for that long.
+        """
+        return self._portal.iterate(self.asynchronous.observe(max_outage_s=max_outage_s))
 
 
 class Leadership(Held):
@@ -504,7 +508,10 @@ class Barrier:
         return self._portal.run(self.asynchronous.enter())
 
     def leave(self) -> None:
-        """Wait until all participants have left or died. On timeout, leave anyway and raise WaitOver."""
+        """Wait until all participants have left or died. On timeout, leave anyway and raise WaitOver.
+
+        Raises LeaseLost if this participant's lease was lost, since the others may then have gone on without it.
+        """
         self._portal.run(self.asynchronous.leave())
 
     def __enter__(self) -> Self:

@@ -169,9 +169,16 @@ class Kv:
         end: Octets | None = None,
         after: int | None = None,
         values: bool = True,
+        max_outage_s: float | None = None,
     ) -> Watch:
-        """Stream committed changes from now, or `after` a revision: `for event in sidecar.kv.watch("users/")`."""
-        return Watch(self._portal, self.asynchronous.watch(prefix, key=key, start=start, end=end, after=after, values=values))
+        """Stream committed changes from now, or `after` a revision: `for event in sidecar.kv.watch("users/")`.
+
+        With `max_outage_s`, iteration raises Unavailable once the watch has been interrupted for that long. It can be continued afterwards.
+        """
+        return Watch(
+            self._portal,
+            self.asynchronous.watch(prefix, key=key, start=start, end=end, after=after, values=values, max_outage_s=max_outage_s),
+        )
 
 
 class Watch:
@@ -188,6 +195,11 @@ class Watch:
     @property
     def revision(self) -> int | None:
         return self.asynchronous.revision
+
+    @property
+    def is_interrupted(self) -> bool:
+        """Whether the watch has found that it cannot learn of changes: the agent is unreachable, or has lost its leader."""
+        return self.asynchronous.is_interrupted
 
     def __iter__(self) -> Iterator[Event]:
         return self._portal.iterate(self.asynchronous)

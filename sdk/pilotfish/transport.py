@@ -19,9 +19,9 @@ from yarl import URL
 
 from pilotfish.address import Address
 from pilotfish.credentials import Credentials, RenewedTls
-from pilotfish.errors import AgentUnreachable, InvalidRequest, NotFound, OutcomeUnknown, SidecarError, Unavailable, error_of
+from pilotfish.errors import AgentUnreachable, Full, InvalidRequest, NotFound, OutcomeUnknown, SidecarError, Unavailable, error_of
 from pilotfish.live import LiveConnection
-from pilotfish.session import Sessions
+from pilotfish.session import OpenSession, Sessions
 from pilotfish.token_batches import TokenBatches
 from pilotfish.types import Item, Octets, Scope, octets
 
@@ -74,6 +74,10 @@ class Call:
     """Error statuses that are returned to the caller instead of raised."""
     watch: int = 0
     """From `new_watch_id`. A long poll with it goes over the live connection."""
+
+
+class _NoSession(Exception):
+    """The store has reached its limit on leases or sessions."""
 
 
 class Transport:
@@ -278,9 +282,15 @@ class Api(Transport):
         sessions = self._fast_sessions if fast else self.sessions
         make = self._make_fast_session if fast else self._make_session
         make_patiently = None if timeout_s is None else partial(make, max(timeout_s, self.timeout_s))
+        try:
+            return await self._command_in_session(sessions, make_patiently, Call(method, path, query or {}, headers, data), timeout_s)
+        except _NoSession:  # a store that has no room for a session must still take the commands that empty it
+            return await self.ask(Call(method, path, query or {}, headers, data), timeout_s, again=False)
+
+    async def _command_in_session(self, sessions: Sessions, make: OpenSession | None, bare: Call, timeout_s: float | None) -> Answer:
         while True:
-            async with sessions.command(make_patiently) as numbers:
-                call = Call(method, path, query or {}, {**headers, **numbers}, data)
+            async with sessions.command(make) as numbers:
+                call = replace(bare, headers={**bare.headers, **numbers})
                 try:
                     return await self.ask(call, timeout_s)
                 except SidecarError as error:
@@ -302,7 +312,10 @@ class Api(Transport):
         return await self._make_session(timeout_s, window=FAST_WINDOW)
 
     async def _make_session(self, timeout_s: float | None = None, **options: int) -> tuple[int, int, float]:
-        answer = await self.plain("POST", "/v1/sessions", {"ttl": duration(self._session_ttl_s), **options}, timeout_s)
+        try:
+            answer = await self.plain("POST", "/v1/sessions", {"ttl": duration(self._session_ttl_s), **options}, timeout_s)
+        except Full:
+            raise _NoSession from None
         fields = answer.json()
         return int(fields["session"]), int(fields["window"]), float(fields["ttl_s"])
 

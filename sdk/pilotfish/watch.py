@@ -9,6 +9,7 @@ from typing import Any, Final, Literal
 import aiohttp
 
 from pilotfish.errors import AgentUnreachable, Compacted, OutcomeUnknown, SidecarError, Unavailable
+from pilotfish.outage import Outage
 from pilotfish.transport import BACKOFF_S, BACKOFF_S_MAX, Api
 from pilotfish.types import Event, Item
 
@@ -19,7 +20,7 @@ LINE_BYTES_MAX: Final = 8 << 20
 
 
 async def server_sent(response: aiohttp.ClientResponse) -> AsyncGenerator[tuple[str, str, str], None]:
-    """Yield (event, id, data) for each server-sent event until the stream ends."""
+    """Yield (event, id, data) for each server-sent event until the stream ends. An ID without data is a `progress` event."""
     event, number = "", ""
     data: list[str] = []
     rest = b""
@@ -34,6 +35,8 @@ async def server_sent(response: aiohttp.ClientResponse) -> AsyncGenerator[tuple[
             if not text:
                 if data:
                     yield event or "message", number, "\n".join(data)
+                elif number:
+                    yield "progress", number, ""
                 event, number, data = "", "", []
             elif name == "event":
                 event = value
@@ -50,14 +53,20 @@ class Watch:
     including when the group lost its state.
     """
 
-    def __init__(self, api: Api, query: dict[str, str], after: int | None) -> None:
+    def __init__(self, api: Api, query: dict[str, str], after: int | None, max_outage_s: float | None = None) -> None:
         self.revision = after
+        self._outage = Outage("the watch", max_outage_s)
         self._api = api
         self._query = query
         self._response: aiohttp.ClientResponse | None = None
         self._stream: AsyncIterator[tuple[str, str, str]] | None = None
         self._ready: deque[Event] = deque()
         self._closed = asyncio.Event()
+
+    @property
+    def is_interrupted(self) -> bool:
+        """Whether the watch has found that it cannot learn of changes: the agent is unreachable, or has lost its leader."""
+        return self._outage.is_ongoing
 
     def __aiter__(self) -> "Watch":
         return self
@@ -66,6 +75,7 @@ class Watch:
         while not self._ready:
             if self._closed.is_set():
                 raise StopAsyncIteration
+            self._outage.check()
             await self._or_closed(self._read_revision())
         event = self._ready.popleft()
         if not self._ready:
@@ -74,7 +84,8 @@ class Watch:
 
     async def open(self) -> int:
         """Connect now instead of on first iteration. Returns the revision after which events start."""
-        if self._response is None:
+        while self._stream is None and not self._closed.is_set():
+            self._outage.check()
             await self._or_closed(self._connect_until())
         if self.revision is None:
             raise SidecarError("the watch was closed before it was open", "closed")
@@ -93,11 +104,11 @@ class Watch:
         await self.close()
 
     async def _or_closed(self, work: Coroutine[Any, Any, None]) -> None:
-        """Run `work`, cancelling it if the watch is closed."""
+        """Run `work`, cancelling it if the watch is closed or its outage has reached the limit."""
         doing = asyncio.ensure_future(work)
         closed = asyncio.ensure_future(self._closed.wait())
         try:
-            await asyncio.wait((doing, closed), return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait((doing, closed), timeout=self._outage.left_s, return_when=asyncio.FIRST_COMPLETED)
             if doing.done():
                 doing.result()
         finally:
@@ -105,6 +116,7 @@ class Watch:
             if not doing.done():
                 doing.cancel()
                 await asyncio.gather(doing, return_exceptions=True)
+                self._drop()
 
     def _drop(self) -> None:
         if self._response is not None:
@@ -117,8 +129,10 @@ class Watch:
         while self._stream is None:
             try:
                 await self._connect()
-            except (aiohttp.ClientError, TimeoutError, ConnectionError, Unavailable, OutcomeUnknown, AgentUnreachable):
+            except (aiohttp.ClientError, TimeoutError, ConnectionError, Unavailable, OutcomeUnknown, AgentUnreachable) as error:
                 self._drop()
+                self._outage.begin(str(error) or type(error).__name__)
+                self._outage.check()
                 await asyncio.sleep(pause)
                 pause = min(pause * 2, BACKOFF_S_MAX)
 
@@ -140,6 +154,7 @@ class Watch:
             text = f"the store is at revision {now}, before {self.revision}: it was reset; read the range, then watch after that revision"
             raise Compacted(text, now, now)
         self._stream = stream
+        self._outage.end()
 
     def _refuse(self, event: str, data: str) -> None:
         if event == "compacted":
@@ -159,6 +174,11 @@ class Watch:
                     if number:
                         self._ready.extend(held)
                         return
+                elif name == "progress":
+                    self.revision = int(number)
+                elif name in ("interrupted", "resumed"):
+                    self._outage.on_event(name)
+                    return
                 elif name == "closed":
                     break
                 else:

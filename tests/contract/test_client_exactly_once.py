@@ -11,6 +11,8 @@ from agent.client import (
     OutcomeUnknown,
     Unavailable,
 )
+from agent.core.machine.config import Limits
+from pilotfish import Full
 from tests.harness.state.sidecar import LossyRelay, StateThread, client, run
 from tests.harness.wait import until
 
@@ -180,3 +182,16 @@ def test_a_socket_file(tmp_path: Path) -> None:
                 assert (await sidecar.status())["ready"] is True
 
         run(test)
+
+
+def test_new_client_empties_a_store_that_has_no_room_for_its_session() -> None:
+    async def test(state: StateThread) -> None:
+        async with client(state) as filler, client(state) as newcomer:
+            for number in range(2):
+                await filler.kv.put(f"k{number}", "", ttl_s=3600)
+            with pytest.raises(Full):
+                await newcomer.kv.put("more", "", ttl_s=3600)
+            assert await newcomer.kv.delete_range("k") == 2
+
+    with StateThread(Limits(leases=4)) as state:
+        run(lambda: test(state))

@@ -1,12 +1,14 @@
 """SDK locks, elections and barriers: holding, waiting and loss notification."""
 
 import asyncio
+import time
 from typing import Any
 
 import pytest
 
 from agent.client import (
     AsyncSidecar,
+    LeaseLost,
     Locked,
     LockLost,
     NotOwner,
@@ -322,5 +324,58 @@ def test_waiters_do_not_starve_holders_of_connections(state: StateThread, monkey
                 await (await task).release()
             for watch in watches:
                 await watch.close()
+
+    run(test)
+
+
+@pytest.mark.parametrize("kind", ["lock", "election"])
+def test_waiter_that_gave_up_its_lease_enters_with_a_new_one(state: StateThread, kind: str) -> None:
+    """While the group stands still, its lease clock does too, so it would grant the waiter's old claim."""
+
+    def claim(sidecar: AsyncSidecar, ttl_s: float) -> Any:
+        return sidecar.lock("job", ttl_s=ttl_s).acquire() if kind == "lock" else sidecar.election("job", ttl_s=ttl_s).campaign()
+
+    def waiters() -> list[int]:
+        table = getattr(state.service.machine, f"{kind}s").table
+        return state.do(lambda: [lease for lock in table.values() for lease, _ in lock.waiting])
+
+    async def test() -> None:
+        async with client(state) as sidecar:
+            first = await claim(sidecar, BOUND_S)
+            waiting = asyncio.create_task(claim(sidecar, 1.0))
+            await until(waiters, "the waiter")
+            state.do(state.service.hold)
+            given_up = waiters()
+            await until(lambda: not state.do(lambda: len(state.api.waits)), "the waiter to give up")
+            state.do(state.service.release)
+            await first.release()
+            second = await waiting
+            assert second.lease.id not in given_up
+            await second.release()
+
+    run(test)
+
+
+@pytest.mark.parametrize("kind", ["lock", "election", "barrier", "lease"])
+def test_block_that_outlasted_its_lease_without_yielding_raises(state: StateThread, kind: str) -> None:
+    async def test() -> None:
+        async with client(state) as sidecar:
+            if kind in ("lock", "barrier"):
+                block: Any = sidecar.lock("job", ttl_s=0.5) if kind == "lock" else sidecar.barrier("job", 1, ttl_s=0.5)
+            else:
+                block = await (sidecar.leases.grant(0.5) if kind == "lease" else sidecar.election("job", ttl_s=0.5).campaign())
+            with pytest.raises(LeaseLost):
+                async with block:
+                    time.sleep(0.6)  # noqa: ASYNC251 - the blocked loop is the subject
+
+    run(test)
+
+
+def test_block_whose_lease_was_revoked_since_the_last_renewal_raises(state: StateThread) -> None:
+    async def test() -> None:
+        async with client(state) as sidecar:
+            with pytest.raises(LockLost):
+                async with sidecar.lock("job", ttl_s=3600) as held:
+                    await sidecar.leases.api.plain("DELETE", f"/v1/leases/{held.lease.id}")
 
     run(test)

@@ -221,9 +221,14 @@ export class Transport {
 
   /**
    * Yield the result of one long poll after another, until `signal` aborts or the client closes. The first poll does not wait, and
-   * its errors are thrown. Later polls outlast restarts of the agent.
+   * its errors are thrown. Later polls outlast restarts of the agent, unless they keep failing for `max_outage_s`.
    */
-  async *poll<T>(fetchPage: (wait_s: number, watch: number) => Promise<T>, signal: AbortSignal | undefined): AsyncGenerator<T, void> {
+  async *poll<T>(
+    fetchPage: (wait_s: number, watch: number) => Promise<T>,
+    signal: AbortSignal | undefined,
+    max_outage_s = Infinity,
+  ): AsyncGenerator<T, void> {
+    let failingSince: number | undefined;
     const hasEnded = () => signal?.aborted || this.closed.aborted;
     const watch = this.newWatch();
     for (let wait_s = 0; !hasEnded(); wait_s = POLL_S) {
@@ -232,10 +237,12 @@ export class Transport {
         page = await fetchPage(wait_s, watch);
       } catch (error) {
         if (hasEnded()) return;
-        if (!wait_s || !mayPass(error)) throw error;
+        failingSince ??= now();
+        if (!wait_s || !mayPass(error) || now() - failingSince >= max_outage_s) throw error;
         await sleep(0.5, signal, this.closed);
         continue;
       }
+      failingSince = undefined;
       yield page;
     }
   }

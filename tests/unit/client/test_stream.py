@@ -14,7 +14,7 @@ TEXT = (
     b": hello\n\nevent: open\ndata: {}\n\nevent: put\ndata: one\ndata: two\n\n"
     b"id: 7\r\nevent: delete\r\ndata: \xc3\xa4:x\r\n\r\nid: 8\nretry: 5\n\n:\n\ndata:  spaced\n\ndata: unfinished\n"
 )
-EVENTS = [("open", "", "{}"), ("put", "", "one\ntwo"), ("delete", "7", "ä:x"), ("message", "", " spaced")]
+EVENTS = [("open", "", "{}"), ("put", "", "one\ntwo"), ("delete", "7", "ä:x"), ("progress", "8", ""), ("message", "", " spaced")]
 
 
 class Response:

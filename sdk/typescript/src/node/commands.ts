@@ -1,7 +1,7 @@
 /** Exactly-once writes to the replicated state: each carries a session and a sequence number that stay the same across retries. */
 
 import { duration } from "../encoding.js";
-import { NotFound, OutcomeUnknown, SidecarError } from "../errors.js";
+import { Full, NotFound, OutcomeUnknown, SidecarError } from "../errors.js";
 import type { Schemas } from "../schemas.js";
 import type { Call, Transport } from "../transport.js";
 
@@ -48,7 +48,14 @@ export class Commands {
   /** Send a command that is applied at most once, and exactly once on success. */
   async send<T>(call: Call): Promise<T> {
     for (;;) {
-      const session = this.#session ?? (await this.#openOnce(call.timeout_s));
+      let session: Session;
+      try {
+        session = this.#session ?? (await this.#openOnce(call.timeout_s));
+      } catch (error) {
+        if (!(error instanceof Full)) throw error;
+        // A store that has no room for a session must still take the commands that empty it.
+        return this.transport.json<T>({ ...call, idempotent: false });
+      }
       try {
         return await session.run((headers) => this.transport.json<T>({ ...call, headers: { ...call.headers, ...headers } }));
       } catch (error) {

@@ -78,6 +78,12 @@ export interface KvPutOptions extends KvConditions {
   lease?: number;
 }
 
+export interface KvWatchOptions {
+  after?: number;
+  signal?: AbortSignal;
+  max_outage_s?: number;
+}
+
 function rangeQuery(range: KeyRange): Query {
   return typeof range === "string" || range instanceof Uint8Array ? { prefix: range } : { start: range.start, end: range.end };
 }
@@ -158,9 +164,9 @@ export class Kv {
 
   /**
    * Each change once and in order, `after` a revision or from the start of iteration, across restarts of the agent. Throws Compacted if
-   * missed changes cannot be recovered.
+   * missed changes cannot be recovered. With `max_outage_s`, it also throws once its requests have been failing for that long.
    */
-  async *watch(range: KeyRange = "", options: { after?: number; signal?: AbortSignal } = {}): AsyncGenerator<KvEvent, void> {
+  async *watch(range: KeyRange = "", options: KvWatchOptions = {}): AsyncGenerator<KvEvent, void> {
     const { signal } = options;
     let { after } = options;
     let isQuiet = true;
@@ -173,7 +179,7 @@ export class Kv {
       const query = { ...rangeQuery(range), after, wait: duration(wait_s) };
       return this.#transport.json<Schemas["Events"]>({ method: "GET", path: "/v1/events", query, wait_s, signal });
     };
-    for await (const page of this.#transport.poll(fetchPage, signal)) {
+    for await (const page of this.#transport.poll(fetchPage, signal, options.max_outage_s)) {
       for (const event of page.events) {
         yield { kind: event.type, item: new Item(event), revision: event.revision, expired: event.expired ?? false };
       }

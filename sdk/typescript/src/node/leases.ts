@@ -15,6 +15,8 @@ export class Lease {
   readonly #ending = new AbortController();
   #expiresAt: number;
   #expiry: NodeJS.Timeout | undefined;
+  #isRevoked = false;
+  #wasLost = false;
 
   constructor(
     commands: Commands,
@@ -38,11 +40,26 @@ export class Lease {
     this.signal.throwIfAborted();
   }
 
+  /** Whether the lease ended before `revoke`: it ran out, or another client revoked it. */
+  get wasLost(): boolean {
+    return this.#wasLost;
+  }
+
   /** Delete the lease's keys and release its locks. If the agent is unreachable, the lease expires instead. */
   async revoke(options: CallOptions = {}): Promise<void> {
-    if (this.signal.aborted) return;
+    if (this.#isRevoked) return;
+    this.#isRevoked = true;
+    this.#wasLost = this.signal.aborted || now() >= this.#expiresAt;
     this.#end();
-    await this.#commands.transport.request({ ...options, method: "DELETE", path: `/v1/leases/${this.id}` }).catch(() => undefined);
+    // The group may still have a lease that was lost here, but the agent may be gone.
+    const timeout_s = this.#wasLost ? CLOSE_S : options.timeout_s;
+    try {
+      const call = { ...options, timeout_s, method: "DELETE" as const, path: `/v1/leases/${this.id}` };
+      // Under a session, a retry cannot mistake its own revocation for another client's.
+      await (timeout_s === undefined ? this.#commands.send(call) : this.#commands.transport.request(call));
+    } catch (error) {
+      this.#wasLost ||= timeout_s === undefined && error instanceof LeaseLost && now() < this.#expiresAt;
+    }
   }
 
   #end(): void {

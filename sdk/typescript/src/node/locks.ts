@@ -67,29 +67,37 @@ export class Lock {
   /** Hold the lock during `work`. Throws LockLost if it was lost meanwhile. */
   async run<T>(work: (held: Held) => T | Promise<T>): Promise<T> {
     const held = await this.acquire();
+    let result: T;
     try {
-      const result = await work(held);
+      result = await work(held);
       held.check();
-      return result;
     } finally {
       await held.release();
     }
+    if (held.lease.wasLost) held.check();
+    return result;
   }
 
   async acquire(): Promise<Held> {
     const { ttl_s, wait_s: limit_s = Infinity, owner, signal } = this.options;
     const timeout_s = limit_s ? this.transport.timeout_s : undefined; // a caller that waits for the lock also waits for a leader
     const began = now();
-    for (;;) {
-      const lease = await this.leases.grant(ttl_s, { signal, timeout_s });
-      const wait_s = Math.min(Math.max(began + limit_s - now(), 0), WAIT_S_MAX);
-      const json: Schemas["Hold"] = { lease: lease.id, owner, wait: wait_s ? duration(wait_s) : undefined };
+    for (let isFirst = true; ; isFirst = false) {
+      let lease: Lease | undefined;
+      let wait_s = WAIT_S_MAX;
       try {
-        const call = { path: this.#path, json, wait_s, signal, idempotent: false };
-        return new Held(this.name, (await this.transport.json<Schemas["Held"]>({ ...call, method: "POST" })).token, lease);
+        lease = await this.leases.grant(ttl_s, { signal, timeout_s });
+        wait_s = Math.min(Math.max(began + limit_s - now(), 0), WAIT_S_MAX);
+        const json: Schemas["Hold"] = { lease: lease.id, owner, wait: wait_s ? duration(wait_s) : undefined };
+        const untilLost = AbortSignal.any(signal ? [signal, lease.signal] : [lease.signal]);
+        const call = { path: this.#path, json, wait_s, signal: untilLost, idempotent: false };
+        const { token } = await this.transport.json<Schemas["Held"]>({ ...call, method: "POST" });
+        lease.check();
+        return new Held(this.name, token, lease);
       } catch (error) {
+        if (!lease && isFirst) throw error;
         // After an unknown outcome, this lease may hold the lock and would block the next attempt.
-        await lease.revoke({ timeout_s: CLOSE_S });
+        await lease?.revoke({ timeout_s: CLOSE_S });
         if (error instanceof Locked || error instanceof WaitOver) {
           if (wait_s < WAIT_S_MAX) throw error;
         } else if (!(isTransient(error) || error instanceof LeaseLost || error instanceof NotFound)) {

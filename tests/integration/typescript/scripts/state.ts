@@ -3,7 +3,7 @@ import { once } from "node:events";
 import { after, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 
-import { AgentUnreachable, BYTES, Compacted, CompareFailed, InvalidRequest, LockLost, Locked, Sidecar, TEXT } from "pilotfish-sdk";
+import { AgentUnreachable, BYTES, Compacted, CompareFailed, InvalidRequest, LeaseLost, LockLost, Locked, Sidecar, TEXT } from "pilotfish-sdk";
 
 const sidecar = new Sidecar({ timeout_s: 60 });
 const { kv } = sidecar;
@@ -76,6 +76,29 @@ test("a holder learns that its lock was revoked", async () => {
     await lost;
   });
   await assert.rejects(work, LockLost);
+});
+
+test("work ends with LockLost if its lease was revoked since the last renewal", async () => {
+  const work = sidecar.lock("revoked", { ttl_s: 600 }).run(async (held) => {
+    await fetch(`http://${process.env.PILOTFISH_API}/v1/leases/${held.lease.id}`, { method: "DELETE" });
+  });
+  await assert.rejects(work, LockLost);
+});
+
+test("a waiter whose lease is lost enters with a new one", async () => {
+  const other = new Sidecar({ timeout_s: 60 });
+  const first = await sidecar.lock("again", { ttl_s: 60 }).acquire();
+  const grant = other.leases.grant.bind(other.leases);
+  const leases: number[] = [];
+  other.leases.grant = async (...options) => {
+    const lease = await grant(...options);
+    if (leases.push(lease.id) === 1) Object.defineProperty(lease, "signal", { value: AbortSignal.abort(new LeaseLost("lost")) });
+    return lease;
+  };
+  const waiting = other.lock("again", { ttl_s: 60 }).acquire();
+  await first.release();
+  assert.equal((await waiting).lease.id, leases[1]);
+  await other.close();
 });
 
 test("closing a client releases its locks and ends its watches", async () => {
