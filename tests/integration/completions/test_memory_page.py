@@ -15,7 +15,6 @@ from tests.integration.completions.test_completions import User, model_says, use
 
 ACTIONS = {
     "overview": None,
-    "messages": {"conversation": "ann/inn"},
     "recall": {"question": "Who?"},
     "pin": {"content": "Is tall"},
     "forget": {"story": "winter"},
@@ -58,7 +57,8 @@ def test_each_route_needs_the_grant_the_persona_and_a_valid_key(agent, sidecar, 
     key = managing_key(sidecar, ann)
 
     def statuses(key, **options):
-        return {request(agent, key, action, body, **options).status_code for action, body in ACTIONS.items()}
+        actions = {**ACTIONS, "messages": {"conversation": f"{ann.name}/inn"}}
+        return {request(agent, key, action, body, **options).status_code for action, body in actions.items()}
 
     assert statuses(key) == {200}
     assert statuses(ann.key) == statuses(key, persona="oren") == statuses(key, user="bob") == {403}
