@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from agent.backup.archive import BackupError
 from agent.consensus.bootstrap import NUMBERS_PER_S, floor_now
-from agent.coordinator.shards.part import MAPS
+from agent.coordinator.shards.assigner import MAPS
 from agent.core.machine.commands import Delete, Put
 from agent.core.machine.machine import Machine
 from agent.core.placement import document

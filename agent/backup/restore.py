@@ -18,7 +18,7 @@ from agent.consensus import member_state
 from agent.consensus.hierarchy.bootstrap import id_of
 from agent.consensus.recovery import sole_member, write_group
 from agent.coordinator.config import CoordinatorStore
-from agent.coordinator.shards.part import MAPS
+from agent.coordinator.shards.assigner import MAPS
 from agent.coordinator.store.factory import is_external, make_store
 from agent.coordinator.store.interfaces import COMMIT_BYTES_MAX, COMMIT_KEYS_MAX, StoreError
 from agent.core.hierarchy.commands import Regroup

@@ -66,6 +66,13 @@ class Part:
         self.context = context
         self.term: Term | None = None
         """Set by `lead` once it has loaded the stored state."""
+        self._routes: tuple[Route, ...] = ()
+        self._schemas: dict[str, Schema] = {}
+
+    def mount(self, routes: Iterable[Route], schemas: dict[str, Schema]) -> None:
+        """Serve endpoints that another module defines, so that the part need not import it."""
+        self._routes = tuple(routes)
+        self._schemas = schemas
 
     def fence(self) -> Term:
         """Return the term that fences writes, or raise TermOver.
@@ -88,7 +95,7 @@ class Part:
 
     def routes(self) -> Iterable[Route]:
         """Its endpoints, the same on every replica."""
-        return ()
+        return self._routes
 
     def stats(self) -> Iterable[tuple[str, tuple[str, ...], float]]:
         """Return samples as (name without `pilotfish_`, labels, value). Each must be declared in `FeatureSpec.metrics`."""
@@ -96,4 +103,4 @@ class Part:
 
     def components(self) -> dict[str, Schema]:
         """Return the schemas that the part's operations reference."""
-        return {}
+        return self._schemas

@@ -1,7 +1,7 @@
 """API endpoints for rollouts and restarts."""
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any, Final, Literal, TypedDict
+from typing import Any, Final, Literal, TypedDict
 
 import msgspec
 from aiohttp import web
@@ -9,15 +9,13 @@ from msgspec.structs import replace
 
 from agent.coordinator.access_control import caller
 from agent.coordinator.api.body import read_body
-from agent.coordinator.part import Route
+from agent.coordinator.part import Context, Route
 from agent.coordinator.rollouts.model import Phase, Restart, RestartPlan, Rollout, RolloutEvent
+from agent.coordinator.rollouts.runner import RolloutsPart
 from agent.core.rollout.steps import RolloutPlan, bar
 from agent.core.schema import TEXT, Schema, operation, response_schemas
 from agent.core.units import Count
 from agent.runtime.api.errors import NO, ApiError
-
-if TYPE_CHECKING:
-    from agent.coordinator.rollouts.part import RolloutsPart
 
 ACTIONS: Final = ("pause", "resume", "next", "back", "end")
 RESTART_ACTIONS: Final = ("pause", "resume", "stop")
@@ -66,8 +64,15 @@ SCHEMAS: Final[dict[str, Schema]] = {
 }
 
 
+def rollouts_part(context: Context, bounds_s: tuple[float, ...]) -> RolloutsPart:
+    """Build the part together with its endpoints."""
+    part = RolloutsPart(context, bounds_s)
+    part.mount(RolloutRoutes(part).routes(), SCHEMAS)
+    return part
+
+
 class RolloutRoutes:
-    def __init__(self, part: "RolloutsPart") -> None:
+    def __init__(self, part: RolloutsPart) -> None:
         self._part = part
 
     def routes(self) -> Iterable[Route]:

@@ -1,4 +1,4 @@
-"""Rolling restart decisions: which agent is next, recovered or lost. `part` executes them."""
+"""Rolling restart decisions: which agent is next, recovered or lost. `runner` executes them."""
 
 from collections.abc import Mapping
 

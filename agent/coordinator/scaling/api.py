@@ -1,15 +1,16 @@
 """API endpoints for scaling status, policies and the next day's capacity plan."""
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any, Final, TypedDict
+from typing import Any, Final, TypedDict
 
 import msgspec
 from aiohttp import web
 
 from agent.coordinator.access_control import caller
 from agent.coordinator.api.body import check_etag, read_body
-from agent.coordinator.part import Route
+from agent.coordinator.part import Context, Route
 from agent.coordinator.scaling.autoscaler import Autoscaler, Hour
+from agent.coordinator.scaling.evaluator import ScalingPart
 from agent.coordinator.scaling.policy import ScalingDecision, ScalingPolicy, ScalingStatus, contradictions
 from agent.core.schema import (
     ANYTHING,
@@ -21,9 +22,6 @@ from agent.core.schema import (
 )
 from agent.core.units import PLAIN_NAME
 from agent.runtime.api.errors import ApiError
-
-if TYPE_CHECKING:
-    from agent.coordinator.scaling.part import ScalingPart
 
 SERVICES_MAX: Final = 256
 _PATH: Final = {"service": "name of the service, as agents report it"}
@@ -54,8 +52,15 @@ SCHEMAS: Final[dict[str, Schema]] = {
 SCHEMAS["Scaling"]["properties"] |= {"policy": ref("ScalingPolicy"), "history": array(ref("ScalingDecision"))}
 
 
+def scaling_part(context: Context) -> ScalingPart:
+    """Build the part together with its endpoints."""
+    part = ScalingPart(context)
+    part.mount(ScalingRoutes(part).routes(), SCHEMAS)
+    return part
+
+
 class ScalingRoutes:
-    def __init__(self, part: "ScalingPart") -> None:
+    def __init__(self, part: ScalingPart) -> None:
         self._part = part
 
     def routes(self) -> Iterable[Route]:

@@ -1,7 +1,7 @@
 """API endpoints for shard sets: status, plan previews and manual overrides."""
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 from aiohttp import web
@@ -9,7 +9,8 @@ from msgspec import Struct
 
 from agent.coordinator.access_control import caller
 from agent.coordinator.api.body import check_etag, read_body
-from agent.coordinator.part import Route
+from agent.coordinator.part import Context, Route
+from agent.coordinator.shards.assigner import ShardsPart
 from agent.coordinator.shards.controller import ShardController
 from agent.coordinator.shards.planner import ShardPlanner
 from agent.coordinator.shards.policy import PolicyUpdate, ShardPolicy
@@ -18,9 +19,6 @@ from agent.core.placement.model import RebalancePlan
 from agent.core.placement.slots import SLOTS, slot_of
 from agent.core.schema import TEXT, Schema, operation, request_schema, response_schemas
 from agent.runtime.api.errors import NO, ApiError
-
-if TYPE_CHECKING:
-    from agent.coordinator.shards.part import ShardsPart
 
 _SET: Final = {"set": "name of the shard set"}
 
@@ -53,8 +51,15 @@ SCHEMAS: Final = response_schemas(ShardSets, ShardSet, ShardPlan=PlanView) | {
 }
 
 
+def shards_part(context: Context) -> ShardsPart:
+    """Build the part together with its endpoints."""
+    part = ShardsPart(context)
+    part.mount(ShardRoutes(part).routes(), SCHEMAS)
+    return part
+
+
 class ShardRoutes:
-    def __init__(self, part: "ShardsPart") -> None:
+    def __init__(self, part: ShardsPart) -> None:
         self._part = part
 
     def routes(self) -> Iterable[Route]:

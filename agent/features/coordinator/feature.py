@@ -9,15 +9,15 @@ from agent.consensus.gossip_directory import GossipDirectory
 from agent.coordinator.agents import AgentsPart
 from agent.coordinator.audit import Audit
 from agent.coordinator.config import CoordinatorConfig
-from agent.coordinator.console.part import ConsolePart
+from agent.coordinator.console.server import ConsolePart
 from agent.coordinator.etcd_compaction import EtcdCompactionPart
 from agent.coordinator.fleet import Fleet
 from agent.coordinator.models import ModelsPart
 from agent.coordinator.part import Context, Part
-from agent.coordinator.rollouts.part import RolloutsPart
-from agent.coordinator.scaling.part import ScalingPart
+from agent.coordinator.rollouts.api import rollouts_part
+from agent.coordinator.scaling.api import scaling_part
 from agent.coordinator.service import Coordinator
-from agent.coordinator.shards.part import ShardsPart
+from agent.coordinator.shards.api import shards_part
 from agent.coordinator.store.factory import make_store
 from agent.coordinator.stream import AgentStream
 from agent.coordinator.tls import WorkloadApiTls
@@ -129,11 +129,11 @@ def parts(config: CoordinatorConfig) -> list[Callable[[Context], Part]]:
     """Return the factories of the built-in parts."""
     return [
         AgentsPart,
-        ShardsPart,
-        ScalingPart,
+        shards_part,
+        scaling_part,
         ModelsPart,
         *([EtcdCompactionPart] if config.store.kind == "etcd" else []),
-        lambda context: RolloutsPart(context, LATENCY_BOUNDS_S),
+        lambda context: rollouts_part(context, LATENCY_BOUNDS_S),
         lambda context: ConsolePart(context, LATENCY_BOUNDS_S),
     ]
 

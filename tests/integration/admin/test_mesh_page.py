@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from agent.admin.page import PAGES
-from agent.coordinator.console.part import PAGES as CONSOLE
+from agent.coordinator.console.server import PAGES as CONSOLE
 from agent.core.routing.endpoint import EndpointSpec
 from agent.runtime.pages import Pages
 from tests.harness.agent import AgentProcess

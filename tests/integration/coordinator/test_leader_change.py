@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from agent.cli.coordinator_client import Coordinator, CoordinatorError
-from agent.coordinator.scaling.part import ScalingPart
+from agent.coordinator.scaling.evaluator import ScalingPart
 from agent.coordinator.service import PAUSE_S
 from agent.core.control.messages import VERSION, FromCoordinator, Heartbeat, HeartbeatAck, Register, from_coordinator
 from agent.core.control.report_delta import DeltaEncoder

@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from agent.coordinator.scaling.part import ScalingPart
+from agent.coordinator.scaling.evaluator import ScalingPart
 from agent.ml.dependencies import missing
 from tests.harness.coordinator.api import Replicas
 from tests.harness.coordinator.processes import ask

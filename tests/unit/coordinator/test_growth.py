@@ -9,7 +9,7 @@ from agent.coordinator.audit import Audit
 from agent.coordinator.config import CoordinatorConfig
 from agent.coordinator.fleet import Fleet
 from agent.coordinator.part import Context
-from agent.coordinator.shards.part import MAPS, ShardsPart
+from agent.coordinator.shards.assigner import MAPS, ShardsPart
 from agent.coordinator.shards.policy import ShardPolicy
 from agent.coordinator.store.interfaces import Compacted
 from agent.coordinator.store.memory import HISTORY_BYTES_MAX, MemoryStore
@@ -56,7 +56,7 @@ class Leader:
 @pytest.fixture
 def leader(monkeypatch):
     monkeypatch.setattr("agent.coordinator.fleet.FORGET_S", 3.0)
-    monkeypatch.setattr("agent.coordinator.shards.part.SETS_MAX", 1)
+    monkeypatch.setattr("agent.coordinator.shards.assigner.SETS_MAX", 1)
     with asyncio.Runner(loop_factory=SimulatedLoop) as runner:
         yield Leader(runner)
 

@@ -8,15 +8,15 @@ from types import SimpleNamespace
 import pytest
 
 from agent.coordinator.config import CoordinatorConfig
-from agent.coordinator.console import part
+from agent.coordinator.console import server
 
 
 @pytest.mark.parametrize(("cost_s", "interval_s"), [(0.01, 1), (1, 10)])
 def test_a_costly_overview_is_cached_for_longer(monkeypatch, cost_s, interval_s):
-    monkeypatch.setattr(part, "thread_time", count(step=cost_s).__next__)
+    monkeypatch.setattr(server, "thread_time", count(step=cost_s).__next__)
     fleet = SimpleNamespace(agents={})
     context = SimpleNamespace(config=CoordinatorConfig(), fleet=fleet, checks={})
-    console = part.ConsolePart(context, (0.1,))
+    console = server.ConsolePart(context, (0.1,))
 
     def computed_at(now):
         context.now = context.wall = lambda: now

@@ -1,7 +1,6 @@
 """Runs rollouts: shifts traffic in steps, rolls back, and restarts agents in order."""
 
 import asyncio
-from collections.abc import Iterable
 from typing import Any, Final
 
 import msgspec
@@ -9,16 +8,14 @@ from msgspec.structs import replace
 
 from agent.coordinator.audit import AuditEvent
 from agent.coordinator.fleet import AgentCommandError
-from agent.coordinator.part import Context, Part, Route
+from agent.coordinator.part import Context, Part
 from agent.coordinator.record import AgentState
 from agent.coordinator.rollouts.analysis import CanaryAnalysis, blocking_reason
-from agent.coordinator.rollouts.api import SCHEMAS, RolloutRoutes
 from agent.coordinator.rollouts.model import HISTORY_MAX, ROLLOUTS, Phase, Restart, RestartPlan, Rollout, RolloutEvent
 from agent.coordinator.rollouts.restarts import Watch, advance, chosen
 from agent.coordinator.store.interfaces import Term
 from agent.core.rollout.steps import Move, RolloutPlan, StepObservation, judge, problems
 from agent.core.routing.shift import Shift
-from agent.core.schema import Schema
 from agent.runtime.api.errors import NO, ApiError
 from agent.runtime.task_set import TaskSet
 
@@ -229,12 +226,6 @@ class RolloutsPart(Part):
         await self.context.audit.commit(audit_event, {RESTART: msgspec.json.encode(restart)}, term=self.fence())
         self.restart = restart
         return restart
-
-    def routes(self) -> Iterable[Route]:
-        return RolloutRoutes(self).routes()
-
-    def components(self) -> dict[str, Schema]:
-        return SCHEMAS
 
 
 def _summary(rollout: Rollout) -> dict[str, Any]:

@@ -1,16 +1,15 @@
 """Re-evaluates shard sets periodically and on events, then stores and publishes the changes."""
 
 import asyncio
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, Final
 
 import msgspec
 
 from agent.coordinator.audit import AuditEvent
-from agent.coordinator.part import Context, Part, Route
+from agent.coordinator.part import Context, Part
 from agent.coordinator.record import AgentRecord, Happening
-from agent.coordinator.shards.api import SCHEMAS, ShardRoutes
 from agent.coordinator.shards.controller import GUARD, ShardController
 from agent.coordinator.shards.owners import SECTION, sets
 from agent.coordinator.shards.planner import Change, ShardPlanner
@@ -19,7 +18,6 @@ from agent.coordinator.shards.views import AppliedPlan
 from agent.coordinator.store import lenient
 from agent.coordinator.store.interfaces import OutcomeUnknown, StoreUnavailable, Term, TooLarge
 from agent.core.placement.document import decode, encode
-from agent.core.schema import Schema
 from agent.core.units import PLAIN_NAME
 from agent.runtime.api.errors import NO, ApiError
 
@@ -282,12 +280,6 @@ class ShardsPart(Part):
     def _is_alive(self, agent: str) -> bool:
         record = self.context.fleet.agents.get(agent)
         return record is not None and record.state == "alive"
-
-    def routes(self) -> Iterable[Route]:
-        return ShardRoutes(self).routes()
-
-    def components(self) -> dict[str, Schema]:
-        return SCHEMAS
 
 
 def _with(names: Mapping[str, float], agent: str, wanted: bool | None, now: float) -> dict[str, float]:

@@ -8,9 +8,8 @@ from typing import Any, Final
 import msgspec
 
 from agent.coordinator.audit import AuditEvent
-from agent.coordinator.part import Context, Part, Route
+from agent.coordinator.part import Context, Part
 from agent.coordinator.rollouts.model import ROLLOUTS, Rollout
-from agent.coordinator.scaling.api import SCHEMAS, ScalingRoutes
 from agent.coordinator.scaling.autoscaler import NO_FLOOR, Autoscaler
 from agent.coordinator.scaling.observations import Observations
 from agent.coordinator.scaling.outputs import Actuator, ScalerServers
@@ -26,7 +25,6 @@ from agent.core.control.health import Finding
 from agent.core.models.lifecycle import Lifecycle
 from agent.core.scaling.engine import Decision
 from agent.core.scaling.learned_forecast import MODEL_PREFIX
-from agent.core.schema import Schema
 from agent.core.text import plural
 from agent.runtime.kubernetes import KubernetesError
 
@@ -304,9 +302,6 @@ class ScalingPart(Part):
         for table in (self.decisions, self.failures):
             table.pop(name, None)
 
-    def routes(self) -> Iterable[Route]:
-        return ScalingRoutes(self).routes()
-
     def stats(self) -> Iterable[tuple[str, tuple[str, ...], float]]:
         for name, autoscaler in sorted((self.autoscalers or {}).items()):
             yield "scaling_replicas", (name, "current"), autoscaler.status.current
@@ -314,9 +309,6 @@ class ScalingPart(Part):
         for kind, counts in (("decisions", self.decisions), ("failures", self.failures)):
             for name, count in sorted(counts.items()):
                 yield f"scaling_{kind}", (name,), count
-
-    def components(self) -> dict[str, Schema]:
-        return SCHEMAS
 
 
 def _loads(autoscaler: Autoscaler) -> dict[str, bytes]:
