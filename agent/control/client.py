@@ -36,7 +36,7 @@ from agent.core.control.messages import (
     encode,
 )
 from agent.core.control.report_delta import DeltaEncoder, plain
-from agent.core.control.sections import ApplicationMetrics
+from agent.core.control.sections import ApplicationMetrics, ApplicationState
 from agent.core.host_port import host_of, port_of
 from agent.core.swim.messages import Place
 from agent.runtime.log import Logger
@@ -127,8 +127,9 @@ class ControlClient:
         self._instance = self._random.getrandbits(62) | 1
         self._sections: dict[str, Callable[[], Any]] = {}
         self.application_metrics = ApplicationMetrics()
-        self.model_server_metrics: Callable[[], dict[str, float]] = dict
         """Metrics that the application reported (`POST /load`), for the `replica` section."""
+        self.model_server_metrics: Callable[[], dict[str, float]] = dict
+        self.application_state: Callable[[], ApplicationState] = lambda: "healthy"
         self._subscriptions: dict[str, Subscription] = {}
         self._unsent_topics: set[str] = set()
         """Subscriptions that the last registration lacks. The coordinator ignores further ones until it has sent its welcome."""
@@ -140,6 +141,7 @@ class ControlClient:
         self._connection: CoordinatorConnection | None = None
         self._registered_at = 0.0
         self._last_contact_at = 0.0
+        self._message_at = float("-inf")
         self._lost_at = float("-inf")
         self._reported_at = 0.0
         self._beat_s = 1.0
@@ -155,6 +157,11 @@ class ControlClient:
     def lease_until(self) -> float:
         """Lease expiry on the loop's monotonic clock. Exclusive shards are served only before it."""
         return self._lease.until
+
+    @property
+    def silent_s(self) -> float:
+        """Time since any replica of the coordinator last sent a message, whether or not it leads."""
+        return self._loop.time() - self._message_at
 
     def report(self, section: str, read: Callable[[], Any]) -> None:
         """Register a report section. `read` returns JSON-like data; it is called every `control.interval`, and changes are sent."""
@@ -353,7 +360,7 @@ class ControlClient:
         connection = self._connection
         if connection is None:
             return
-        self._last_contact_at = self._loop.time()
+        self._message_at = self._last_contact_at = self._loop.time()
         if isinstance(message, HeartbeatAck):
             self._lease.answered(message.number)
             if not self.connected and self._last_contact_at - self._registered_at < LOST_S:

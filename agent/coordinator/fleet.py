@@ -374,7 +374,8 @@ class Fleet:
             for section in malformed:
                 self.misread[section] = self.misread.get(section, 0) + 1
         state = record.sections.get("state")
-        draining = isinstance(state, dict) and state.get("draining") is True
+        # After the preStop hook, an agent up to 0.7 gives only the reason.
+        draining = isinstance(state, dict) and (state.get("draining") is True or state.get("why") == "draining")
         if draining != record.draining:
             record.draining = draining
             if draining:

@@ -10,6 +10,7 @@ from agent.coordinator.audit import Audit
 from agent.coordinator.config import CoordinatorConfig
 from agent.coordinator.fleet import Fleet
 from agent.coordinator.store.interfaces import Store, Term, TermOver
+from agent.coordinator.workloads.pods import PodDirectory
 from agent.core.access import Role
 from agent.core.control.health import Finding
 from agent.core.models.lifecycle import Lifecycle
@@ -55,6 +56,7 @@ class Context:
     """Learned models by name. `ModelsPart` trains and publishes every model that a part adds here."""
     checks: dict[str, Callable[[], Finding | None]] = field(default_factory=dict)
     """Health checks that parts add for the console, by component. A check returns None while its component is off."""
+    pods: PodDirectory = field(default_factory=PodDirectory)
 
 
 class Part:

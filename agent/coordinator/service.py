@@ -183,6 +183,7 @@ class Coordinator:
             with suppress(TimeoutError):  # the term then expires
                 async with asyncio.timeout(RESIGN_S):  # not `wait_for`, which may lose the cancellation of a stop (CPython 3.11)
                     await term.resign()
+            await self.context.pods.close()
             self._emit("leader", self.identity, f"lost leadership after term {term.number}")
             self.events.close()  # so that readers reconnect to the new leader
             self.events = self._ring()

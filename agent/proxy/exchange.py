@@ -1,6 +1,7 @@
 """One request and its response, seen from the client's side."""
 
 from collections.abc import Callable
+from math import inf
 from typing import Any, Final
 
 from agent.core.cache import cache_status
@@ -16,10 +17,12 @@ from agent.proxy.cache.cache_writer import CacheWriter, cache_writer_for
 from agent.proxy.cache.effects import after_pass, after_response
 from agent.proxy.datapath import RoutePolicy
 from agent.proxy.destination import Destination, take_limits
-from agent.proxy.interfaces import BodyObserver, ExchangeWaiter
+from agent.proxy.interfaces import BodyObserver, ExchangeWaiter, TunnelFilter
 from agent.proxy.listener_context import RequestPlan
 from agent.proxy.reply import Downstream, NullTransport, Reply
 from agent.proxy.sink import Failure, ResponseSink
+from agent.proxy.telemetry.counters import LOCAL, ServiceCounters
+from agent.proxy.telemetry.outcomes import CLIENT, NEITHER, UPSTREAM, count_outcome, looks_like_close
 from agent.proxy.telemetry.request_record import RequestRecord
 from agent.proxy.upstream.connection import UpstreamConnection
 from agent.proxy.upstream.forward import Forward
@@ -71,6 +74,13 @@ class Exchange(Reply):
         self.tunnel = False
         self.handshake_s = 0.0
         """The time until the tunnel opened, which counts as its latency."""
+        self.closed_first = NEITHER
+        """The side that began to close the tunnel."""
+        self.tunnel_filter: TunnelFilter | None = None
+        self.output_at = 0.0
+        """When the client last got a piece of the body, or its tunnel opened. 0 before that."""
+        self.tunnel_input_at = 0.0
+        """When the client last sent data through the tunnel."""
         self.record: RequestRecord | None = None
         """Records decisions for diagnostics. None if recording is disabled."""
         self.explain_requested = False
@@ -214,6 +224,22 @@ class Exchange(Reply):
         if self.connection.body_complete:
             forward.body_done = True
 
+    def pass_on_held_input(self) -> None:
+        """Send what the client sent while the exchange was detached from its `Forward`, which has started."""
+        forward, pieces = self.forward, self.held_body
+        if forward is None:
+            return
+        self._release_held_body()
+        for piece in pieces:
+            if self.tunnel:
+                self.on_tunnel_data(piece)
+            elif not forward.write_body(piece):
+                self.connection.request_body_paused(paused=True)
+        if self.tunnel_ends & CLIENT:
+            self.on_tunnel_eof()
+        elif self.connection.body_complete and not forward.body_done:
+            forward.end_body()
+
     def _release_held_body(self) -> None:
         if len(self.held_body) > 0:
             self.held_body = []
@@ -270,6 +296,10 @@ class Exchange(Reply):
         if self.over:
             return
         if self.tunnel:
+            if looks_like_close(piece):
+                self._note_closing(UPSTREAM)
+            if self.tunnel_filter is not None:
+                piece = self.tunnel_filter.filter(piece)
             self.connection.transport.write(piece)
         else:
             if self.cache_writer is not None:
@@ -279,6 +309,21 @@ class Exchange(Reply):
             self.send_piece(piece)
         if self.connection.must_pause_upstream(len(piece)) and self.forward is not None:
             self.forward.pause()
+
+    def send_piece(self, piece: bytes) -> None:
+        self.note_output()
+        super().send_piece(piece)
+
+    def note_output(self) -> None:
+        """Record that the client gets output now."""
+        if self.output_at > 0.0:
+            self.output_at = self.path.now
+        elif not self.over:
+            self.output_at = self.path.clock()
+            self._counters().record_first_byte(self.output_at - self.started)
+
+    def _counters(self) -> ServiceCounters:
+        return self.policy.counters if self.policy is not None else self.path.none
 
     def on_flush(self) -> None:
         if self.over:
@@ -341,7 +386,8 @@ class Exchange(Reply):
     def open_tunnel(self, raw: bytes) -> None:
         self.answered = True
         self.tunnel = True
-        self.handshake_s = self.path.clock() - self.started
+        self.note_output()
+        self.handshake_s = self.output_at - self.started
         self.keep = False
         self.connection.transport.write(raw)
         self.connection.start_tunnel()
@@ -359,12 +405,12 @@ class Exchange(Reply):
         transport = self.connection.transport
         if self.tunnel and not self.over and transport.can_write_eof() and not transport.is_closing():
             transport.write_eof()
-        self._tunnel_ended(1)
+        self._tunnel_ended(UPSTREAM)
 
     def on_tunnel_reset(self) -> None:
         """Pass the reset on, so that the client does not take a cut stream for a whole one. Bytes that wait for it go first, with a FIN."""
         transport = self.connection.transport
-        if self.tunnel and not self.tunnel_ends & 1 and not transport.is_closing() and not self.connection.writing_paused:
+        if self.tunnel and not self.tunnel_ends & UPSTREAM and not transport.is_closing() and not self.connection.writing_paused:
             reset(transport)
         else:
             self.on_upstream_eof()
@@ -372,7 +418,7 @@ class Exchange(Reply):
     def on_tunnel_failed(self, last: bytes, orderly: bool) -> None:
         """The client's connection failed with `last` unread. Pass that on, and a reset unless the client had closed in order."""
         upstream = self.upstream_connection()
-        if upstream is None or self.tunnel_ends & 2 or upstream.transport.is_closing():
+        if upstream is None or self.tunnel_ends & CLIENT or upstream.transport.is_closing():
             return
         upstream.transport.write(last)
         if not orderly and not upstream.transport.is_closing():
@@ -381,11 +427,17 @@ class Exchange(Reply):
     def on_tunnel_data(self, data: bytes) -> None:
         """Relay tunnel data from the client to the upstream."""
         forward = self.forward
-        if forward is None or forward.winner is None or forward.winner.connection is None:
+        if forward is None:  # the tunnel is suspended, and the transport had read this already
+            self.held_body.append(data)
             return
+        if forward.winner is None or forward.winner.connection is None:
+            return
+        if looks_like_close(data):
+            self._note_closing(CLIENT)
         upstream = forward.winner.connection
         upstream.transport.write(data)
         forward.touch()
+        self.tunnel_input_at = self.path.now
         forward.charge_upload(upstream, len(data))
         if upstream.writing_paused:
             self.connection.request_body_paused(paused=True)
@@ -397,13 +449,27 @@ class Exchange(Reply):
             transport = forward.winner.connection.transport
             if transport.can_write_eof() and not transport.is_closing():
                 transport.write_eof()
-        self._tunnel_ended(2)
+        self._tunnel_ended(CLIENT)
+
+    def _note_closing(self, side: int) -> None:
+        if self.closed_first == NEITHER:
+            self.closed_first = side
+
+    def was_dropped(self) -> bool:
+        """Whether the upstream was the first to end the tunnel, which has ended."""
+        return self.closed_first == UPSTREAM or (self.closed_first == NEITHER and self.flag != flags.DOWNSTREAM_CLOSED)
 
     def _tunnel_ended(self, side: int) -> None:
-        """Record EOF from one side (1: upstream, 2: client), and close the tunnel once both have ended."""
+        """Record EOF from one side, and close the tunnel once both have ended."""
+        self._note_closing(side)
         self.tunnel_ends |= side
         forward = self.forward
-        if self.tunnel_ends == 3 and forward is not None and forward.winner is not None and forward.winner.connection is not None:
+        if (
+            self.tunnel_ends == UPSTREAM | CLIENT
+            and forward is not None
+            and forward.winner is not None
+            and forward.winner.connection is not None
+        ):
             forward.winner.connection.transport.close()
 
     # -- flow control and completion
@@ -474,13 +540,13 @@ class Exchange(Reply):
         self._release_held_body()
         path = self.path
         elapsed = path.clock() - self.started
-        policy = self.policy
-        books = policy.counters if policy is not None else path.none
+        books = self._counters()
         if self.counted:
             books.in_flight -= 1
             path.in_flight -= 1
         status = self.status if self.status else 499
         books.record(self.outcome, status if status < 600 else 599, self.handshake_s if self.tunnel else elapsed)
+        self._count_outcome(books, elapsed)
         if self.flag:
             books.flag(self.flag)
         if path.access_log is not None:
@@ -495,6 +561,18 @@ class Exchange(Reply):
         if self.next_waiter is not None:
             self._notify_waiter()
         self.connection.exchange_done(keep)
+
+    def _count_outcome(self, counters: ServiceCounters, elapsed: float) -> None:
+        if self.output_at == 0.0:
+            counters.record_first_byte(elapsed)
+        if self.tunnel:
+            if self.was_dropped():
+                counters.dropped += 1
+            return
+        is_plain_success = self.status < 400 and self.grpc_status <= 0 and not self.flag
+        if not is_plain_success and self.outcome != LOCAL:
+            silent_s = self.path.now - self.output_at if self.output_at > 0.0 else inf
+            count_outcome(counters, self.status, self.grpc_status, self.flag, silent_s)
 
     def _notify_waiter(self) -> None:
         waiter = self.next_waiter

@@ -78,6 +78,12 @@ class BodyObserver(Protocol):
     def end(self) -> None: ...
 
 
+class TunnelFilter(Protocol):
+    """Sees what an upstream sends through a tunnel, and returns what the client gets instead."""
+
+    def filter(self, piece: bytes, /) -> bytes: ...
+
+
 class ShardRequest(Protocol):
     """A request on its way to a shard's owner."""
 
@@ -85,9 +91,10 @@ class ShardRequest(Protocol):
 
 
 class ShardTicket(Protocol):
-    """A local request for an exclusive slot, which must fail if the slot moves away."""
+    """A request that this agent's application is serving, which may have to end if its slot moves away."""
 
     slot: int
+    is_suspended: bool
 
     def cut(self, reason: str, /) -> None: ...
 

@@ -34,12 +34,18 @@ class Kubernetes:
     """An API client that connects on first use."""
 
     def __init__(
-        self, url: str, token_file: str = f"{ACCOUNT}/token", authorities: str = f"{ACCOUNT}/ca.crt", timeout_s: float = 10.0
+        self,
+        url: str,
+        token_file: str = f"{ACCOUNT}/token",
+        authorities: str = f"{ACCOUNT}/ca.crt",
+        timeout_s: float = 10.0,
+        connections_max: int = 16,
     ) -> None:
         self._url = url.rstrip("/")
         self._token_file = Path(token_file)
         self._authorities = authorities
         self._timeout = aiohttp.ClientTimeout(total=timeout_s)
+        self._connections_max = connections_max
         self._session: aiohttp.ClientSession | None = None
         self._tls: ClientFiles | None = None
 
@@ -68,7 +74,7 @@ class Kubernetes:
             if self._session is None:
                 secured = self._url.startswith("https")
                 self._tls = ClientFiles(self._authorities) if secured else None
-                self._session = client_session(self._timeout, connector=aiohttp.TCPConnector(limit=16))
+                self._session = client_session(self._timeout, connector=aiohttp.TCPConnector(limit=self._connections_max))
             options["ssl"] = self._tls.context() if self._tls else True
             headers = {"Authorization": f"Bearer {token}", "Accept": "application/json", "Content-Type": kind}
             async with self._session.request(method, self._url + path, headers=headers, allow_redirects=False, **options) as response:

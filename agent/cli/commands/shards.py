@@ -86,7 +86,8 @@ def _sets(found: dict[str, Any]) -> RenderableType:
         values = (row["owners"], row["slices"], row["moving"], row["pinned"], f"{row['imbalance']:.2f}", row["version"])
         table.add_row(Text(text.plain(row["name"])), row["mode"], *map(str, values))
     overrides = [f"{kind}: {', '.join(map(text.plain, found[kind]))}" for kind in ("drained", "buried") if found[kind]]
-    return Group(table, Text("\n".join(overrides) or ("" if found["sets"] else "no agent has registered a shard set yet")))
+    warnings = [text.plain(f"{row['name']}: {warning}") for row in found["sets"] for warning in row.get("warnings", ())]
+    return Group(table, Text("\n".join(overrides + warnings) or ("" if found["sets"] else "no agent has registered a shard set yet")))
 
 
 def _key(found: dict[str, Any]) -> RenderableType:
@@ -115,6 +116,7 @@ def _set(found: dict[str, Any]) -> RenderableType:
                 f"{found['pinned']} slots are pinned because their owners crashed repeatedly. Run `pilotfish shards unpin` to release them"
             )
         )
+    parts.extend(Text(text.plain(warning)) for warning in found.get("warnings", ()))
     parts.extend(Text(text.plain(f"version {one['version']}: {one['plan']['why']}")) for one in found["plans"][-5:])
     return Group(*parts)
 
@@ -181,7 +183,10 @@ def _policy(coordinator: Coordinator, args: argparse.Namespace) -> int:
             name, equals, value = change.partition("=")
             if not equals:
                 raise CoordinatorError(f"found {change!r}, expected NAME=VALUE")
-            policy[name] = int(value) if value.removeprefix("-").isdecimal() else value
+            if name == "namespaces":
+                policy[name] = [namespace for namespace in value.split(",") if namespace]
+            else:
+                policy[name] = int(value) if value.removeprefix("-").isdecimal() else value
 
     found = coordinator.change(_path(args, "/policy"), read, changed) if args.change else read()
     shown = {name: value for name, value in found.items() if SHARD_POLICY.get(name) not in found}

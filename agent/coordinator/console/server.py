@@ -15,6 +15,7 @@ from agent.coordinator.console.overview import Overview
 from agent.coordinator.console.stats import agent, services
 from agent.coordinator.part import Context, Part, Route
 from agent.coordinator.store.interfaces import Term
+from agent.coordinator.workloads.replica import replica_of
 from agent.core.schema import Schema, operation, response_schemas
 from agent.runtime.pages import Pages
 
@@ -82,7 +83,7 @@ class ConsolePart(Part):
         records = list(self.context.fleet.agents.values())
         counts = dict.fromkeys(("alive", "suspect", "dead", "left", "draining", "not_ready"), 0)
         regions: dict[str, dict[str, int]] = {}
-        rows = [agent(record, now) for record in records]
+        rows = [agent(record, replica_of(record, self.context.pods).phase, now) for record in records]
         for row in rows:
             counts[row["state"]] += 1
             counts["not_ready"] += row["state"] == "alive" and not row["ready"]

@@ -7,8 +7,10 @@ from agent.coordinator.console.overview import AgentRow, ServiceRow
 from agent.coordinator.console.targets import finite
 from agent.coordinator.console.traffic import Counts
 from agent.coordinator.record import AgentRecord
+from agent.coordinator.workloads.replica import Phase
 
 Row = dict[str, Any]
+_NOT_READY: Final = {"starting": "the application is starting", "unready": "the application is not ready"}
 
 
 def services(agents: Collection[AgentRecord], recent: Counts) -> list[ServiceRow]:
@@ -48,17 +50,17 @@ def _service(name: str, row: Row, recent: Counts) -> ServiceRow:
     }
 
 
-def agent(record: AgentRecord, now: float) -> AgentRow:
-    """Build an agent's overview row."""
+def agent(record: AgentRecord, phase: Phase, now: float) -> AgentRow:
+    """Build an agent's overview row. `phase` is that of its replica."""
     vitals, state, config, rows = (record.sections.get(name, {}) for name in ("vitals", "state", "config", "services"))
     return {
         "id": record.id,
         "region": record.region,
         "zone": record.zone,
         "version": record.version,
-        "state": "draining" if record.draining and record.state == "alive" else record.state,
-        "ready": bool(state.get("ready", False)),
-        "why": str(state.get("why", "")),
+        "state": "draining" if phase == "terminating" and record.state == "alive" else record.state,
+        "ready": phase == "ready" and bool(state),
+        "why": str(state.get("why") or _NOT_READY.get(phase, "")),
         "silent_s": round(max(now - record.heard_at, 0.0), 1),
         "started_at": record.started_at,
         "cpu": vitals.get("cpu"),

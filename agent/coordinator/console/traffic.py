@@ -1,19 +1,22 @@
 """Turns the agents' cumulative counters into recent counts by region."""
 
 from collections import Counter, defaultdict, deque
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from math import inf
 from typing import Final, NamedTuple
 
 from agent.coordinator.console.components import sections
 from agent.coordinator.record import AgentRecord
+from agent.coordinator.workloads.traffic import Traffic, services_of, traffic_of
+from agent.core.control import latency
 from agent.core.control.components import CachingReport, CommandsReport
 
 WINDOW_S: Final = 30.0
+_VALUES_MS: Final = tuple(float(f"{1000 * latency.value_s(bucket):.3g}") for bucket in range(latency.BUCKETS))
 
 
 class Series(NamedTuple):
-    """Names a counter. A histogram has one for each upper bound."""
+    """Names a counter. A histogram has one for each bucket, named by the value that stands for it."""
 
     kind: str
     service: str = ""
@@ -39,7 +42,7 @@ class Counts:
         return sum(counts.total() for name, counts in found if service in (None, name))
 
     def quantile_ms(self, kind: str, share: float, service: str = "") -> float | None:
-        """Return the upper bound of the quantile's bucket, which may be infinite. None without data."""
+        """Return the value of the quantile's bucket, which may be infinite. None without data."""
         buckets = self._kinds[kind][service]
         remaining = share * buckets.total()
         for bound_ms, count in sorted(buckets.items()):
@@ -96,15 +99,20 @@ class RecentTraffic:
                 self.fleet.add(series, count)
                 self.regions[region].add(series, count)
 
+    def _latencies_ms(self, traffic: Traffic) -> Iterable[tuple[float, int]]:
+        """Return times to the first byte with their counts. Without those, return the upper bounds of the durations."""
+        if traffic.first_bytes is not None:
+            return ((_VALUES_MS[bucket], count) for bucket, count in traffic.first_bytes.items())
+        durations = traffic.report.latency
+        return zip(self._bounds_ms, durations, strict=True) if len(durations) == len(self._bounds_ms) else ()
+
     def _counters(self, record: AgentRecord) -> Iterator[tuple[Series, int]]:
-        for service, stats in record.sections["services"].items():
-            yield Series("requests", service), stats.get("requests", 0)
-            yield Series("errors", service), stats.get("errors", 0)
-            buckets = stats.get("latency", ())
-            if len(buckets) == len(self._bounds_ms):  # other versions may use different buckets
-                for bound_ms, count in zip(self._bounds_ms, buckets, strict=True):
-                    if count:
-                        yield Series("latency", service, bound_ms), count
+        for service in services_of(record):
+            if (traffic := traffic_of(record, service)) is not None:
+                yield Series("requests", service), traffic.report.requests
+                yield Series("errors", service), traffic.report.errors
+                for value_ms, count in self._latencies_ms(traffic):
+                    yield Series("latency", service, value_ms), count
         for _, caching in sections([record], "caching", CachingReport):
             yield Series("lookups"), sum(caching.responses.values()) + sum(caching.objects.values())
             yield Series("misses"), caching.responses.get("miss", 0) + caching.objects.get("miss", 0)

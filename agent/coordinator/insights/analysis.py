@@ -8,10 +8,11 @@ from typing import Final
 import msgspec
 from aiohttp import web
 
-from agent.coordinator.insights.reports import observation_of, service_of
+from agent.coordinator.insights.reports import observation_of
 from agent.coordinator.insights.stored_incidents import StoredIncidents
 from agent.coordinator.part import Context, Part, Route
 from agent.coordinator.store.interfaces import StoreError, Term
+from agent.coordinator.workloads.replica import service_of
 from agent.core.anomaly.incidents import Analyzer, Change
 from agent.core.anomaly.observations import Observation
 from agent.core.anomaly.view import Insights, gauges, view

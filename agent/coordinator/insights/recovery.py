@@ -17,12 +17,13 @@ from msgspec.structs import replace
 from agent.coordinator.audit import AuditEvent
 from agent.coordinator.fleet import AgentCommandError
 from agent.coordinator.insights.pod_monitor import PodMonitor
-from agent.coordinator.insights.reports import insights_of, retirement_of, service_of
+from agent.coordinator.insights.reports import insights_of, retirement_of
 from agent.coordinator.insights.restart import RestartError, preflight, restart
 from agent.coordinator.insights.stored_evidence import StoredEvidence
 from agent.coordinator.part import Context, Part, Route
 from agent.coordinator.record import AgentRecord
 from agent.coordinator.store.interfaces import Term
+from agent.coordinator.workloads.replica import service_of
 from agent.core.anomaly.observations import Prediction
 from agent.core.failure.budget import (
     HOUR_S,

@@ -3,13 +3,10 @@
 import msgspec
 
 from agent.coordinator.record import AgentRecord
+from agent.coordinator.workloads.replica import service_of
 from agent.core.anomaly.observations import InsightsReport, Observation
 from agent.core.control.sections import ServiceReport
 from agent.core.failure.budget import RetirementReport
-
-
-def service_of(record: AgentRecord) -> str:
-    return str(record.sections.get("replica", {}).get("service", ""))
 
 
 def insights_of(record: AgentRecord) -> InsightsReport:

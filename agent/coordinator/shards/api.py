@@ -15,10 +15,11 @@ from agent.coordinator.shards.controller import ShardController
 from agent.coordinator.shards.planner import ShardPlanner
 from agent.coordinator.shards.policy import PolicyUpdate, ShardPolicy
 from agent.coordinator.shards.views import PlanView, ShardSet, ShardSets, detail_view, plan_view, row
+from agent.coordinator.workloads.pods import NAMESPACE
 from agent.core.placement.model import RebalancePlan
 from agent.core.placement.slots import SLOTS, slot_of
 from agent.core.schema import TEXT, Schema, operation, request_schema, response_schemas
-from agent.runtime.api.errors import NO, ApiError
+from agent.runtime.api.errors import NO, ApiError, bad
 
 _SET: Final = {"set": "name of the shard set"}
 
@@ -163,16 +164,20 @@ class ShardRoutes:
     async def policy(self, request: web.Request) -> web.Response:
         update = await read_body(request, PolicyUpdate)
         sent = msgspec.json.decode(await request.read() or b"{}")
+        for namespace in update.namespaces or ():
+            if not NAMESPACE.fullmatch(namespace):
+                raise bad("namespaces", namespace, "the name of a Kubernetes namespace")
         async with self._part.decision_lock:
             controller, name = self._controller(), request.match_info["set"]
-            current = controller.planners[name].policy if name in controller.planners else None
-            check_etag(request, None if current is None else current.as_json())
+            planner = controller.planners.get(name)
+            current = planner.policy if planner is not None else None
+            check_etag(request, planner.policy_json() if planner is not None else None)
             try:
                 policy = update.stored(sent, current or ShardPolicy())
             except ValueError as error:
                 raise ApiError(400, "bad_request", str(error), NO) from None
-            await self._part.set_policy(controller, name, policy, caller(request).name)
-        return web.json_response(policy.as_json())
+            await self._part.set_policy(controller, name, policy, caller(request).name, update.namespaces)
+        return web.json_response(controller.planners[name].policy_json())
 
     async def move(self, request: web.Request) -> web.Response:
         body = await read_body(request, MoveOrder)

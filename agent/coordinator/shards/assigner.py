@@ -6,6 +6,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 import msgspec
+from msgspec.structs import replace
 
 from agent.coordinator.audit import AuditEvent
 from agent.coordinator.part import Context, Part
@@ -59,21 +60,22 @@ class ShardsPart(Part):
         self._rebalance_at: dict[str, float] = {}
         self._retry_at: dict[str, float] = {}
         """Retry time of each set whose placement failed."""
-        self._unstored_crashes: set[str] = set()
-        """Sets with owner crashes that are not stored yet."""
+        self._unstored_histories: set[str] = set()
+        """Sets whose `PlacementHistory` has changes that are not stored yet."""
         self._there: dict[str, frozenset[str]] = {}
         """Each set's healthy owners at the last evaluation."""
 
     # -- leading
 
     async def lead(self, term: Term) -> None:
-        controller = ShardController(self.context.fleet)
-        for seen in (self._there, self._reported, self._arrivals, self._rebalance_at, self._retry_at, self._unstored_crashes):
+        controller = ShardController(self.context.fleet, self.context.pods)
+        for seen in (self._there, self._reported, self._arrivals, self._rebalance_at, self._retry_at, self._unstored_histories):
             seen.clear()  # left from the previous term
         await self._read(controller)
         controller.begin()
         self.controller, self.term = controller, term
         unwatch = self.context.fleet.watch(self._on_agent)
+        self.context.pods.on_change = self._wake.set
         try:
             while True:
                 self._wake.clear()
@@ -129,7 +131,7 @@ class ShardsPart(Part):
         event = AuditEvent("coordinator", "shards.forget", name, reason="it has no agents, and a new set needs its place")
         await self.context.audit.commit(event, {}, (MAPS + name, PASTS + name), term=self.fence())
         controller.forget(name)
-        self._unstored_crashes.discard(name)
+        self._unstored_histories.discard(name)
         for by_set in (self.plans, self._there, self._arrivals, self._rebalance_at, self._retry_at):
             by_set.pop(name, None)
 
@@ -160,7 +162,7 @@ class ShardsPart(Part):
         try:
             if change is not None:
                 await self.commit_change(controller, change, "coordinator")
-            elif name in self._unstored_crashes:
+            elif name in self._unstored_histories:
                 await self._store(controller.planners[name], {})
         except TooLarge as error:
             self._back_off(name, error)
@@ -181,8 +183,9 @@ class ShardsPart(Part):
         self._there[name] = healthy
         # A new leader learns the load gradually, so it waits one interval before rebalancing.
         spread = now >= self._rebalance_at.setdefault(name, now + planner.policy.interval)
-        if planner.record_crashes(owners, self.context.wall()):
-            self._unstored_crashes.add(name)
+        has_new_namespace = planner.bind_namespaces(owners)
+        if planner.record_crashes(owners, self.context.wall()) or has_new_namespace:
+            self._unstored_histories.add(name)
         change = controller.decide(name, self.context.wall(), spread, bool(joined))
         if spread:
             self._rebalance_at[name] = now + planner.policy.interval
@@ -216,7 +219,7 @@ class ShardsPart(Part):
         Retries until the store confirms, because no further decision is safe while the outcome is unknown. Raises TermOver or TooLarge.
         """
         term, warned = self.fence(), False
-        if planner.name in self._unstored_crashes:
+        if planner.name in self._unstored_histories:
             puts = {**puts, PASTS + planner.name: msgspec.json.encode(planner.remembered)}
         while True:
             try:
@@ -230,12 +233,14 @@ class ShardsPart(Part):
                     self.context.log.warning("shard map waits for the store", set=planner.name, text=str(error))
                 warned = True
                 await asyncio.sleep(RETRY_S)
-        self._unstored_crashes.discard(planner.name)
+        self._unstored_histories.discard(planner.name)
 
     # -- operator actions
 
-    async def set_policy(self, controller: ShardController, name: str, policy: ShardPolicy, actor: str) -> None:
-        """Set a shard set's policy. This method and those below require the `decision_lock` lock."""
+    async def set_policy(
+        self, controller: ShardController, name: str, policy: ShardPolicy, actor: str, namespaces: tuple[str, ...] | None = None
+    ) -> None:
+        """Set a shard set's policy, and its namespaces unless None. This method and those below require the `decision_lock` lock."""
         if name not in controller.planners:
             if PLAIN_NAME.fullmatch(name) is None or len(controller.planners) >= SETS_MAX:
                 raise ApiError(
@@ -243,20 +248,27 @@ class ShardsPart(Part):
                 )
             controller.know(name, ShardPolicy(), None, PlacementHistory())
         planner = controller.planners[name]
-        event = AuditEvent(actor, "shards.policy", name, msgspec.to_builtins(planner.policy), msgspec.to_builtins(policy))
-        await self.context.audit.commit(event, {POLICIES + name: msgspec.json.encode(policy)}, term=self.fence())
-        planner.policy = policy
+        before, after = msgspec.to_builtins(planner.policy), msgspec.to_builtins(policy)
+        puts = {POLICIES + name: msgspec.json.encode(policy)}
+        history = planner.remembered
+        if namespaces is not None and set(namespaces) != set(history.namespaces):
+            before["namespaces"], after["namespaces"] = list(history.namespaces), list(namespaces)
+            history = replace(history, namespaces=tuple(sorted(set(namespaces))), has_fixed_namespaces=bool(namespaces))
+            puts[PASTS + name] = msgspec.json.encode(history)
+        await self.context.audit.commit(AuditEvent(actor, "shards.policy", name, before, after), puts, term=self.fence())
+        planner.policy, planner.remembered = policy, history
         self._rebalance_at[name] = 0.0
         self._wake.set()
 
     async def forgive(self, planner: ShardPlanner, actor: str) -> None:
         """Clear the set's crash history, which releases its quarantined slots."""
+        history = replace(planner.remembered, deaths=())
         await self.context.audit.commit(
             AuditEvent(actor, "shards.forgive", planner.name),
-            {PASTS + planner.name: msgspec.json.encode(PlacementHistory())},
+            {PASTS + planner.name: msgspec.json.encode(history)},
             term=self.fence(),
         )
-        planner.remembered = PlacementHistory()
+        planner.remembered = history
         self._wake.set()
 
     async def set_override(

@@ -10,6 +10,7 @@ from agent.coordinator.fleet import Fleet
 from agent.coordinator.shards.owners import owners, sets, shard_report
 from agent.coordinator.shards.planner import Change, Owner, ShardPlanner
 from agent.coordinator.shards.policy import OperatorOverrides, PlacementHistory, ShardPolicy
+from agent.coordinator.workloads.pods import PodDirectory
 from agent.core.placement.document import ShardMap, encode
 from agent.core.placement.model import Loads
 from agent.core.placement.rates import base_rate, gathered
@@ -22,8 +23,9 @@ VERSIONS_MAX: Final = 64
 class ShardController:
     """The state of all shard sets during one leadership term."""
 
-    def __init__(self, fleet: Fleet) -> None:
+    def __init__(self, fleet: Fleet, pods: PodDirectory | None = None) -> None:
         self.fleet = fleet
+        self._pods = pods
         self.planners: dict[str, ShardPlanner] = {}
         self.overrides = OperatorOverrides()
         self._versions: dict[str, dict[int, int]] = {}
@@ -60,7 +62,7 @@ class ShardController:
         versions = self._versions.get(name, {})
         acked = self.fleet.acked(topic(name))
         applied_versions = {agent: versions.get(version, 0) for agent, version in acked.items()}
-        return owners(self.fleet.agents, self.planners[name].map, name, applied_versions)
+        return owners(self.fleet.agents, self.planners[name].map, name, applied_versions, self._pods)
 
     def has_place(self, agent: str) -> bool:
         """Whether any map names the agent, which is possible even after the fleet has forgotten it."""

@@ -7,12 +7,15 @@ import msgspec
 
 from agent.coordinator.record import AgentRecord
 from agent.coordinator.shards.planner import Owner
+from agent.coordinator.workloads.pods import PodDirectory
+from agent.coordinator.workloads.replica import replica_of
 from agent.core.control.sections import ShardReport
 from agent.core.placement.document import ShardMap
 from agent.core.placement.handover import HeldSlots
 from agent.core.placement.model import Member
 
 SECTION: Final = "shards"
+RESETS: Final = "shard_resets"
 
 
 def shard_report(record: AgentRecord, name: str) -> dict[str, Any] | None:
@@ -26,7 +29,9 @@ def sets(agents: Iterable[AgentRecord]) -> set[str]:
     return {name for record in agents for name in record.sections.get(SECTION, ())}
 
 
-def owners(agents: Mapping[str, AgentRecord], known: ShardMap | None, name: str, knows: Mapping[str, int]) -> dict[str, Owner]:
+def owners(
+    agents: Mapping[str, AgentRecord], known: ShardMap | None, name: str, knows: Mapping[str, int], pods: PodDirectory | None = None
+) -> dict[str, Owner]:
     """Return the owners by agent ID.
 
     An owner in the map `known` that has not reported yet, after a restart or leader change, is taken from the map. `knows` gives the map
@@ -35,14 +40,31 @@ def owners(agents: Mapping[str, AgentRecord], known: ShardMap | None, name: str,
     places = {place.id: place for place in known.places} if known is not None else {}
     found = {}
     for agent, record in agents.items():
-        report = shard_report(record, name)
+        section = shard_report(record, name)
         place = places.get(agent)
-        if report is not None:
-            parsed = msgspec.convert(report, ShardReport)
-            member = Member(agent, record.zone, parsed.address, parsed.weight, record.draining)
-            found[agent] = Owner(member, record.state, parsed.up, HeldSlots(parsed.version, parsed.busy), knows.get(agent, 0))
-        elif place is not None and place.address and not record.sections:
+        if section is not None:
+            report, replica = msgspec.convert(section, ShardReport), replica_of(record, pods)
+            suspects = report.suspects
+            if suspects is not None and record.state == "dead" and agent in places:
+                suspects = _reset_slots(agents.values(), name, report.address)
             found[agent] = Owner(
-                Member(agent, place.zone, place.address), record.state, up=True, held=HeldSlots(), knows=knows.get(agent, 0)
+                member=Member(agent, record.zone, report.address, report.weight, draining=replica.is_leaving),
+                state=record.state,
+                up=report.up and replica.application_is_ready,
+                held=HeldSlots(report.version, tuple(sorted(report.busy))),
+                knows=knows.get(agent, 0),
+                namespace=replica.namespace,
+                started_at=record.started_at,
+                has_shards=report.version > 0 if report.owns is None else report.owns,
+                suspects=suspects,
             )
+        elif place is not None and place.address and not record.sections:
+            member = Member(agent, place.zone, place.address, draining=record.draining)
+            found[agent] = Owner(member, record.state, knows=knows.get(agent, 0), suspects=())
     return found
+
+
+def _reset_slots(callers: Iterable[AgentRecord], name: str, address: str) -> tuple[int, ...]:
+    """Return the slots of the requests that an owner's agent cut off when it died. Only its callers can tell."""
+    slots = (slot for record in callers for slot in record.sections.get(RESETS, {}).get(name, {}).get(address, ()))
+    return tuple(dict.fromkeys(slots))

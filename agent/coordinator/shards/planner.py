@@ -4,16 +4,16 @@ The caller invokes `next`, stores the change, then publishes it. In between, the
 """
 
 from collections.abc import Collection, Mapping
-from typing import Final
+from typing import Any, Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from agent.coordinator.shards.policy import OperatorOverrides, PlacementHistory, ShardPolicy
 from agent.core.placement.document import MemberAddress, ShardMap, rows_of
-from agent.core.placement.handover import HeldSlots, joined, settle
+from agent.core.placement.handover import HeldSlots, isolate, joined, settle
 from agent.core.placement.model import Loads, Member, Move, RebalancePlan, Slice, imbalance
-from agent.core.placement.poison_keys import OwnerCrash, poisoned_slots, recent
+from agent.core.placement.poison_keys import SUSPECTS_MAX, OwnerCrash, poisoned_slots, recent
 from agent.core.placement.ring import plan_ring
 from agent.core.placement.slicer import plan_slices
 from agent.core.placement.slots import SLOTS
@@ -28,7 +28,7 @@ REPORTED_VERSION_MAX: Final = 2**53
 class Owner(Struct, frozen=True):
     """An agent that can own shards of the set.
 
-    `state` comes from `AgentRecord`, `up` is its application's health, and `knows` is the last map version it acknowledged.
+    `state` comes from `AgentRecord`, `up` is whether its replica is ready, and `knows` is the last map version it acknowledged.
     """
 
     member: Member
@@ -36,6 +36,13 @@ class Owner(Struct, frozen=True):
     up: bool = True
     held: HeldSlots = HeldSlots()
     knows: int = 0
+    namespace: str = ""
+    started_at: float = 0.0
+    """0 until the agent has reported."""
+    has_shards: bool = False
+    """Whether it owns slices by its own map, which a coordinator without state does not know."""
+    suspects: tuple[int, ...] | None = None
+    """The slots of the requests that its crash cut off. None for an agent up to 0.7, which does not tell."""
 
     @property
     def is_live(self) -> bool:
@@ -60,6 +67,10 @@ class ShardPlanner:
         self.remembered = history
         self._up: dict[str, bool] = {}
 
+    def policy_json(self) -> dict[str, Any]:
+        """Return the policy as the API shows it."""
+        return self.policy.as_json() | {"namespaces": list(self.remembered.namespaces)}
+
     def next(
         self, owners: Mapping[str, Owner], overrides: OperatorOverrides, loads: Loads, wall: float, sure: bool, spread: bool
     ) -> Change | None:
@@ -80,7 +91,9 @@ class ShardPlanner:
         members = self._members(owners, overrides, wall)
         if not members:
             return None
-        pinned = self._pinned(slices, owners, overrides, wall)
+        quarantined = self.quarantined_slots(wall)
+        slices = isolate(slices, quarantined)
+        pinned = self._pinned(slices, owners, overrides, quarantined)
         rules = policy.rules()
         if policy.mode == "affinity":
             plan = plan_ring(slices, members, loads, rules, pinned, spread)
@@ -97,9 +110,8 @@ class ShardPlanner:
         """Move slots [`start`, `end`) to an agent regardless of load. None if it has them already. Raises ValueError if impossible."""
         if self.map is None or not self.map.rows or self.policy.mode == "affinity":
             raise ValueError(f"{self.name} has no slices that can be moved: in affinity mode the hash ring places every key")
-        eligible = [
-            name for name, one in owners.items() if one.is_live and one.up and not one.member.draining and name not in overrides.drained
-        ]
+        ready = (one.member for one in owners.values() if one.is_live and one.up and self.admits(one))
+        eligible = [member.id for member in ready if not member.draining and member.id not in overrides.drained]
         if to not in eligible:  # the next plan would undo the move
             known = "one that can own shards now" if to in owners else "an agent of this set"
             raise ValueError(f"found {to!r}, expected {known}: {', '.join(sorted(eligible)) or 'there is none'}")
@@ -147,11 +159,18 @@ class ShardPlanner:
             taken.add(name)
             return True
 
-        settled = settle(plan.slices, version, free)
+        settled = settle(isolate(plan.slices, self._busy_slots(plan.slices, owners)), version, free)
         if self.policy.mode == "affinity":
             settled = joined(settled)
         changed = bool(plan.moves or plan.splits or plan.merges)
         return Change(self._map(settled, owners, version), plan if changed else None, frozenset(taken))
+
+    def _busy_slots(self, slices: Collection[Slice], owners: Mapping[str, Owner]) -> list[int]:
+        """Return the slots that keep an owner from releasing an exclusive slice whose move it has seen."""
+        if self.policy.mode != "exclusive":
+            return []
+        releasing = [(one, owners[name]) for one in slices if one.to for name in one.owners if name in owners]
+        return [slot for one, owner in releasing if owner.held.version >= one.generation for slot in owner.held.busy_in(one)]
 
     def _map(self, slices: Collection[Slice], owners: Mapping[str, Owner], version: int) -> ShardMap:
         policy = self.policy
@@ -167,17 +186,24 @@ class ShardPlanner:
         If none is healthy, the current owners stay, since moving would not help. A flapping agent without shards waits, to avoid moving its
         share back and forth.
         """
-        live = [owner for owner in owners.values() if owner.is_live]
+        live = [owner for owner in owners.values() if owner.is_live and self.admits(owner)]
         known = {place.id for place in self.map.places} if self.map is not None else set()
         flapping = self._flapping(wall) - known
         up = [owner for owner in live if owner.up and owner.member.id not in flapping]
         up = up or [owner for owner in live if owner.member.id in known] or live
         return [replace(one.member, draining=True) if one.member.id in overrides.drained else one.member for one in up]
 
-    def _pinned(self, slices: Collection[Slice], owners: Mapping[str, Owner], overrides: OperatorOverrides, wall: float) -> frozenset[int]:
-        """Return the slots that must not move: those that crash their owners, and those kept by unresponsive owners."""
-        pinned = set(self.quarantined_slots(wall))
+    def _pinned(
+        self, slices: Collection[Slice], owners: Mapping[str, Owner], overrides: OperatorOverrides, quarantined: frozenset[int]
+    ) -> frozenset[int]:
+        """Return the slots that must not move: those that crash their owners, and those kept by unresponsive owners.
+
+        An owner that is being replaced hands over its quarantined slots too, since it will not come back to serve them.
+        """
+        pinned = set(quarantined)
         for one in slices:
+            if one.start in pinned and all(name in owners and owners[name].member.draining for name in one.owners):
+                pinned.difference_update(range(one.start, one.end))
             if any(self._kept(name, owners, overrides) for name in one.owners):
                 pinned.update(range(one.start, one.end))
         return frozenset(pinned)
@@ -195,6 +221,29 @@ class ShardPlanner:
             failures.setdefault(death.member, []).append(death.at)
         return {name for name, at in failures.items() if len(at) >= FALLS and wall - at[-1] < self.policy.interval}
 
+    # -- namespaces
+
+    def admits(self, owner: Owner) -> bool:
+        """Whether the owner belongs to the set. Outside Kubernetes, the set's name is enough."""
+        return not owner.namespace or owner.namespace in self.remembered.namespaces
+
+    def bind_namespaces(self, owners: Mapping[str, Owner]) -> bool:
+        """Add the namespaces of agents that own shards. If the set has none, take that of its oldest agent. Return whether any is new."""
+        bound = set(self.remembered.namespaces)
+        namespaced = [owner for owner in owners.values() if owner.is_live and owner.namespace]
+        if self.remembered.has_fixed_namespaces or not namespaced:
+            return False
+        if self.map is not None and self.map.places:
+            placed = {place.id for place in self.map.places}
+            found = bound | {owner.namespace for owner in namespaced if owner.member.id in placed}
+            if not found and any(owner.is_live and not owner.started_at for owner in owners.values()):
+                return False  # the owners have yet to report to this leader
+        else:
+            found = bound | {owner.namespace for owner in namespaced if owner.has_shards}
+        found = found or {min(namespaced, key=lambda owner: owner.started_at).namespace}
+        self.remembered = replace(self.remembered, namespaces=tuple(sorted(found)))
+        return found != bound
+
     # -- poison keys
 
     def quarantined_slots(self, wall: float) -> frozenset[int]:
@@ -208,16 +257,25 @@ class ShardPlanner:
         return poisoned_slots(recent(self.remembered.deaths, wall, policy.deadly_window), policy.deadly_hosts)
 
     def record_crashes(self, owners: Mapping[str, Owner], wall: float) -> bool:
-        """Record owners whose agent or application has died since the last call. Return whether there were any."""
+        """Record owners whose agent or application has died since the last call. Return whether there were any.
+
+        A planned stop is not a crash.
+        """
         found = []
         was_up, self._up = self._up, {}
         for name, owner in owners.items():
             up = owner.up and owner.state != "dead"
-            if was_up.get(name, False) and not up and owner.state != "left" and self.map is not None:
-                held = tuple((one.start, one.end) for one in self.map.slices() if name in one.owners and one.generation <= owner.knows)
-                found.append(OwnerCrash(name, wall, held))
+            is_planned = owner.state == "left" or owner.member.draining
+            if was_up.get(name, False) and not up and not is_planned and self.map is not None:
+                found.append(OwnerCrash(name, wall, _suspected_ranges(self.map, owner)))
             self._up[name] = up
         if found:
             deaths = recent((*self.remembered.deaths, *found), wall, self.policy.deadly_window)
             self.remembered = replace(self.remembered, deaths=deaths)
         return bool(found)
+
+
+def _suspected_ranges(known: ShardMap, owner: Owner) -> tuple[tuple[int, int], ...]:
+    if owner.suspects is not None:
+        return tuple((slot, slot + 1) for slot in owner.suspects[:SUSPECTS_MAX])
+    return tuple((one.start, one.end) for one in known.slices() if owner.member.id in one.owners and one.generation <= owner.knows)

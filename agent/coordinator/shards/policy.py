@@ -64,6 +64,8 @@ class PolicyUpdate(ShardPolicy, frozen=True, kw_only=True):
 
     quarantine_crashes: Positive | None = None
     quarantine_window: Duration | None = None
+    namespaces: tuple[str, ...] | None = None
+    """The Kubernetes namespaces whose pods may own shards. It is stored in `PlacementHistory`."""
 
     def stored(self, sent: Container[str], current: ShardPolicy) -> ShardPolicy:
         """A client that reads, edits and writes a policy sends both names of a field, so the name whose value changed wins.
@@ -71,6 +73,7 @@ class PolicyUpdate(ShardPolicy, frozen=True, kw_only=True):
         Raises ValueError if both changed, to different values.
         """
         fields = structs.asdict(self)
+        del fields["namespaces"]
         for former, plain in SHARD_POLICY.items():
             value = fields.pop(plain)
             if value is None or (former in sent and value == getattr(current, former)):
@@ -82,10 +85,13 @@ class PolicyUpdate(ShardPolicy, frozen=True, kw_only=True):
 
 
 class PlacementHistory(Struct, frozen=True):
-    """A set's recent owner crashes, stored separately from its map."""
+    """A set's recent owner crashes and its namespaces, stored separately from its map."""
 
     deaths: tuple[OwnerCrash, ...] = ()
     version: int = 1
+    namespaces: tuple[str, ...] = ()
+    has_fixed_namespaces: bool = False
+    """Whether an operator has named them."""
 
 
 class OperatorOverrides(Struct, frozen=True):

@@ -1,14 +1,16 @@
 """JSON views of shard sets for the API and the console."""
 
+from collections import Counter
 from collections.abc import Iterable
 from typing import Any, NotRequired, TypedDict
 
 import msgspec
 
 from agent.coordinator.shards.controller import ShardController
-from agent.coordinator.shards.planner import ShardPlanner
+from agent.coordinator.shards.planner import Owner, ShardPlanner
 from agent.core.placement.model import Move, RebalancePlan, Slice, imbalance, member_loads
 from agent.core.placement.slots import SLOTS
+from agent.core.text import plural
 
 
 class SliceView(TypedDict):
@@ -64,6 +66,7 @@ class SetSummary(TypedDict):
     moving: int
     pinned: int
     imbalance: float
+    warnings: list[str]
 
 
 class ShardSets(TypedDict):
@@ -81,6 +84,7 @@ class ShardSet(TypedDict):
     moving: int
     pinned: int
     imbalance: float
+    warnings: list[str]
     policy: dict[str, Any]
     members: list[MemberView]
     plans: list[AppliedPlanView]
@@ -98,7 +102,8 @@ class AppliedPlan(msgspec.Struct, frozen=True):
 def row(controller: ShardController, planner: ShardPlanner, wall: float) -> SetSummary:
     """Build a set's summary row."""
     slices = _slices(planner)
-    members = {name: owner.member for name, owner in controller.owners(planner.name).items() if owner.is_live}
+    live = [owner for owner in controller.owners(planner.name).values() if owner.is_live]
+    members = {owner.member.id: owner.member for owner in live if planner.admits(owner)}
     unevenness = 0.0
     if members:
         loads = controller.loads(planner.name, refresh=True)
@@ -112,7 +117,18 @@ def row(controller: ShardController, planner: ShardPlanner, wall: float) -> SetS
         "moving": sum(bool(one.to) for one in slices),
         "pinned": len(planner.quarantined_slots(wall)),
         "imbalance": round(unevenness, 3),
+        "warnings": _namespace_warnings(planner, live),
     }
+
+
+def _namespace_warnings(planner: ShardPlanner, live: Iterable[Owner]) -> list[str]:
+    bound = planner.remembered.namespaces
+    warnings = [f"the set spans the namespaces {', '.join(bound)}"] if len(bound) > 1 else []
+    outsiders = Counter(owner.namespace for owner in live if bound and not planner.admits(owner))
+    for namespace, count in sorted(outsiders.items()):
+        remedy = "give their set another name, or add the namespace to the policy's `namespaces`"
+        warnings.append(f"no shards for {plural(count, 'agent')} in {namespace}, since the set belongs to {', '.join(bound)}: {remedy}")
+    return warnings
 
 
 def detail_view(controller: ShardController, planner: ShardPlanner, wall: float, plans: Iterable[AppliedPlan]) -> ShardSet:
@@ -149,7 +165,8 @@ def detail_view(controller: ShardController, planner: ShardPlanner, wall: float,
         "moving": summary["moving"],
         "pinned": summary["pinned"],
         "imbalance": summary["imbalance"],
-        "policy": planner.policy.as_json(),
+        "warnings": summary["warnings"],
+        "policy": planner.policy_json(),
         "members": members,
         "plans": [{"at": applied.at, "version": applied.version, "plan": plan_view(applied.plan)} for applied in plans],
     }

@@ -4,11 +4,12 @@ Numbers are rounded so noise produces no deltas. Counters (`requests`, `errors`,
 differences stay exact when reports are missed.
 """
 
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, Final, Literal
 
 import msgspec
 from msgspec import Meta, Struct
 
+from agent.core.control.latency import BUCKETS
 from agent.core.placement.slots import SLOTS
 from agent.core.units import PLAIN_NAME
 
@@ -35,13 +36,14 @@ class ServiceReport(Struct, frozen=True, kw_only=True):
     requests_per_s: float = 0.0
     """This field and those up to `hit_ratio` cover the time since the last report."""
     errors_per_s: float = 0.0
-    """5xx responses from the upstream or the agent."""
+    """5xx responses from the upstream or the agent, gRPC server errors and broken streams."""
     p50_ms: float | None = None
-    """Upper bound of the quantile's `latency` bucket. None without requests, or beyond the last bound."""
+    """Time to the first byte, or None without requests. Agents up to 0.7 report the upper bound of a `latency` bucket."""
     p99_ms: float | None = None
     hit_ratio: float | None = None
     """Hits as a fraction of cache lookups. None without lookups."""
     in_flight: int = 0
+    """Open requests and streams."""
     queue: int = 0
     """Requests that wait for a connection."""
     endpoints: int = 0
@@ -53,9 +55,19 @@ class ServiceReport(Struct, frozen=True, kw_only=True):
     """Agent-generated responses such as redirects and rejections. Excludes 5xx, which reflect the upstream."""
     errors: int = 0
     latency: tuple[int, ...] = ()
-    """Request counts per bucket of `agent.proxy.telemetry.counters.LATENCY_BOUNDS_S`, plus an overflow bucket."""
+    """Finished requests by duration, per bucket of `agent.proxy.telemetry.counters.LATENCY_BOUNDS_S`, plus an overflow bucket."""
     duration_s: float = 0.0
     """The sum of all requests' durations."""
+    rejected: int = 0
+    """An upstream's 4xx responses, and their gRPC counterparts. Agents up to 0.7 report neither this nor the next fields."""
+    abandoned: int = 0
+    """Requests whose client gave up while the upstream was silent."""
+    dropped: int = 0
+    """WebSockets that the upstream ended first."""
+
+
+FirstBytes = dict[Annotated[int, Meta(ge=0, lt=BUCKETS)], int]
+"""One service's entry in section `first_bytes`: requests by the time to their first byte (`agent.core.control.latency`)."""
 
 
 class CacheReport(Struct, frozen=True, kw_only=True):
@@ -82,11 +94,19 @@ class State(Struct, frozen=True, kw_only=True):
     why: str = ""
 
 
+ApplicationState = Literal["starting", "healthy", "unhealthy"]
+
+
 class ReplicaReport(Struct, frozen=True, kw_only=True):
     """Section `replica`: the application beside the agent, as one of a service's replicas."""
 
     service: str = ""
     """Empty if no service name is configured."""
+    namespace: str = ""
+    """Empty outside Kubernetes. Agents up to 0.7 report neither this nor the next two fields."""
+    pod: str = ""
+    application: ApplicationState = "healthy"
+    """It is starting until it first accepts a connection and passes its health check."""
     metrics: dict[str, float] = {}
     """cpu and memory (fractions, for the agent's container unless the application reports its own); requests (per second), in_flight,
     queue, p50_s and p99_s if requests pass through the ingress; and any metrics from `POST /load`.
@@ -110,16 +130,22 @@ class ShardReport(Struct, frozen=True, kw_only=True):
     weight: Annotated[float, Meta(gt=0, le=1000)] = 1.0
     hot: tuple[tuple[Slot, float], ...] = ()
     slices: tuple[tuple[Slot, int, float], ...] = ()
+    owns: bool | None = None
+    """Whether that map gives the agent any slice. Agents up to 0.7 report neither this nor the next field."""
+    suspects: tuple[Slot, ...] | None = None
+    """The slots of recent requests that the application failed to finish, which are to blame if it is down."""
 
 
 KINDS: Final[dict[str, Any]] = {
     "vitals": Vitals,
     "services": dict[str, ServiceReport],
+    "first_bytes": dict[str, FirstBytes],
     "cache": CacheReport,
     "config": Configuration,
     "state": State,
     "replica": ReplicaReport,
     "shards": dict[Annotated[str, Meta(pattern=rf"^{PLAIN_NAME.pattern}\Z")], ShardReport],
+    "shard_resets": dict[str, dict[str, tuple[Slot, ...]]],
 }
 
 
@@ -129,7 +155,7 @@ def misread(picture: dict[str, Any]) -> dict[str, str]:
     for name, kind in KINDS.items():
         if name in picture:
             try:
-                msgspec.convert(picture[name], kind)
+                msgspec.convert(picture[name], kind, str_keys=True)
             except msgspec.ValidationError as error:
                 found[name] = str(error)
     return found

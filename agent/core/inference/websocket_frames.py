@@ -3,6 +3,7 @@
 from typing import Final, NamedTuple
 
 POLICY_VIOLATION: Final = 1008
+SERVICE_RESTART: Final = 1012
 _FINAL: Final = 0x80
 _OPCODE: Final = 0x0F
 _CONTROL: Final = 0x08

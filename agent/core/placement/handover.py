@@ -1,10 +1,13 @@
 """Moves the published assignment towards the target, one step at a time.
 
 An exclusive slice moves in two steps. Setting `to` makes its owner reject new requests and drain. Once it confirms, or its lease has
-certainly expired, the slice is reassigned with a new generation. Other slices move immediately.
+certainly expired, the slice is reassigned with a new generation. Slots that still have requests in flight are split off and follow later,
+so a stream holds up only its own slot. Other slices move immediately.
 """
 
-from collections.abc import Callable, Iterable
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Collection, Iterable
+from itertools import pairwise
 
 from msgspec import Struct
 
@@ -16,10 +19,24 @@ class HeldSlots(Struct, frozen=True):
 
     version: int = 0
     busy: tuple[int, ...] = ()
+    """In ascending order."""
 
     def free(self, one: Slice) -> bool:
         """Whether the agent has released the slice: it has seen the move and has no requests in flight for it."""
-        return self.version >= one.generation and not any(one.start <= slot < one.end for slot in self.busy)
+        return self.version >= one.generation and not self.busy_in(one)
+
+    def busy_in(self, one: Slice) -> tuple[int, ...]:
+        return self.busy[bisect_left(self.busy, one.start) : bisect_left(self.busy, one.end)]
+
+
+def isolate(slices: Iterable[Slice], slots: Collection[int]) -> tuple[Slice, ...]:
+    """Split slices, so that none has both some of these slots and others."""
+    edges = sorted({*slots} ^ {slot + 1 for slot in slots})
+    found = []
+    for one in slices:
+        inner = edges[bisect_right(edges, one.start) : bisect_left(edges, one.end)]
+        found += [Slice(start, end, one.owners, one.generation, one.to) for start, end in pairwise((one.start, *inner, one.end))]
+    return tuple(found)
 
 
 def settle(slices: Iterable[Slice], version: int, free: Callable[[str, Slice], bool]) -> tuple[Slice, ...]:

@@ -1,21 +1,22 @@
 """Detects poison keys, which crash each owner they are reassigned to.
 
-A dead owner's slices are spread widely, so slots common to successive dead owners are the likely cause. They are pinned to their last
-owner, even a dead one, to protect the rest. Databricks' Dicer calls this the key of death.
+A crash counts against the slots whose requests it cut off, and a slot that several owners were serving when they crashed is the likely
+cause. It is pinned to its last owner, even a dead one, to protect the rest. Databricks' Dicer calls this the key of death.
 """
 
+from collections import defaultdict
 from collections.abc import Collection, Iterable
 
 from msgspec import Struct
 
-from agent.core.placement.slots import SLOTS
-
 CRASHES_MAX = 64
 """Maximum crashes kept per set."""
+SUSPECTS_MAX = 256
+"""Maximum slots that one crash counts against."""
 
 
 class OwnerCrash(Struct, frozen=True, array_like=True):
-    """An owner's crash at Unix time `at`. `held` lists the (start, end) slot ranges that it had acknowledged and was serving."""
+    """An owner's crash at Unix time `at`. `held` lists the (start, end) slot ranges that may have caused it."""
 
     member: str
     at: float
@@ -28,12 +29,12 @@ def recent(deaths: Iterable[OwnerCrash], now: float, window_s: float) -> tuple[O
 
 
 def poisoned_slots(deaths: Collection[OwnerCrash], hosts_min: int) -> frozenset[int]:
-    """Return the slots that at least `hosts_min` distinct members held when they crashed."""
+    """Return the slots that the crashes of at least `hosts_min` distinct members count against."""
     if hosts_min < 1 or len({crash.member for crash in deaths}) < hosts_min:
         return frozenset()
-    killed: list[set[str]] = [set() for _ in range(SLOTS)]
+    killed: defaultdict[int, set[str]] = defaultdict(set)
     for crash in deaths:
         for start, end in crash.held:
             for slot in range(start, end):
                 killed[slot].add(crash.member)
-    return frozenset(slot for slot in range(SLOTS) if len(killed[slot]) >= hosts_min)
+    return frozenset(slot for slot, members in killed.items() if len(members) >= hosts_min)

@@ -13,6 +13,7 @@ from agent.control.document_cache import DocumentCache
 from agent.core.control.sections import ApplicationMetrics, ReplicaReport
 from agent.core.swim.messages import Place
 from agent.features.cluster.spec import CLUSTER, MESH
+from agent.features.control.application_health import ApplicationHealth
 from agent.features.control.application_usage import ApplicationUsage
 from agent.features.control.metrics import control_metrics
 from agent.features.control.reports import Reports
@@ -45,6 +46,9 @@ class ControlFeature(Feature):
 
     def started(self) -> None:
         agent = self.agent
+        health = ApplicationHealth(agent)
+        self.control.application_state = lambda: health.state
+        agent.tasks.append(agent.loop.create_task(health.run(self.control.report_now)))
         self.control.orders["drain"] = lambda arguments: agent.shutdown.set()
         self.control.start({**{kind: bound[0] for kind, bound in agent.addresses.items() if bound}, "admin": agent.admin_address})
 
@@ -54,8 +58,9 @@ class ControlFeature(Feature):
     def status(self) -> dict[str, object]:
         return {"control": self.control.status_json()}
 
-    async def hand_over(self) -> None:
-        self.control.report_now()  # report the draining state without waiting for the next interval
+    def withdraw(self) -> float:
+        self.control.report_now()  # the drain begins now, while the application still serves
+        return 0.0
 
     async def stop(self) -> None:
         await self.control.stop("drained")
@@ -89,6 +94,6 @@ def make_control(agent: AgentContext, config: "ControlConfig") -> ControlClient:
         usage.correct(report.metrics, posted.metrics if posted.until > monotonic() else {})
         return report
 
-    for section in ("vitals", "services", "replica", "cache", "caching", "cache_layers", "targets", "config", "state"):
+    for section in ("vitals", "services", "first_bytes", "replica", "cache", "caching", "cache_layers", "targets", "config", "state"):
         control.report(section, replica if section == "replica" else getattr(reports, section))
     return control

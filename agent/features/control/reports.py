@@ -1,13 +1,14 @@
 """Builds the periodic report to the coordinator from existing counters, off the request path."""
 
+import os
 from collections.abc import Callable
 from time import monotonic, perf_counter
 from typing import Final
 
 from agent.core.control.components import CachingReport
 from agent.core.control.health import PerformanceTargets
-from agent.core.control.sections import CacheReport, Configuration, ReplicaReport, ServiceReport, State, Vitals
-from agent.core.histogram import quantile_ms
+from agent.core.control.latency import quantile_s
+from agent.core.control.sections import CacheReport, Configuration, FirstBytes, ReplicaReport, ServiceReport, State, Vitals
 from agent.core.routing.cluster import Cluster
 from agent.features.control.caching import caching_report, usable_layers
 from agent.features.control.spec import CONTROL
@@ -19,6 +20,8 @@ from agent.runtime.resource_usage import ProcessUsage
 
 SERVICES_MAX: Final = 128
 """This many services always fit in one report section."""
+BUCKETS_MAX: Final = 4096
+"""This many latency buckets always fit in one report section. The least busy services go without."""
 ANSWERED: Final = frozenset((HIT, STALE, REVALIDATED, SHARED))
 SERVER_ERROR: Final = 5
 APPLICATION: Final = "application"
@@ -28,13 +31,16 @@ APPLICATION: Final = "application"
 class _Totals:
     """One service's counters since the agent started."""
 
-    __slots__ = ("answered", "asked", "duration_s", "errors", "latency", "own", "requests")
+    __slots__ = ("answered", "asked", "duration_s", "errors", "first_bytes", "latency", "own", "requests", "started")
 
     def __init__(self, counters: ServiceCounters | None = None) -> None:
-        self.requests = self.errors = self.asked = self.answered = self.own = 0
+        self.requests = self.errors = self.asked = self.answered = self.own = self.started = 0
+        self.first_bytes: FirstBytes = {}
         self.duration_s = 0.0
         self.latency = [0] * (len(LATENCY_BOUNDS_S) + 1)
-        for index, series in enumerate(counters.table if counters is not None else ()):
+        if counters is None:
+            return
+        for index, series in enumerate(counters.table):
             if series is None or not series.count:
                 continue
             outcome = index // CLASSES
@@ -46,6 +52,10 @@ class _Totals:
             self.own += series.count if outcome == LOCAL and index % CLASSES != SERVER_ERROR else 0
             for bucket, count in enumerate(series.buckets):
                 self.latency[bucket] += count
+        self.errors += counters.failed_late
+        self.started = self.requests + counters.in_flight
+        if self.started:
+            self.first_bytes = {bucket: count for bucket, count in enumerate(counters.first_byte) if count}
 
 
 class Reports:
@@ -58,6 +68,9 @@ class Reports:
         self._before: dict[str, _Totals] = {}
         self._application: ServiceReport | None = None
         """The application's stats in the last report, if its requests pass through the ingress."""
+        self._arrivals_per_s = 0.0
+        """Of the application. A stream counts when it opens, and a request that waits counts too."""
+        self._busiest: list[str] = []
         self._read_at = perf_counter()
         self._settings: Settings | None = None
         self._hash = ""
@@ -81,13 +94,28 @@ class Reports:
         elapsed_s, self._read_at = max(now - self._read_at, 0.001), now
         totals = {name: _Totals(path.counters.get(name)) for name in path.clusters}  # includes services without requests
         before, self._before = self._before, totals
-        busiest = sorted(totals, key=lambda name: (-totals[name].requests, name))[:SERVICES_MAX]
+        busiest = self._busiest = sorted(totals, key=lambda name: (name != APPLICATION, -totals[name].started, name))[:SERVICES_MAX]
         stats = {
             name: _service_report(totals[name], before.get(name) or _Totals(), elapsed_s, path.clusters[name], path.counters.get(name))
             for name in sorted(busiest)
         }
         self._application = stats.get(APPLICATION)
+        if APPLICATION in totals:
+            arrivals = totals[APPLICATION].started - (before.get(APPLICATION) or _Totals()).started
+            self._arrivals_per_s = _rounded(max(arrivals, 0) / elapsed_s)
         return stats
+
+    def first_bytes(self) -> dict[str, FirstBytes]:
+        """Call after `services`."""
+        found = {}
+        buckets_left = BUCKETS_MAX
+        for name in self._busiest:
+            histogram = self._before[name].first_bytes
+            buckets_left -= len(histogram)
+            if buckets_left < 0:
+                break
+            found[name] = histogram
+        return found
 
     def replica(self) -> ReplicaReport:
         """Call after `services`."""
@@ -99,13 +127,19 @@ class Reports:
         if agent.application is not None:
             metrics.update(requests=0.0, in_flight=0.0, queue=0.0)
         if found is not None:
-            metrics.update(requests=found.requests_per_s, in_flight=float(found.in_flight), queue=float(found.queue))
+            metrics.update(requests=self._arrivals_per_s, in_flight=float(found.in_flight), queue=float(found.queue))
             metrics.update({f"{name}_s": ms / 1000 for name, ms in (("p50", found.p50_ms), ("p99", found.p99_ms)) if ms is not None})
         if (control := agent.get(CONTROL)) is not None:
             metrics.update(control.model_server_metrics())
             if control.application_metrics.until > monotonic():
                 metrics.update(control.application_metrics.metrics)
-        return ReplicaReport(service=service or next((one.service for one in settings.announce), ""), metrics=metrics)
+        return ReplicaReport(
+            service=service or next((one.service for one in settings.announce), ""),
+            namespace=os.environ.get("POD_NAMESPACE", ""),
+            pod=os.environ.get("POD_NAME", ""),
+            application=control.application_state() if control is not None else "healthy",
+            metrics=metrics,
+        )
 
     def cache(self) -> CacheReport:
         store = self._agent.path.store
@@ -132,17 +166,17 @@ class Reports:
 
     def state(self) -> State:
         ready, reason = self._agent.ready()
-        return State(ready=ready, draining=self._agent.draining or self._agent.retired, why="" if ready else reason)
+        return State(ready=ready, draining=self._agent.path.draining, why="" if ready else reason)
 
 
 def _service_report(now: _Totals, before: _Totals, elapsed_s: float, cluster: Cluster, counters: ServiceCounters | None) -> ServiceReport:
-    window = [new - old for new, old in zip(now.latency, before.latency, strict=True)]
+    window = {bucket: count - before.first_bytes.get(bucket, 0) for bucket, count in now.first_bytes.items()}
     lookups = now.asked - before.asked
     return ServiceReport(
         requests_per_s=_rounded((now.requests - before.requests) / elapsed_s),
         errors_per_s=_rounded((now.errors - before.errors) / elapsed_s),
-        p50_ms=quantile_ms(LATENCY_BOUNDS_S, window, 0.5),
-        p99_ms=quantile_ms(LATENCY_BOUNDS_S, window, 0.99),
+        p50_ms=_quantile_ms(window, 0.5),
+        p99_ms=_quantile_ms(window, 0.99),
         hit_ratio=round((now.answered - before.answered) / lookups, 3) if lookups else None,
         in_flight=counters.in_flight if counters is not None else 0,
         queue=sum(map(waiting, cluster.endpoints)),
@@ -154,7 +188,15 @@ def _service_report(now: _Totals, before: _Totals, elapsed_s: float, cluster: Cl
         errors=now.errors,
         latency=tuple(now.latency),
         duration_s=round(now.duration_s, 4),
+        rejected=counters.rejected if counters is not None else 0,
+        abandoned=counters.abandoned if counters is not None else 0,
+        dropped=counters.dropped if counters is not None else 0,
     )
+
+
+def _quantile_ms(latencies: FirstBytes, share: float) -> float | None:
+    found_s = quantile_s(latencies, share)
+    return None if found_s is None else _rounded(1000 * found_s)
 
 
 def _rounded(value: float) -> float:

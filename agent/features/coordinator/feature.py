@@ -94,6 +94,7 @@ async def start_coordinator(agent: AgentContext, config: CoordinatorConfig) -> C
         now=monotonic,
         wall=time,
     )
+    context.pods.connect(config.scaling.kubernetes, agent.log)
     stream = await start_stream(agent, config.agents, fleet)
     coordinator = Coordinator(context, [*parts(config), *feature_parts(agent.specs)], describe(), stream)
     try:

@@ -19,7 +19,7 @@ class ShardsFeature(Feature):
         self.sharding.tick(now)
 
     def needs_prompt_ticks(self) -> bool:
-        return bool(self.sharding.members)  # a request must be cut when its lease ends
+        return bool(self.sharding.members)  # a request must stop when its lease ends
 
     def not_ready(self) -> str:
         return self.sharding.waiting

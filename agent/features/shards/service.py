@@ -10,6 +10,7 @@ from agent.core.placement.rates import Rates
 from agent.core.routing.cluster import Cluster
 from agent.core.routing.endpoint import EndpointSpec
 from agent.features.control.spec import CONTROL
+from agent.features.shards.requests import OwnedRequests
 from agent.framework.addresses import parse_address
 from agent.framework.config import Settings
 from agent.framework.context import AgentContext
@@ -20,6 +21,10 @@ LEARNED_MAX: Final = 256
 """Maximum owner addresses learned from other agents and not yet in a map."""
 FIRST_MAP_S: Final = 10.0
 """How long a new agent reports not ready while it has no map."""
+CONTACT_S: Final = 3.0
+"""A replica of the coordinator that waits for a leader sends a message more often than this."""
+RESETS_INTERVAL_S: Final = 2.0
+"""Reset requests are reported within this time, before their owner is declared dead."""
 HAND_OVER_S: Final = 10.0
 """How long a departing agent waits for others to take over its shards."""
 
@@ -31,11 +36,12 @@ class ShardSetState:
         self.shards = ShardSet(name)
         self.since = now
         self.map: ShardMap | None = None
-        self.taken_at = 0.0
+        self.requests = OwnedRequests(self.shards)
         self.rates = Rates(now)
         self.learned: list[str] = []
         self.last_reported: tuple[Any, ...] = ()
         """The state that last triggered an immediate report to the coordinator."""
+        self.resets_reported_at = 0.0
 
 
 class Sharding:
@@ -47,6 +53,7 @@ class Sharding:
         self._control = agent.get(CONTROL)
         if self._control is not None:
             self._control.report("shards", self.read)
+            self._control.report("shard_resets", self._resets)
 
     # -- configuration
 
@@ -108,13 +115,14 @@ class Sharding:
             member.shards.map_unreadable = True
             raise
         shards = member.shards
-        member.map, member.taken_at, member.learned = found, self._agent.loop.time(), []
+        member.map, member.learned = found, []
         shards.affinity, shards.exclusive, shards.keeps = found.mode == "affinity", found.mode == "exclusive", found.keeps
         shards.hold_s, shards.drain_s, shards.map_unreadable = found.hold_s, found.drain_s, False
         for name, use in self._agent.path.shard_uses.items():
             if use.shards is shards and not use.owner:
                 self._update_endpoints(name, member)
         shards.install(table)
+        member.requests.on_new_map(self._agent.path.clock())
         self._agent.loop.call_soon(self._report_changes, member)
 
     def _learn_owner(self, member: ShardSetState, address: str) -> None:
@@ -139,8 +147,22 @@ class Sharding:
                 up, version, busy = self._state(member)
                 address, weight = self._advertised_endpoint()
                 rates = member.rates.report(shards.table)
-                found[shards.name] = {"up": up, "version": version, "busy": busy, "address": address, "weight": weight, **rates}
+                found[shards.name] = {
+                    "up": up,
+                    "version": version,
+                    "busy": busy,
+                    "address": address,
+                    "weight": weight,
+                    "owns": any(shard.mine for shard in shards.table_shards()),
+                    "suspects": member.requests.suspects(self._agent.path.clock(), is_down=not up),
+                    **rates,
+                }
         return found
+
+    def _resets(self) -> dict[str, dict[str, list[int]]]:
+        """Build the `shard_resets` report section."""
+        now = self._agent.path.clock()
+        return {name: resets for name, member in self.members.items() if (resets := member.requests.resets(now))}
 
     def _advertised_endpoint(self) -> tuple[str, int]:
         """Return the application's advertised ingress address and its relative weight."""
@@ -154,8 +176,7 @@ class Sharding:
         return f"[{host}]:{port}" if ":" in host else f"{host}:{port}", application.shards.weight
 
     def _state(self, member: ShardSetState) -> tuple[bool, int, list[int]]:
-        application = self._agent.application
-        up = application is not None and any(endpoint.healthy for endpoint in application.endpoints)
+        up = self._control is not None and self._control.application_state() == "healthy"
         table = member.shards.table
         return up, table.version if table is not None else 0, member.shards.busy()
 
@@ -172,18 +193,18 @@ class Sharding:
             control.report_now()
 
     def tick(self, now: float) -> None:
-        """Abort requests that this agent may no longer serve, and report changes. Called every 100 ms."""
+        """End requests that this agent may no longer serve, and report changes. Called every 100 ms."""
+        control = self._control
+        if control is None:
+            return
+        now = self._agent.path.clock()
         for member in self.members.values():
-            shards = member.shards
-            if shards.tickets:
-                if not shards.keeps and now >= shards.lease_until():
-                    for ticket in list(shards.tickets):
-                        ticket.cut("the agent's lease ended before the response arrived: no contact with the coordinator")
-                elif now - member.taken_at > shards.drain_s:
-                    busy = set(shards.busy())
-                    for ticket in [ticket for ticket in shards.tickets if ticket.slot in busy]:
-                        ticket.cut(f"the shard moved, and no response arrived within {shards.drain_s:g} s")
+            member.requests.tick(now, reaches_coordinator=control.silent_s < CONTACT_S)
             self._report_changes(member)
+            resets = member.shards.resets
+            if resets and resets[-1].at > member.resets_reported_at and now - member.resets_reported_at > RESETS_INTERVAL_S:
+                member.resets_reported_at = now
+                control.report_now()
 
     async def hand_over(self) -> None:
         """Before shutdown, wait for the coordinator, if connected, to reassign this agent's shards."""

@@ -42,6 +42,7 @@ def answer_hit(connection: Downstream, head: RequestHead, plan: RequestPlan, sta
         return True
     counters = policy.counters
     elapsed = path.clock() - started
+    counters.record_first_byte(elapsed)
     if entry.status < 300:
         counters.hit_ok.record(elapsed)
     else:

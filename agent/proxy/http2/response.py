@@ -132,6 +132,7 @@ class StreamExchange(Exchange):
 
     def send_piece(self, piece: bytes) -> None:
         if not self.bodyless:
+            self.note_output()
             self.bytes_out += len(piece)
             self._write_pending()
             if not self.explain_requested:

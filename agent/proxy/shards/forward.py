@@ -8,7 +8,7 @@ from agent.core.routing import endpoint as outcome
 from agent.core.routing.endpoint import Endpoint
 from agent.proxy import flags
 from agent.proxy.datapath import DataPath, RoutePolicy
-from agent.proxy.shards.shard_set import FIELD, WAITING_MAX, ShardHeader, ShardUse
+from agent.proxy.shards.shard_set import FIELD, WAITING_MAX, CutOff, ShardHeader, ShardUse
 from agent.proxy.sink import Failure, ResponseSink
 from agent.proxy.upstream import timeouts
 from agent.proxy.upstream.attempt import Attempt
@@ -139,7 +139,8 @@ class ShardForward(Forward):
         """Wait for a newer map or for the owner to recover. Returns False if the request cannot wait any longer."""
         shards = self.shards
         if self.hold_until == 0.0:
-            self.hold_until = now + shards.hold_s
+            is_draining = shards.exclusive and shards.is_leaving(self.hash_key)
+            self.hold_until = now + shards.hold_s + (shards.drain_s if is_draining else 0.0)
             if self.deadline > 0.0:
                 self.hold_until = min(self.hold_until, self.deadline)
             shards.held += 1
@@ -202,6 +203,10 @@ class ShardForward(Forward):
             self.tried += (attempt.endpoint,)
             self._on_no_endpoint(now)
             return
+        if not attempt.sent and self.hash_key >= 0 and not self.shards.affinity and self._may_send_again(attempt):
+            self._discard(attempt, self.path.clock(), head.status)  # the owner's agent could not reach its application
+            self._retry_or_fail(attempt, self.path.now, outcome.CONNECT_FAILURE, "the owner's application accepts no connections")
+            return
         if head.status != 421 or not head.flags & f.SHARD or self.winner is not None:
             super().on_head(attempt, head)
             return
@@ -232,6 +237,11 @@ class ShardForward(Forward):
             self._fail_unavailable(now, f"slot {self.hash_key} moved {self.redirects} times")
         else:
             self._try(now, None, hedge=False)
+
+    def on_try_failed(self, attempt: Attempt, code: int, detail: str) -> None:
+        if code == outcome.RESET and attempt.sent and self.hash_key >= 0 and not self.shards.affinity:
+            self.shards.resets.append(CutOff(self.path.clock(), self.hash_key, attempt.endpoint.address))
+        super().on_try_failed(attempt, code, detail)
 
     def _retry_or_fail(self, attempt: Attempt, now: float, code: int, detail: str) -> None:
         if code == outcome.LOCAL or self.hash_key < 0:

@@ -6,31 +6,10 @@ from agent.core.http import fields as f
 from agent.proxy import flags
 from agent.proxy.callers import caller_of
 from agent.proxy.exchange import Exchange
-from agent.proxy.shards.shard_set import FIELD, ShardHeader, ShardSet, ShardUse, shard_header
-from agent.proxy.sink import Failure
+from agent.proxy.shards.shard_set import FIELD, ShardHeader, ShardUse, shard_header
+from agent.proxy.shards.ticket import Ticket
 
 _PLAIN: Final = (b"Content-Type", b"text/plain; charset=utf-8")
-
-
-class Ticket:
-    """Tracks an in-flight request for an exclusive slice until its exchange ends."""
-
-    def __init__(self, shards: ShardSet, slot: int, exchange: Exchange) -> None:
-        self.shards = shards
-        self.slot = slot
-        self.exchange = exchange
-        self.at_head = False
-
-    def released(self) -> None:
-        """Called when the request ends."""
-        self.shards.tickets.pop(self, None)
-
-    def cut(self, why: str) -> None:
-        """Abort the request, because this agent may no longer serve its slice."""
-        self.shards.cut += 1
-        exchange = self.exchange
-        exchange.cancel_upstream()
-        exchange.fail(Failure(503, flags.SHARD_ELSEWHERE, f"{self.shards.name}: {why}"))
 
 
 def refuse_unless_owner(exchange: Exchange, use: ShardUse) -> bool:
@@ -45,10 +24,8 @@ def refuse_unless_owner(exchange: Exchange, use: ShardUse) -> bool:
     if table is not None:
         shard = table.of_slot[slot]
         if shards.may_serve(shard, exchange.path.now) and not _sender_has_newer_map(exchange, shard.generation):
-            if shards.exclusive:
-                ticket = Ticket(shards, slot, exchange)
-                shards.tickets[ticket] = None
-                exchange.next_waiter = ticket
+            if not shards.affinity or (shard.mine and len(exchange.head.upgrade) > 0):
+                Ticket(shards, slot, exchange).hold()
             return False
     shards.refused += 1
     value = shard_header(shards, slot)

@@ -8,11 +8,13 @@ Agents exchange shard information in the `X-Pilotfish-Shard` header:
 - To the application, the fencing token: ``carts;slot=12;generation=12``.
 """
 
+from collections import deque
 from collections.abc import Callable
 from typing import Final
 
 from agent.core.http import fields as f
 from agent.core.http.head import RequestHead
+from agent.core.placement.poison_keys import SUSPECTS_MAX
 from agent.core.placement.slots import SLOTS, slot_of
 from agent.core.placement.table import Shard, SlotTable
 from agent.core.routing.cluster import Cluster
@@ -30,6 +32,15 @@ HOLD_S: Final = 10.0
 def never() -> float:
     """Return the lease expiry of an agent that has no lease."""
     return 0.0
+
+
+class CutOff:
+    """A request that may have crashed the owner at `address`. `at` is monotonic time."""
+
+    def __init__(self, at: float, slot: int, address: str) -> None:
+        self.at = at
+        self.slot = slot
+        self.address = address
 
 
 class ShardSet:
@@ -53,7 +64,11 @@ class ShardSet:
         """Requests being forwarded to an owner, in arrival order (`agent.proxy.shards.forward`)."""
         self.waiting = 0
         self.tickets: dict[ShardTicket, None] = {}
-        """In-flight local requests for exclusive slices (`agent.proxy.shards.ownership`)."""
+        """In-flight local requests, oldest first (`agent.proxy.shards.ticket`). In affinity mode, only WebSockets."""
+        self.cut_off: deque[CutOff] = deque(maxlen=SUSPECTS_MAX)
+        """The latest requests that the local application began and did not finish."""
+        self.resets: deque[CutOff] = deque(maxlen=SUSPECTS_MAX)
+        """The latest requests that lost their connection to an owner's agent."""
         self.counts: dict[int, int] = {}
         """Requests by slot since the counts were last collected."""
         self.redirected = 0
@@ -69,7 +84,9 @@ class ShardSet:
         before, self.table = self.table, table
         if before is not None and self.exclusive:
             for ticket in list(self.tickets):
-                if not table.of_slot[ticket.slot].mine and not before.of_slot[ticket.slot].leaving:
+                old, new = before.of_slot[ticket.slot], table.of_slot[ticket.slot]
+                may_have_been_away = ticket.is_suspended and new.generation != old.generation and not new.leaving
+                if may_have_been_away or (not new.mine and not old.leaving):
                     ticket.cut("the shard was reassigned because this agent was unreachable for too long")
         for number, request in enumerate(list(self.in_flight)):
             request.on_new_map(number)
@@ -87,12 +104,18 @@ class ShardSet:
         # that it has since released.
         return not self.map_unreadable and (now < until or (self.keeps and until > 0.0))
 
+    def is_leaving(self, slot: int) -> bool:
+        """Return whether the slot is being handed over."""
+        return self.table is not None and slot >= 0 and self.table.of_slot[slot].leaving
+
     def table_shards(self) -> list[Shard]:
         """Return the map's slices, or an empty list without a map."""
         return self.table.shards if self.table is not None else []
 
     def busy(self) -> list[int]:
-        """Return the slots that no longer accept local requests but still have some in flight."""
+        """Return the exclusive slots that no longer accept local requests but still have some in flight."""
+        if not self.exclusive:
+            return []
         table = self.table
         found: set[int] = set()
         for ticket in self.tickets:

@@ -3,6 +3,8 @@
 from bisect import bisect_left
 from typing import Final
 
+from agent.core.control.latency import BOUNDS_S, BUCKETS
+
 PASS: Final = 0
 HIT: Final = 1
 STALE: Final = 2
@@ -42,6 +44,8 @@ LATENCY_BOUNDS_S: Final = (
 _FINE_US: Final = 10_000
 _FINE: Final[bytes] = bytes(bisect_left(LATENCY_BOUNDS_S, (micros + 1) / 1_000_000.0) for micros in range(_FINE_US))
 """The bucket index for each microsecond up to 10 ms, which avoids a search. All bounds are whole microseconds."""
+_FIRST_BYTE_BOUNDS_S: Final[tuple[float, ...]] = BOUNDS_S
+_FIRST_BYTE_FINE: Final[bytes] = bytes(bisect_left(BOUNDS_S, (micros + 0.5) / 1_000_000.0) for micros in range(_FINE_US))
 
 
 class Series:
@@ -80,6 +84,16 @@ class ServiceCounters:
         self.stored = 0
         self.aborted = 0
         """Responses that failed after their head was sent."""
+        self.first_byte = [0] * BUCKETS
+        """Requests by the time to their first body byte, or to their end if they had none (`agent.core.control.latency`)."""
+        self.failed_late = 0
+        """Failures that the HTTP status does not show: gRPC server errors and broken streams."""
+        self.rejected = 0
+        """An upstream's 4xx responses, and their gRPC counterparts."""
+        self.abandoned = 0
+        """Requests whose client gave up while the upstream was silent."""
+        self.dropped = 0
+        """WebSockets and other upgraded connections that the upstream ended first."""
         self.grpc_calls: dict[int, int] = {}
         """Finished gRPC calls by status code."""
         self.flags: dict[str, int] = {}
@@ -95,6 +109,11 @@ class ServiceCounters:
 
     def record(self, outcome: int, status: int, latency_s: float) -> None:
         self.series(outcome, status).record(latency_s)
+
+    def record_first_byte(self, latency_s: float) -> None:
+        micros = int(latency_s * 1_000_000.0)
+        bucket = _FIRST_BYTE_FINE[micros] if 0 <= micros < _FINE_US else bisect_left(_FIRST_BYTE_BOUNDS_S, latency_s)
+        self.first_byte[bucket] += 1
 
     def flag(self, flag: str) -> None:
         self.flags[flag] = self.flags.get(flag, 0) + 1

@@ -3,7 +3,7 @@
 import pytest
 
 from agent.coordinator.record import AgentRecord
-from agent.coordinator.rollouts import part
+from agent.coordinator.rollouts import runner
 from tests.harness.coordinator.api import Replicas
 from tests.harness.coordinator.processes import ask
 
@@ -11,7 +11,7 @@ ADMIN = {"Authorization": "Bearer admin-1"}
 
 
 def test_oldest_finished_rollout_is_evicted(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(part, "ROLLOUTS_MAX", 2)
+    monkeypatch.setattr(runner, "ROLLOUTS_MAX", 2)
     with Replicas("a") as head:
         services = {name: {"requests": 0} for name in ("one", "two", "three", "new")}
         head.each["a"].context.fleet.agents["shop"] = AgentRecord("shop", sections={"services": services})

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from agent.coordinator import etcd_compaction
 from agent.coordinator.config import CoordinatorStore
-from agent.coordinator.scaling import part, stored_statuses
+from agent.coordinator.scaling import evaluator, stored_statuses
 from agent.coordinator.scaling.config import CoordinatorScaling
 from agent.coordinator.scaling.outputs import Actuator
 from agent.coordinator.scaling.policy import ScalingStatus
@@ -40,7 +40,7 @@ def test_unchanged_decisions_stay_fresh_without_rewrites_and_failing_ones_expire
         cache = StatusCache(one.store, time.monotonic, lambda: time.time() + one.late_s)
         return {service: status.replicas for service, status in one.run(cache.standings()).items()}
 
-    monkeypatch.setattr(part, "GATHER_S", 0)
+    monkeypatch.setattr(evaluator, "GATHER_S", 0)
     monkeypatch.setattr(stored_statuses, "HEARTBEAT_S", 0.05)
     monkeypatch.setattr(Actuator, "current", current)
     with Replicas(scaling=CoordinatorScaling(interval=0.05)) as one:

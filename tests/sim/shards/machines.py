@@ -268,6 +268,7 @@ class Ticket:
     def __init__(self, agent: Agent, slot: int, among: dict[Any, None]) -> None:
         self.agent = agent
         self.slot = slot
+        self.is_suspended = False
         self.begun = agent.clock()
         self.began_at = agent.world.now
         self.pauses = agent.pauses

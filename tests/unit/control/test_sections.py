@@ -1,9 +1,10 @@
 """Agent report sections fit their limits and decode in the coordinator."""
 
+from agent.core.control.latency import BUCKETS
 from agent.core.control.messages import SECTION_BYTES_MAX, encode
 from agent.core.control.report_delta import plain
 from agent.core.control.sections import ServiceReport, misread
-from agent.features.control.reports import SERVICES_MAX
+from agent.features.control.reports import BUCKETS_MAX, SERVICES_MAX
 from agent.proxy.telemetry.counters import LATENCY_BOUNDS_S
 
 
@@ -21,8 +22,18 @@ def test_the_busiest_services_fit_their_section() -> None:
         requests=10**12,
         answered=10**12,
         errors=10**12,
-        latency=(10**11,) * (len(LATENCY_BOUNDS_S) + 1),
+        rejected=10**9,
+        abandoned=10**9,
+        dropped=10**9,
+        latency=(10**11,) * 10 + (10**9,) * (len(LATENCY_BOUNDS_S) - 9),
     )
     services = plain({f"service-{number:055}": most for number in range(SERVICES_MAX)})
     assert len(encode(services)) <= SECTION_BYTES_MAX
     assert misread({"services": services}) == {}
+
+
+def test_the_latency_histograms_fit_their_section():
+    each = dict.fromkeys(range(BUCKETS - BUCKETS_MAX // SERVICES_MAX, BUCKETS), 10**12)
+    histograms = plain({f"service-{number:055}": each for number in range(SERVICES_MAX)})
+    assert len(encode(histograms)) <= SECTION_BYTES_MAX
+    assert misread({"first_bytes": histograms}) == {}

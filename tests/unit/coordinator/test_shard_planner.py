@@ -99,3 +99,23 @@ def test_flapping_owner_must_stabilize_before_regaining_shards(mode: Any) -> Non
     assert not has_some()
     look(planner, owners(planner), 91.0)
     assert has_some()
+
+
+def test_a_rolling_update_quarantines_nothing():
+    planner = ShardPlanner("carts", ShardPolicy(mode="slices", deadly_hosts=1), None, PlacementHistory())
+    look(planner, owners(planner), 0.0)
+    look(planner, owners(planner), 1.0)
+    stopping = Owner(Member("web-0", draining=True), "alive", up=False, knows=9)
+    look(planner, owners(planner) | {"web-0": stopping}, 2.0)
+    assert planner.remembered.deaths == ()
+
+
+def test_a_set_keeps_the_namespaces_of_its_owners_and_admits_no_other():
+    planner = ShardPlanner("carts", ShardPolicy(mode="slices"), None, PlacementHistory())
+    look(planner, owners(planner, names=["a", "b"]), 0.0)  # as an earlier release placed them
+    staging = {"c": Owner(Member("c"), "alive", namespace="test", started_at=1.0)}
+    assert not planner.bind_namespaces(owners(planner, names=["a", "b"]) | staging), "the owners have not reported yet"
+    reported = {name: Owner(Member(name), "alive", namespace=f"shop-{name}", started_at=2.0) for name in "ab"}
+    assert planner.bind_namespaces(reported | staging)
+    assert planner.remembered.namespaces == ("shop-a", "shop-b")
+    assert not look(planner, reported | staging, 1.0)

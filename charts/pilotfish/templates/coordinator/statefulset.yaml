@@ -165,7 +165,9 @@ metadata:
   namespace: {{ . }}
   labels: {{- include "pilotfish.labels" $ | nindent 4 }}
 rules:
-  - { apiGroups: [apps], resources: [deployments/scale, statefulsets/scale], verbs: [get, update] }
+  - { apiGroups: [apps], resources: [deployments/scale, statefulsets/scale, replicasets/scale], verbs: [get, update] }
+  - { apiGroups: [argoproj.io], resources: [rollouts/scale], verbs: [get, update] }
+  - { apiGroups: [""], resources: [pods], verbs: [list, watch] }
   - { apiGroups: [metrics.k8s.io], resources: [pods], verbs: [list] }
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -180,13 +182,14 @@ subjects:
 {{- end }}
 {{- if .Values.injector.enabled }}
 ---
-# Scaling on cpu or memory reads the applications' use, also where an HPA or KEDA applies the result.
+# Shards and scaling read the pods' state and their use of cpu and memory, also where an HPA or KEDA applies the result.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: {{ $name }}-{{ .Release.Namespace }}-pod-metrics
   labels: {{- include "pilotfish.labels" . | nindent 4 }}
 rules:
+  - { apiGroups: [""], resources: [pods], verbs: [list, watch] }
   - { apiGroups: [metrics.k8s.io], resources: [pods], verbs: [list] }
 ---
 apiVersion: rbac.authorization.k8s.io/v1

@@ -1,0 +1,27 @@
+"""An agent's traffic to one service, or to its own application."""
+
+import msgspec
+from msgspec import Struct
+
+from agent.coordinator.record import AgentRecord
+from agent.core.control.sections import FirstBytes, ServiceReport
+
+
+class Traffic(Struct, frozen=True):
+    """Cumulative since the agent started. `first_bytes` is None for an agent up to 0.7, and for the least busy of very many services."""
+
+    report: ServiceReport
+    first_bytes: FirstBytes | None
+
+
+def services_of(agent: AgentRecord) -> list[str]:
+    return list(agent.sections.get("services", ()))
+
+
+def traffic_of(agent: AgentRecord, service: str) -> Traffic | None:
+    """Return None if the agent does not report the service."""
+    report = agent.sections.get("services", {}).get(service)
+    if report is None:
+        return None
+    histogram = agent.sections.get("first_bytes", {}).get(service)
+    return Traffic(msgspec.convert(report, ServiceReport), msgspec.convert(histogram, FirstBytes | None, str_keys=True))
