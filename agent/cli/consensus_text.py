@@ -8,6 +8,7 @@ from rich.table import Table
 from rich.text import Text
 
 from agent.cli.cluster_text import columns, plain
+from agent.consensus import health_text
 from agent.core.text import plural
 
 ROLES: Final = {"leader": "green", "voter": "", "learner": "bright_black", "client": "bright_black", "absent": "yellow"}
@@ -33,6 +34,10 @@ def status(found: dict[str, Any]) -> RenderableType:
         ("committed, applied", f"{found['commit']}, {found['applied']}"),
         ("log, snapshot", f"{size(found['log_bytes'])}, {size(found['snapshot_bytes'])} up to {found['snapshot_index']}"),
     ]
+    if health := found.get("health"):
+        lines.append(("voters", f"{health['voters']}; {health_text.margin(health)}"))
+        lines.extend(("problem", health_text.impairment(member)) for member in health["impaired"])
+        lines.extend(("problem", health_text.nearly_full(limit)) for limit in health["nearly_full"])
     if found["reason"]:
         lines.append(("waiting for" if found["state"] != "off" else "off", found["reason"]))
     if not found["writable"] and found["state"] == "member":

@@ -10,6 +10,7 @@ from agent.runtime.log import Logger
 CLAIMED_S: Final = 60.0
 """How long a name conflict is reported. An ongoing conflict recurs much sooner."""
 
+NAMES_MAX: Final = 3
 SPLIT_GRACE_S: Final = 10
 """Grace period, since a region's gateways may discover each other over the WAN before the LAN."""
 
@@ -44,6 +45,9 @@ class Diagnostics:
         if self._split_for >= SPLIT_GRACE_S:
             text = f"the gateway {apart} also claims region {cluster.region}, but is not a member here"
             return f"{text}: each region needs an agent.region of its own"
+        if names := cluster.swim.members_without_datagrams():
+            listed = ", ".join(names[:NAMES_MAX]) + (" and others" if len(names) > NAMES_MAX else "")
+            return f"gossip does not reach {listed}: the cluster port passes TCP but not UDP, so purges and other changes arrive late"
         if cluster.swim.live_count > 1:
             return ""
         refused = cluster.joiner.refused()

@@ -83,6 +83,7 @@ class Advertiser:
             key=lifecycle.public_key,
             floor=lifecycle.floor if bootstrapping else 0,
             founder=lifecycle.is_founder,
+            health=service.own_assessment if role == LEADER else None,
         )
 
     def own_seen(self) -> ObservedMember:

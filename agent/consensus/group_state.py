@@ -12,7 +12,7 @@ from agent.consensus.host import Host
 from agent.consensus.lifecycle import Lifecycle
 from agent.consensus.messaging import Messenger
 from agent.consensus.replica_link import ReplicaLink
-from agent.core.gossip.facts import LEADER, VOTER
+from agent.core.gossip.facts import LEADER, VOTER, GroupHealth
 from agent.core.machine.machine import Machine
 from agent.core.machine.registry import Registry
 from agent.core.modes import messages as wire
@@ -61,6 +61,8 @@ class GroupState:
         """The membership that other agents advertised at the last poll."""
         self.advertised_leader = ""
         """The agent that advertises itself as leader."""
+        self.own_assessment: GroupHealth | None = None
+        """Set while this agent leads."""
         self.replica_link = ReplicaLink(self._probe)
         """Used only by an agent without a replica."""
 
@@ -90,6 +92,13 @@ class GroupState:
             if name := self.messenger.name_of(host.leader):
                 return name if name != self.name else ""
         return self.replica_link.leader or self.advertised_leader
+
+    def health(self) -> GroupHealth | None:
+        """The leader's assessment of the group, if there is a leader that makes one."""
+        if self.leads:
+            return self.own_assessment
+        leader = self.seen.get(self.leader_name())
+        return leader.info.health if leader is not None else None
 
     def _probe(self, name: str) -> None:
         self.send_message(name, messages.Queries((messages.PROBE,)))

@@ -103,6 +103,8 @@ class Lifecycle:
         self.member_state = MemberState(cluster=cluster, group=config.group, member=draw_id())
         self._bootstrap: Bootstrap | None = None
         self._founded = 0
+        self._members_seen: set[str] = set()
+        """The agents that were in the group while this one waited to be added."""
         self._key = b""
         self.public_key = b""
         """Authenticates this agent in Byzantine epochs. Empty until `begin`."""
@@ -234,10 +236,23 @@ class Lifecycle:
         self._bootstrap = None
         await self._open()
 
+    def waits_for_vanished_group(self, seen: dict[str, ObservedMember]) -> bool:
+        """Whether this agent never received anything from its group, and all whom it knows as members have come back without it."""
+        host = self.member.host if self.member is not None else None
+        if host is None or host.term or host.core.commit or host.members.peers:
+            return False
+        members = groups_of(seen).get(self.group_id)
+        if members:
+            self._members_seen.update(members)
+            return False
+        witnesses = [seen.get(name) for name in {*self._members_seen, *self.config.bootstrap} - {self._name}]
+        return bool(witnesses) and all(one is not None and one.alive and one.info.member and not one.info.group_id for one in witnesses)
+
     async def forget(self) -> None:
         """Discard the old membership and log, and take a new member ID. Raises OSError."""
         self.member = None
         self._bootstrap = None
+        self._members_seen.clear()
         await self._save_state(MemberState(cluster=self._cluster, group=self.config.group, member=draw_id()))
         if self._folder is not None:
             await asyncio.to_thread(shutil.rmtree, self._folder / kept.WAL, ignore_errors=True)

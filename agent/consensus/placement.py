@@ -166,9 +166,10 @@ def _swap(view: View, voter: int, why: str) -> VoterPlan | None:
 
 
 def _remove_voter(view: View, voter: int, gone: int, why: str) -> VoterPlan | None:
-    """Remove a failed voter without replacement if fault tolerance does not suffer: with two of five down, but not one of three."""
+    """Remove a failed voter without replacement if the group then survives more failures: two of five, or one of four."""
     rest = set(view.members.voters) - {voter}
-    if len(rest) < VOTERS_MIN or gone < 2:
+    lowers_quorum = len(rest) % 2 == 1
+    if len(rest) < VOTERS_MIN or not (lowers_quorum or gone >= 2):
         return None
     return _plan_if_quorum(view, rest, why)
 

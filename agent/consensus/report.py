@@ -1,10 +1,16 @@
 """Describes the group's state and members for the admin API and metrics."""
 
+from typing import Final
+
 from agent.consensus.group_state import GroupState
+from agent.consensus.health import Follower
 from agent.consensus.lifecycle import Membership
-from agent.consensus.status import LocalState, MemberStatus, PendingRole
-from agent.core.gossip.facts import ABSENT, CLIENT, MEMBER_ROLES
+from agent.consensus.status import GroupHealthStatus, LocalState, MemberStatus, PendingRole
+from agent.core.gossip.facts import ABSENT, CLIENT, MEMBER_ROLES, GroupHealth
 from agent.core.replica.log import Members
+
+SILENT_ELECTIONS: Final = 3
+"""Election timeouts without a message, after which a follower counts as down."""
 
 
 def state(service: GroupState) -> LocalState:
@@ -65,6 +71,39 @@ def members(service: GroupState) -> list[MemberStatus]:
                 }
             )
     return rows
+
+
+def followers(service: GroupState, local: Membership, now: float) -> dict[int, Follower]:
+    """The other members as the leader sees them. A Byzantine epoch tracks no progress, so there gossip decides."""
+    progress_by_member = getattr(local.core.core, "progress", {})
+    found = {}
+    for peer in local.host.members.peers:
+        if peer.id == local.host.me:
+            continue
+        seen, progress = service.seen.get(peer.name), progress_by_member.get(peer.id)
+        failed_s = seen.failed_s if seen is not None else 0.0
+        is_alive = seen is not None and seen.alive and seen.info.member == peer.id
+        if progress is None:
+            found[peer.id] = Follower(is_alive, failed_s=failed_s)
+            continue
+        is_recent = now - progress.last_contact_at < SILENT_ELECTIONS * service.config.timing.election
+        is_responsive = is_recent and (progress.has_responded or is_alive)  # a new leader has not heard from anyone yet
+        found[peer.id] = Follower(is_responsive, progress.writable, progress.match, failed_s)
+    return found
+
+
+def health(assessment: GroupHealth | None) -> GroupHealthStatus | None:
+    if assessment is None:
+        return None
+    return {
+        "voters": assessment.voters,
+        "can_lose": assessment.can_lose,
+        "impaired": [
+            {"name": member.name, "problem": member.problem, "lasting": member.is_lasting, "voter": member.is_voter}
+            for member in assessment.impaired
+        ],
+        "nearly_full": list(assessment.nearly_full),
+    }
 
 
 def pending_role(member: int, known: Members, applied: Members) -> PendingRole:

@@ -18,6 +18,7 @@ from agent.consensus.config import ConsensusConfig
 from agent.consensus.directory import MemberDirectory
 from agent.consensus.forwarder import Done, Forwarder
 from agent.consensus.group_state import GroupState
+from agent.consensus.health import HealthMonitor, nearly_full_limits
 from agent.consensus.leader_loss import LeaderLoss
 from agent.consensus.leader_tasks import TICK_S, LeaderTasks
 from agent.consensus.lifecycle import Membership
@@ -93,6 +94,7 @@ class Consensus(GroupState):
         self.leader_tasks: LeaderTasks | None = None
         self.advertiser = Advertiser(self)
         self._leader = 0
+        self._health_monitor = HealthMonitor(config.timing.replace_after)
         self._leader_loss = LeaderLoss(config.timing.election, POLL_S)
         self.watchers: list[Callable[[int], None]] = []
         """Called with the index after each slice of applied entries and after a snapshot is installed. They must not raise or block."""
@@ -285,8 +287,9 @@ class Consensus(GroupState):
         if member is not None and not self.leaving:
             if member.host.broken and not self.off:
                 self._switch_off(member.host.broken)
-            elif member.host.role == "removed":
+            elif member.host.role == "removed" or self.lifecycle.waits_for_vanished_group(self.seen):
                 await self._rejoin(member)
+        self._assess_health()
         self.advertiser.poll(self.seen)
         self.transport.recheck()
         self.detours.poll(self.leader_name())
@@ -301,6 +304,18 @@ class Consensus(GroupState):
         self._leader_loss.poll(self._has_leader())
         self.forwarder.leader_changed()
 
+    def _assess_health(self) -> None:
+        member = self.lifecycle.member
+        if member is None or not self.leads:
+            self._health_monitor.reset()
+            self.own_assessment = None
+            return
+        host, now = member.host, time.monotonic()
+        followers = report.followers(self, member, now)
+        self.own_assessment = self._health_monitor.assess(
+            now, host.members, followers, host.core.commit, host.mode == BYZANTINE, nearly_full_limits(member.machine)
+        )
+
     def _poll_replica_link(self) -> None:
         if self.forwarder.in_flight:
             self.replica_link.want(Demand.URGENT)
@@ -308,7 +323,7 @@ class Consensus(GroupState):
         self.replica_link.poll(reachable, self.advertised_leader)
 
     async def _rejoin(self, member: Membership) -> None:
-        """Discard a membership that the group removed, so that the agent can rejoin under a new ID."""
+        """Discard a membership that the group removed, or in a group that has vanished, so that the agent can rejoin under a new ID."""
         self.emit_event("consensus", "is no longer a member and is asking to rejoin")
         self.log.info("consensus_removed", member=member.host.me)
         self.messenger.detach()
@@ -420,6 +435,7 @@ class Consensus(GroupState):
             "under_way": self.forwarder.in_flight,
             "last_change": self.leader_tasks.last_change if self.leader_tasks is not None else "",
             "groups_seen": self.advertiser.groups,
+            "health": report.health(self.health()) if self._has_leader() else None,
             "members": report.members(self),
             "peers": self.transport.peers(),
         }

@@ -31,6 +31,24 @@ class MemberStatus(TypedDict):
     match: Count | None
 
 
+class ImpairedMemberStatus(TypedDict):
+    """`problem` is down, read_only or behind. `lasting` means for longer than a restart takes."""
+
+    name: str
+    problem: str
+    lasting: bool
+    voter: bool
+
+
+class GroupHealthStatus(TypedDict):
+    """The leader's assessment. The group keeps committing if `can_lose` more voters fail. `nearly_full` names limits of the store."""
+
+    voters: Count
+    can_lose: Count
+    impaired: list[ImpairedMemberStatus]
+    nearly_full: list[str]
+
+
 class GroupProgress(TypedDict):
     """The fields that a region's group and the global group share."""
 
@@ -64,6 +82,7 @@ class GroupStatus(GroupProgress):
     snapshot_bytes: Count
     last_change: str
     groups_seen: Count
+    health: GroupHealthStatus | None
     members: list[MemberStatus]
 
 

@@ -270,7 +270,9 @@ def _cluster(found: Found) -> Iterator[Finding]:
     problem = found.get("/cluster/health", {}).get("trouble")
     if problem:
         yield Finding(
-            grave=True, what=problem, do="docs/operations/cluster.md: every member needs the same name and key, and an id of its own"
+            grave=True,
+            what=problem,
+            do="docs/operations/cluster.md: members need one name and key, distinct ids, TCP and UDP",
         )
     for each in found.get("/cluster/health", {}).get("withheld", ()):
         yield Finding(

@@ -1,9 +1,17 @@
 """Rules for the services that an agent depends on, shared by `doctor` and `status`. Each takes admin API responses by path."""
 
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, Final
 
 from agent.cli.doctor.finding import Finding
+from agent.consensus import health_text
+from agent.consensus.status import GroupHealthStatus
+
+_MEMBER_REMEDIES: Final = {
+    "down": "start it, or add a spare voter; if it is gone for good, run `pilotfish consensus remove AGENT`",
+    "read_only": "free disk space on it",
+    "behind": "give it a faster link or disk, or write less to the replicated state",
+}
 
 
 def problems(found: dict[str, Any]) -> list[Finding]:
@@ -33,6 +41,11 @@ def consensus(found: dict[str, Any]) -> Iterator[Finding]:
             what="writes to the consensus log fail: this agent cannot commit",
             do="free disk space; the agent recovers automatically",
         )
+    elif group["state"] == "client" and not group["ready"]:
+        text = f"this agent cannot reach {group['leader_name']}, or a replica that follows it"
+        yield Finding(grave=True, what=text, do="check that the voters' `consensus.bind` port is open to this agent")
+    if health := group.get("health"):
+        yield from _group_health(health)
     regions = group.get("global")
     if regions is not None and regions["regions"] and not regions["ready"] and regions["reason"] and group["leader_name"]:
         advice = "`pilotfish consensus regions`: a majority of regions must reach each other's `consensus.hierarchy.bind`"
@@ -44,6 +57,15 @@ def consensus(found: dict[str, Any]) -> Iterator[Finding]:
             what=problem_text,
             do="stop one group's agents, move their data directories away, and restart them (docs/operations/consensus.md)",
         )
+
+
+def _group_health(health: GroupHealthStatus) -> Iterator[Finding]:
+    for member, text in health_text.lasting_impairments(health):
+        remedy = _MEMBER_REMEDIES.get(member["problem"], "`pilotfish consensus status`")
+        yield Finding(grave=member["voter"] and not health["can_lose"], what=text, do=remedy)
+    for limit in health["nearly_full"]:
+        remedy = "delete keys (each key with a TTL uses a lease), or raise the limit (docs/guides/state.md#limits)"
+        yield Finding(grave=False, what=health_text.nearly_full(limit), do=remedy)
 
 
 def documents(found: dict[str, Any]) -> Iterator[Finding]:

@@ -164,8 +164,8 @@ _FAILURES: Final = (
         "{5m}",
         "ticket",
         "{{ $labels.instance }} has a cluster membership problem",
-        "The agent cannot join, finds no peers, cannot read its keys or has a duplicate name. It still serves requests, without the "
-        "peer cache or consensus.",
+        "The agent cannot join, finds no peers, cannot read its keys, has a duplicate name, or gets no gossip because UDP is blocked. "
+        "It still serves requests, but may miss purges, and may lack the peer cache and consensus.",
         (
             "Run `pilotfish doctor` on the agent to find the cause.",
             "Check that network policies allow TCP and UDP port 7946, and that the agent has the cluster's key.",
@@ -210,6 +210,28 @@ _FAILURES: Final = (
         "{{ $labels.instance }} cannot reach the consensus leader",
         "The group works, but this agent's writes, locks and strong document requests fail.",
         ("Check that the `consensus.bind` port is open between this agent and the leader, which `pilotfish consensus members` names.",),
+    ),
+    Alert(
+        "PilotfishGroupMemberImpaired",
+        "max by (group, member, problem) (pilotfish_consensus_member_impaired) == 1",
+        "{5m}",
+        "ticket",
+        "Member {{ $labels.member }} of {{ $labels.group }} is {{ $labels.problem }}",
+        "A voter is down or cannot write, or a follower cannot catch up with the leader. The next failure or restart may stop all writes: "
+        "`pilotfish_consensus_voters_to_lose` says how many more the group survives.",
+        (
+            "Run `pilotfish doctor` on any agent of the group for the remedy.",
+            "Restart no other voter while `pilotfish consensus status` says that the group cannot lose one.",
+        ),
+    ),
+    Alert(
+        "PilotfishStateNearlyFull",
+        "max by (group, limit) (pilotfish_state_nearly_full) == 1",
+        "{5m}",
+        "ticket",
+        "The store of {{ $labels.group }} has nearly reached its limit on {{ $labels.limit }}",
+        "At the limit, writes that need more fail with 507. Deletes keep working.",
+        ("Delete keys, or raise the limit: see docs/guides/state.md#limits.",),
     ),
     Alert(
         "PilotfishReplicaOff",

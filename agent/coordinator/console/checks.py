@@ -70,6 +70,7 @@ def _consensus(agents: Agents, latency: Reading) -> Finding | None:
     warnings = [f"{agent} cannot reach a leader" for agent, one in clients.items() if not one.has_leader]
     if clients and len(warnings) == len(clients):
         failures.append("no agent can reach a leader")
+    warnings += [f"{one.group}: {problem}" for one in latest_by_group(votes) for problem in one.problems]
     return Finding(_summary(latency, "p99"), warnings, failures)
 
 

@@ -18,6 +18,10 @@ class ConsensusReport(Struct, frozen=True, kw_only=True):
     term: int
     commit: int
     voters: int
+    can_lose: int | None = None
+    """How many more voters may fail, if the leader reports it."""
+    problems: list[str] = []
+    """What needs an operator, such as a voter that stays down."""
 
 
 class CommandsReport(Struct, frozen=True, kw_only=True):

@@ -148,6 +148,24 @@ CLIENT: Final = 4
 MEMBER_ROLES: Final = ("absent", "learner", "voter", "leader", "client")
 
 
+class ImpairedMember(Struct, frozen=True, array_like=True):
+    """A member of a consensus group that is `down`, `read_only` or `behind`. `is_lasting`: for longer than a restart takes."""
+
+    name: Annotated[str, Meta(max_length=253)]
+    problem: Short
+    is_lasting: bool
+    is_voter: bool
+
+
+class GroupHealth(Struct, frozen=True, array_like=True):
+    """A leader's assessment. The group keeps committing if `can_lose` more voters fail. `nearly_full` names limits of the store."""
+
+    voters: Count
+    can_lose: Count
+    impaired: tuple[ImpairedMember, ...] = ()
+    nearly_full: tuple[Short, ...] = ()
+
+
 class MemberInfo(Struct, frozen=True, array_like=True):
     """Key `seat:<group>`. An agent's membership in a consensus group. Urgent.
 
@@ -163,6 +181,7 @@ class MemberInfo(Struct, frozen=True, array_like=True):
     - `key`: its public key for Byzantine epochs. An agent without one does not support epochs.
     - `floor`: a group that it bootstraps starts its sequence numbers above this. 0 from builds that start at 1.
     - `founder`: it bootstrapped the group, and with a later version than 0.2.
+    - `health`: set by a leader of a later version than 0.7.
     """
 
     group_id: Id = 0
@@ -182,6 +201,7 @@ class MemberInfo(Struct, frozen=True, array_like=True):
     key: Annotated[bytes, Meta(max_length=64)] = b""
     floor: Annotated[int, Meta(ge=0, le=9_007_199_254_740_991)] = 0
     founder: bool = False
+    health: GroupHealth | None = None
 
 
 class RegionEndpoint(Struct, frozen=True, array_like=True):

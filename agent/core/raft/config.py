@@ -44,7 +44,7 @@ class RaftConfig(Struct, frozen=True):
     snapshot_retry_s: float = 1.0
     """Timeout before an unacknowledged snapshot chunk is resent."""
     margin_entries: int = 10_000
-    """Entries retained before a snapshot, so that a slightly lagging follower can catch up from the log. The leader retains up to 4 times
+    """Entries retained before a snapshot, so that a slightly lagging follower can catch up from the log. The leader retains 4 to 32 times
     as many for responsive followers.
     """
     margin_bytes: int = 32 << 20

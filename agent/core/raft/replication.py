@@ -1,9 +1,14 @@
 """The leader's side of log replication: probing, pipelining, flow control (10.2.1) and chunked snapshots."""
 
+from typing import Final
+
 from agent.core.raft.context import RaftContext
 from agent.core.raft.messages import Append, AppendReply, SnapshotChunk, SnapshotReply
 from agent.core.raft.progress import PROBE, REPLICATE, SNAPSHOT, Progress
 from agent.core.replica.io import Chunk, ReadChunk
+
+MARGINS_MIN: Final = 4
+MARGINS_MAX: Final = 32
 
 
 class Replication:
@@ -180,7 +185,11 @@ class Replication:
                 self._offer(member, progress)
 
     def compaction_floor(self, point: int, index: int) -> int:
-        """Lower the compaction point to keep entries that responsive followers need, up to 4 times the margins."""
+        """Lower the compaction point to keep entries that responsive followers need.
+
+        A follower that is sent a large snapshot needs the entries written meanwhile, or it would be sent one snapshot after another. So
+        the leader keeps as much as the snapshot's size, within `MARGINS_MIN` and `MARGINS_MAX` times the margins.
+        """
         context = self._context
         config = context.config
         lowest = point
@@ -188,4 +197,6 @@ class Replication:
             if context.now - progress.last_contact_at <= config.election_s and progress.has_responded:
                 reached = progress.meta.index if progress.meta is not None else progress.match
                 lowest = min(lowest, reached)
-        return max(lowest, context.log.compaction_point(index, 4 * config.margin_entries, 4 * config.margin_bytes))
+        snapshot_margins = context.log.snapshot.size // max(config.margin_bytes, 1)
+        margins = min(max(snapshot_margins, MARGINS_MIN), MARGINS_MAX)
+        return max(lowest, context.log.compaction_point(index, margins * config.margin_entries, margins * config.margin_bytes))

@@ -31,6 +31,7 @@ from agent.core.swim.io import (
 )
 from agent.core.swim.members import Member
 from agent.core.swim.messages import (
+    DEAD,
     LEFT,
     Ack,
     Alive,
@@ -96,6 +97,11 @@ class Swim:
     @property
     def counters(self) -> Counters:
         return self._context.counters
+
+    def members_without_datagrams(self) -> list[str]:
+        """The live members that keep answering probes only over a stream."""
+        names = self._prober.datagram_loss.members(self._context.now)
+        return [name for name in names if (node := self.member(name)) is not None and node.state < DEAD]
 
     @property
     def health(self) -> int:

@@ -7,6 +7,7 @@ from math import inf
 from typing import Final
 
 from agent.core.swim.context import NACK, RELAY, SwimContext
+from agent.core.swim.datagram_loss import DatagramLoss
 from agent.core.swim.io import SendPacket
 from agent.core.swim.members import Member, place_of
 from agent.core.swim.messages import SUSPECT, Ack, IndirectPing, Nack, Ping, Place, Suspect
@@ -55,6 +56,7 @@ class Prober:
         self._rules = rules
         self._probe: Probe | None = None
         self._relays: dict[int, Relay] = {}
+        self.datagram_loss = DatagramLoss()
         self.phi = PhiDetector(context.config.phi_threshold) if context.config.phi_threshold > 0 else None
         # Members that start together must not probe together.
         self.wake_at = context.now + context.uniform() * context.config.probe_interval_s
@@ -148,10 +150,12 @@ class Prober:
                 member.rtt_s += (delay_s - member.rtt_s) * (RTT_WEIGHT if member.rtt_s else 1.0)
                 if self.phi is not None:
                     self.phi.note(delay_s)
+            self.datagram_loss.on_datagram_ack(probe.member.node.name)
             self._succeed(-1)
             return True
         relay = self._relays.pop(ack.seq, None)
         if relay is None:
+            self.datagram_loss.on_late_ack(ack.seq)
             return False
         self._context.post(relay.origin, Ack(relay.seq))
         return True
@@ -166,6 +170,7 @@ class Prober:
         probe = self._probe
         if probe is not None and probe.stream == stream and probe.seq == ack.seq:
             self._context.counters.probes_stream += 1
+            self.datagram_loss.on_stream_only(probe.member.node.name, probe.seq, self._context.now)
             self._succeed(0)
 
     def _succeed(self, delta: int) -> None:

@@ -9,9 +9,10 @@ from typing import TYPE_CHECKING, Any, Final
 from msgspec.structs import replace
 
 from agent.cluster.identity import WILDCARDS, advertised
-from agent.consensus import member_state
+from agent.consensus import health_text, member_state
 from agent.consensus.gossip_directory import GossipDirectory
 from agent.consensus.service import Consensus
+from agent.consensus.status import GroupHealthStatus
 from agent.core.control.components import CommandsReport, ConsensusReport
 from agent.core.host_port import host_and_port
 from agent.core.machine.registry import Registry
@@ -67,7 +68,8 @@ class ConsensusFeature(Feature):
         host, found = self.consensus.host(), []
         if host is not None and host.me in host.members.voters:
             local = self.consensus.status()
-            found.append(_group_report(local, local["mode"], local["leader_name"], len(host.members.voters)))
+            report = _group_report(local, local["mode"], local["leader_name"], len(host.members.voters))
+            found.append(_with_health(report, local["health"]))
         if self.hierarchy is not None and (replica := self.hierarchy.replica) is not None:
             regions = self.hierarchy.status()
             found.append(_group_report(regions, "hierarchical", regions["leader_region"], len(replica.members.voters)))
@@ -113,6 +115,13 @@ def _group_report(status: Mapping[str, Any], mode: str, leader: str, voters: int
     return ConsensusReport(
         group=status["group"], id=status["group_id"], mode=mode, leader=leader, term=status["term"], commit=status["commit"], voters=voters
     )
+
+
+def _with_health(report: ConsensusReport, health: GroupHealthStatus | None) -> ConsensusReport:
+    if health is None:
+        return report
+    impairments = [text for _, text in health_text.lasting_impairments(health)]
+    return replace(report, can_lose=health["can_lose"], problems=[*impairments, *map(health_text.nearly_full, health["nearly_full"])])
 
 
 async def start_consensus(

@@ -9,6 +9,7 @@ from agent.runtime.wal.interfaces import SYNC_BUCKETS_S
 if TYPE_CHECKING:
     from agent.consensus.lifecycle import Membership
     from agent.consensus.service import Consensus
+    from agent.core.gossip.facts import GroupHealth
     from agent.runtime.peers.transport import PeerTransport
 
 MODES: Final = ("ordered", "fast", "byzantine")
@@ -41,6 +42,7 @@ METRICS: Final[MetricDefinitions] = {}
 _STATUS: MetricSource[Mapping[str, Any]] = MetricSource(METRICS, "group")
 _SERVICE: MetricSource["Consensus"] = MetricSource(METRICS, "group")
 _MEMBER: MetricSource["Membership"] = MetricSource(METRICS, "group")
+_LEADER: MetricSource["GroupHealth"] = MetricSource(METRICS, "group")
 _PEERS: MetricSource["PeerTransport"] = MetricSource(METRICS, "group")
 
 _STATUS.gauge(
@@ -98,6 +100,19 @@ _STATUS.gauge(
 )
 _STATUS.gauge(
     "pilotfish_consensus_voters", "Voting members", lambda status: sum(row["role"] in ("leader", "voter") for row in status["members"])
+)
+_LEADER.gauge("pilotfish_consensus_voters_to_lose", "On the leader: how many more voters may fail", lambda health: health.can_lose)
+_LEADER.gauge(
+    "pilotfish_consensus_member_impaired",
+    "On the leader: 1 for a member that has been down, read_only or behind for longer than a restart takes",
+    lambda health: {(member.name, member.problem): 1 for member in health.impaired if member.is_lasting},
+    by=("member", "problem"),
+)
+_LEADER.gauge(
+    "pilotfish_state_nearly_full",
+    "On the leader: 1 for a limit of the store that is over 90% used",
+    lambda health: dict.fromkeys(health.nearly_full, 1),
+    by="limit",
 )
 _STATUS.gauge(
     "pilotfish_consensus_learners", "Non-voting replicas", lambda status: sum(row["role"] == "learner" for row in status["members"])
@@ -223,3 +238,5 @@ def consensus_metrics(families: Families, consensus: "Consensus") -> None:
     _PEERS.collect(families, consensus.transport, group)
     if consensus.lifecycle.member is not None:
         _MEMBER.collect(families, consensus.lifecycle.member, group)
+    if consensus.own_assessment is not None:
+        _LEADER.collect(families, consensus.own_assessment, group)

@@ -83,6 +83,8 @@ def test_five_shrinks_to_three_without_replacements() -> None:
     voter_policy = VoterPolicy(voters=5, learners=0)
     found = ask(group([A, B, C, D, E]), [A, B, C, *gone], voter_policy)
     assert found is not None and found.members.voters == (1, 2, 3, 5)
+    found = ask(found.members, [A, B, C, *gone], voter_policy)
+    assert found is not None and found.members.voters == (1, 2, 3)
     assert ask(group([A, B, C, D, E]), [A, B, C, D, gone[1]], voter_policy) is None
 
 

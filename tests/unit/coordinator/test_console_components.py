@@ -15,7 +15,8 @@ def agent(state="alive", region="eu", **sections):
 
 
 def group(identifier, leader, term, commit):
-    return {"group": "main", "id": identifier, "mode": "ordered", "leader": leader, "term": term, "commit": commit, "voters": 3}
+    health = {"voters": 3, "can_lose": 1, "problems": []}
+    return {"group": "main", "id": identifier, "mode": "ordered", "leader": leader, "term": term, "commit": commit, **health}
 
 
 def endpoint(requests, first_byte_ms):

@@ -13,9 +13,10 @@ const sum = (values) => values.reduce((total, value) => total + value, 0);
 
 export function consensus({ consensus: groups }) {
   if (!groups.length) return [note("No agent is a member of a consensus group.")];
-  return card(table("Consensus groups", ["group", "leader", "mode", "#voters", "#term", "#committed"], groups.map((one) =>
+  return card(table("Consensus groups", ["group", "leader", "mode", "#voters", "#can lose", "#term", "#committed"], groups.map((one) =>
     row(`${one.group} ${one.id}`, one.group, h("td", {}, one.leader ? badge(one.leader, "good") : badge("no leader", "bad")), h("td", {}, one.mode),
-      number(count(one.voters)), number(count(one.term)), number(count(one.commit))))));
+      number(count(one.voters)), number(one.can_lose === null ? "unknown" : count(one.can_lose)),
+      number(count(one.term)), number(count(one.commit))))));
 }
 
 export function caching({ caching: { prefetches, ...kinds } }) {

@@ -142,7 +142,7 @@ groups:
       severity: ticket
     annotations:
       summary: '{{ $labels.instance }} has a cluster membership problem'
-      description: The agent cannot join, finds no peers, cannot read its keys or has a duplicate name. It still serves requests, without the peer cache or consensus. Run `pilotfish doctor` on the agent to find the cause.
+      description: The agent cannot join, finds no peers, cannot read its keys, has a duplicate name, or gets no gossip because UDP is blocked. It still serves requests, but may miss purges, and may lack the peer cache and consensus. Run `pilotfish doctor` on the agent to find the cause.
   - alert: PilotfishFlowsDropped
     expr: increase(pilotfish_sidecar_flows_dropped_total[30m]) > 2
     for: 1m
@@ -175,6 +175,22 @@ groups:
     annotations:
       summary: '{{ $labels.instance }} cannot reach the consensus leader'
       description: The group works, but this agent's writes, locks and strong document requests fail. Check that the `consensus.bind` port is open between this agent and the leader, which `pilotfish consensus members` names.
+  - alert: PilotfishGroupMemberImpaired
+    expr: max by (group, member, problem) (pilotfish_consensus_member_impaired) == 1
+    for: 5m
+    labels:
+      severity: ticket
+    annotations:
+      summary: Member {{ $labels.member }} of {{ $labels.group }} is {{ $labels.problem }}
+      description: 'A voter is down or cannot write, or a follower cannot catch up with the leader. The next failure or restart may stop all writes: `pilotfish_consensus_voters_to_lose` says how many more the group survives. Run `pilotfish doctor` on any agent of the group for the remedy.'
+  - alert: PilotfishStateNearlyFull
+    expr: max by (group, limit) (pilotfish_state_nearly_full) == 1
+    for: 5m
+    labels:
+      severity: ticket
+    annotations:
+      summary: The store of {{ $labels.group }} has nearly reached its limit on {{ $labels.limit }}
+      description: 'At the limit, writes that need more fail with 507. Deletes keep working. Delete keys, or raise the limit: see docs/guides/state.md#limits.'
   - alert: PilotfishReplicaOff
     expr: pilotfish_consensus_disabled == 1 or (pilotfish_consensus_writable == 0 unless ignoring (role) pilotfish_consensus_role{role=~"client|absent"} == 1)
     for: 1m
