@@ -3,6 +3,7 @@
 Further turns wait in one queue for each user, and the users are served in rotation. Waiting alone
 sheds nothing. The owner is *overloaded* once the queue has outlasted a burst and is still growing.
 It then postpones background work. Turns that still wait long skip recall, and last of all storage.
+Once a burst has ended, its turns keep their storage until their deadlines.
 """
 
 import asyncio
@@ -56,6 +57,8 @@ class _Sample(NamedTuple):
     time: float
     waiting: int
     cpu_s: float
+    arrived: int
+    begun: int
 
 
 class Admission:
@@ -72,6 +75,8 @@ class Admission:
         """By user, the next to be served first."""
         self._samples: deque[_Sample] = deque()
         """Those of the last `GROWTH_S`. Empty while the timer is off."""
+        self._arrived = 0
+        self._begun = 0
         self._queued_since = 0.0
         self._overloaded_since = 0.0
         self._overloaded_until = 0.0
@@ -99,13 +104,14 @@ class Admission:
             self._queued_since = waiter.since
         self._queues.setdefault(user, deque()).append(waiter)
         self.waiting += 1
+        self._arrived += 1
         self._admit_up_to(RUNNING_MAX)
         if self.waiting > WAITING_MAX:
             heaviest = max(self._queues, key=lambda name: len(self._queues[name]))
             self._note_overload(waiter.since)
             self._decide(heaviest, self._queues[heaviest][-1], Shed.STORAGE)
         if self.waiting and not self._samples:
-            self._samples.append(_Sample(waiter.since, self.waiting, self._cpu_s()))
+            self._samples.append(self._sample(waiter.since))
             self._loop.call_later(TICK_S, self._tick)
 
     def _remove(self, user: str, waiter: _Waiter) -> None:
@@ -120,7 +126,11 @@ class Admission:
             self.shed_turns[shed] += 1
         if shed is not Shed.STORAGE:
             self._running[user] += 1
+            self._begun += 1
         waiter.decision.set_result(shed)
+
+    def _sample(self, now: float) -> _Sample:
+        return _Sample(now, self.waiting, self._cpu_s(), self._arrived, self._begun)
 
     def _admit_up_to(self, running_max: int) -> None:
         while (user := self._next_user(running_max)) is not None:
@@ -142,7 +152,7 @@ class Admission:
         is_bystander = len(self._queues) < FEW_TURNS and len(self._queues[user]) < FEW_TURNS
         if is_bystander or waited_s < RECALL_WAIT_S:
             return Shed.BACKGROUND
-        if waited_s < STORAGE_WAIT_S or now < self._overloaded_since + STEP_S:
+        if waited_s < STORAGE_WAIT_S or now < self._overloaded_since + STEP_S or self._has_burst_ended(now):
             return Shed.RECALL
         return Shed.STORAGE
 
@@ -153,7 +163,7 @@ class Admission:
         self._loop.call_later(TICK_S, self._tick)
         now = self._loop.time()
         previous = self._samples[-1]
-        sample = _Sample(now, self.waiting, self._cpu_s())
+        sample = self._sample(now)
         self._samples.append(sample)
         while self._samples[1].time < now - GROWTH_S:
             self._samples.popleft()
@@ -175,6 +185,11 @@ class Admission:
         if now >= self._overloaded_until:
             self._overloaded_since = now
         self._overloaded_until = now + RECOVERY_S
+
+    def _has_burst_ended(self, now: float) -> bool:
+        """Tell whether far fewer turns have lately arrived than begun."""
+        earlier = next((sample for sample in self._samples if sample.time >= now - STEP_S), None)
+        return earlier is not None and 2 * (self._arrived - earlier.arrived) <= self._begun - earlier.begun
 
     def _drains_in_time(self, waiter: _Waiter) -> bool:
         """Tell whether the queue shrinks so fast that all of it can end before this turn times out."""

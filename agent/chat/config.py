@@ -27,6 +27,8 @@ class ChatConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """For this long after a user's erasure, such as `10m`, replies and memories about them are refused, unless they write again."""
     half_life: Duration = 604_800.0
     """The age at which a memory's recency counts half."""
+    time_zone: str = ""
+    """The IANA time zone of users whose requests name none, such as `Europe/Berlin`. It decides what "yesterday" means. Empty: UTC."""
     search_cache: Size = 128 * 1024 * 1024
     """Approximate memory for active users' messages and word indexes. With `embeddings` it is doubled, and also holds their vectors."""
     embeddings: EmbeddingsConfig | None = None

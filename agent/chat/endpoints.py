@@ -13,6 +13,7 @@ from agent.documents.interface.routes import API as DOCUMENT_API
 from agent.runtime.api.declaration import Parameter, for_browsers, needs, required
 
 AFTER_MESSAGE: Final = Parameter("after", "Only messages after the one with this ID or position, from the oldest")
+TIME_ZONE: Final = Parameter("time_zone", "The user's IANA time zone, for questions such as about yesterday (default: `chat.time_zone`)")
 ALL_BRANCHES: Final = Parameter("all_branches", "Include the messages of branches that are not selected")
 ALTERNATIVE: Final = Parameter("alternative", "Delete only this alternative of the message")
 BEFORE: Final = Parameter("before", "Only messages before the one with this ID or position")
@@ -78,7 +79,7 @@ _PERSONAS: Final = (
         "personas/{name}/context",
         "context.gather",
         summary="Find the lore, memories and passages for a user's prompt",
-        query=CONSISTENCY,
+        query=(*CONSISTENCY, TIME_ZONE),
         body=ContextQuery,
         response=Context,
         access=rules.read_persona,
@@ -90,7 +91,7 @@ _PERSONAS: Final = (
         "personas/{name}/turns",
         "turns.begin",
         summary="Begin a turn: store a user's message, open the reply, and find the context for its prompt",
-        query=CONSISTENCY,
+        query=(*CONSISTENCY, TIME_ZONE),
         body=TurnRequest,
         response=TurnStart,
         access=rules.write_persona,

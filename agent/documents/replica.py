@@ -64,6 +64,8 @@ class Write(NamedTuple):
     """Raises EditError to refuse the write."""
     repeated_removes: Sequence[EntryId] = ()
     """Entries that are gone here, and that the change removes at other replicas."""
+    is_urgent: bool = False
+    """A user's first token waits for it, so it does not wait for other writes to share its commit."""
 
     def guarded_by(self, guard: "Callable[[Replica], None] | None") -> "Write":
         """The write with a further guard."""

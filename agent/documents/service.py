@@ -245,11 +245,12 @@ class DocumentService:
         need: Need | list[Need] | None = None,
         *,
         fresh: bool = False,
+        is_urgent: bool = False,
     ) -> "asyncio.Future[T]":
         """Run a job on the storage thread."""
         if self.is_leaving:
             raise NotOwnerError
-        return self.worker.submit(lambda: run(self.worker.engine.store.replica(partition)), phase, need, fresh=fresh)
+        return self.worker.submit(lambda: run(self.worker.engine.store.replica(partition)), phase, need, fresh=fresh, is_urgent=is_urgent)
 
     def on_replicas(
         self,
@@ -343,7 +344,9 @@ class DocumentService:
     def submit_write(self, key: DocumentKey, write: Write, partition: int | None = None) -> "asyncio.Future[Versioned[None]]":
         """One attempt at a write that is no deletion. Call it once this replica's ID is verified."""
         need = Need(key, write.selection, write.request) if key.id else None
-        return self._submit_edit(key, partial(_write_unless_deleting, key, write), need, partition, write.subject)
+        return self._submit_edit(
+            key, partial(_write_unless_deleting, key, write), need, partition, write.subject, is_urgent=write.is_urgent
+        )
 
     async def transact(
         self, key: DocumentKey, edit: Callable[[Replica], Change], need: Need | list[Need] | None, partition: int | None = None
@@ -353,13 +356,20 @@ class DocumentService:
         return await self._submit_edit(key, edit, need, partition)
 
     def _submit_edit(
-        self, key: DocumentKey, edit: Callable[[Replica], Change], need: Need | list[Need] | None, partition: int | None, subject: str = ""
+        self,
+        key: DocumentKey,
+        edit: Callable[[Replica], Change],
+        need: Need | list[Need] | None,
+        partition: int | None,
+        subject: str = "",
+        *,
+        is_urgent: bool = False,
     ) -> "asyncio.Future[Versioned[None]]":
         if self.residency is not None:
             edit = partial(_edit_at_home, self.residency, key, subject, edit)
         if partition is None:
             partition = key.partition
-        return self.on_replica(partition, partial(_run_edit, key, edit), Phase.WRITE, need, fresh=True)
+        return self.on_replica(partition, partial(_run_edit, key, edit), Phase.WRITE, need, fresh=True, is_urgent=is_urgent)
 
     async def wait_verified(self) -> None:
         """After a restart, wait up to two seconds for peers to confirm this replica's ID. Call before a write."""

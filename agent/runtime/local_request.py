@@ -135,14 +135,25 @@ class LocalRequest:
         else:
             is_last = framing == NO_BODY or (framing == LENGTH and self._received_bytes >= self.head.content_length)
         if self._inflater is not None:
-            data = self._inflater.decompress(data, BUFFER_BYTES_MAX)
-            if self._inflater.unconsumed_tail:
-                raise ResponseError("the response is too large")
+            data = self._inflate(data)
         if data:
             self._on_body(data)
         if is_last:
             self._is_complete = True
             self._changed.set()
+
+    def _inflate(self, data: bytes) -> bytes:
+        """A gzip body may have several members, such as one for each event (RFC 1952 section 2.2)."""
+        assert self._inflater is not None
+        inflated = bytearray()
+        while data:
+            if self._inflater.eof:
+                self._inflater = zlib.decompressobj(_GZIP_OR_ZLIB)
+            inflated += self._inflater.decompress(data, BUFFER_BYTES_MAX)
+            if self._inflater.unconsumed_tail or len(inflated) > BUFFER_BYTES_MAX:
+                raise ResponseError("the response is too large")
+            data = self._inflater.unused_data
+        return bytes(inflated)
 
     def _gather(self, data: bytes) -> None:
         self._buffer += data

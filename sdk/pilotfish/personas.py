@@ -137,16 +137,18 @@ class Persona:
         story: str = "",
         conversation: str = "",
         remember: Literal["story", "all", "chat"] | None = None,
+        time_zone: str = "",
     ) -> Context:
         """What a prompt for the user's message `query` should quote, with about `size` bytes of each kind, from the chats of `story`.
 
         A character that remembers only the current chat needs that `conversation`.
-        `remember` overrides the character's setting.
+        `remember` overrides the character's setting. `time_zone` is the user's, such as `Europe/Berlin`, for questions about a day.
         """
         response = await self._request(
             "POST",
             "context",
             _given(user=user, query=query, bytes=size, story=story or None, conversation=conversation or None, remember=remember),
+            **_given(time_zone=time_zone or None),
         )
         return Context.of(response)
 
@@ -259,13 +261,16 @@ class Persona:
         size: int = 8000,
         metadata: Mapping[str, Any] | None = None,
         idle_timeout_s: float = IDLE_TIMEOUT_S,
+        time_zone: str = "",
     ) -> Turn:
         """Store the user's message, find its `context`, and open the persona's reply, all in one request. Use it with `async with`.
 
         `conversation` starts with `USER/`, and defaults to a new one in `story`. `metadata` is the reply's.
+        `time_zone` is the user's, as for `context`.
         """
+        query = _given(time_zone=time_zone or None)
         body = _given(user=user, question=question, conversation=conversation, story=story, bytes=size, metadata=metadata)
-        return Turn(partial(self._request, "POST", "turns", body), partial(self._writer, idle_timeout_s=idle_timeout_s))
+        return Turn(partial(self._request, "POST", "turns", body, **query), partial(self._writer, idle_timeout_s=idle_timeout_s))
 
     def continue_message(self, conversation: str, id: str, *, idle_timeout_s: float = IDLE_TIMEOUT_S) -> ReplyWriter:
         """Write more into a message's selected version. Entering the block raises NotFound, or Conflict while it has another writer."""

@@ -250,14 +250,17 @@ class Persona:
         story: str = "",
         conversation: str = "",
         remember: Literal["story", "all", "chat"] | None = None,
+        time_zone: str = "",
     ) -> Context:
         """What a prompt for the user's message `query` should quote, with about `size` bytes of each kind, from the chats of `story`.
 
         A character that remembers only the current chat needs that `conversation`.
-        `remember` overrides the character's setting.
+        `remember` overrides the character's setting. `time_zone` is the user's, such as `Europe/Berlin`, for questions about a day.
         """
         return self._portal.run(
-            self.asynchronous.context(user, query, size=size, story=story, conversation=conversation, remember=remember)
+            self.asynchronous.context(
+                user, query, size=size, story=story, conversation=conversation, remember=remember, time_zone=time_zone
+            )
         )
 
     def set_character(
@@ -385,15 +388,24 @@ class Persona:
         size: int = 8000,
         metadata: Mapping[str, Any] | None = None,
         idle_timeout_s: float = IDLE_TIMEOUT_S,
+        time_zone: str = "",
     ) -> Turn:
         """Store the user's message, find its `context`, and open the persona's reply, all in one request. Use it with `with`.
 
         `conversation` starts with `USER/`, and defaults to a new one in `story`. `metadata` is the reply's.
+        `time_zone` is the user's, as for `context`.
         """
         return Turn(
             self._portal,
             self.asynchronous.turn(
-                user, question, conversation=conversation, story=story, size=size, metadata=metadata, idle_timeout_s=idle_timeout_s
+                user,
+                question,
+                conversation=conversation,
+                story=story,
+                size=size,
+                metadata=metadata,
+                idle_timeout_s=idle_timeout_s,
+                time_zone=time_zone,
             ),
         )
 

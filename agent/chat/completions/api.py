@@ -58,7 +58,7 @@ def _explain(call: Call, turn: Turn, elapsed_s: float) -> None:
     """Respond as the proxy does to `pilotfish why`, without calling the model or storing anything."""
     if turn.caller.token is not None:
         raise forbidden("X-Pilotfish-Why is not available to user tokens")
-    tokens = len(prompt.render(turn.quotes).encode()) // prompt.BYTES_PER_TOKEN
+    tokens = len(turn.block().encode()) // prompt.BYTES_PER_TOKEN
     steps: list[dict[str, object]] = [{"step": "chat", "conversation": turn.conversation, "stored": turn.outcome(), "added_tokens": tokens}]
     steps += [{"step": "added", "source": one.source, "text": one.line.strip()} for one in turn.quotes]
     request = {"method": "POST", "authority": call.plan.sender.head.authority.decode("latin-1"), "target": "/v1/chat/completions"}
@@ -76,6 +76,7 @@ class CompletionsApi:
         proxy: ModelProxy,
         verify: Verifier,
         log: Logger,
+        time_zone: str = "",
     ) -> None:
         self.tasks = TaskSet()
         self._server = server
@@ -83,6 +84,7 @@ class CompletionsApi:
         self._catalog = catalog
         self._budget_bytes = config.context_tokens * prompt.BYTES_PER_TOKEN
         self._default_user = config.default_user
+        self._time_zone = time_zone
         self._requires_storage = config.require_storage
         self._proxy = proxy
         self._model = ModelCaller(proxy, server.config.watch_stall)
@@ -170,7 +172,7 @@ class CompletionsApi:
         self.tasks.start(turn.store())
         try:
             await turn.wait_begun()
-            if self._requires_storage:
+            if self._requires_storage or turn.may_never_be_resent:
                 turn.refuse_if_unstored()
             if turn.shed == Shed.STORAGE and self._paced_turns < PACED_TURNS_MAX:
                 await self._pace(turn.caller.user)
@@ -204,12 +206,13 @@ class CompletionsApi:
         token = token_of(call, self._verify)
         is_large = len(call.body) > INLINE_BYTES_MAX
         request = await asyncio.to_thread(parse_request, call.body) if is_large else parse_request(call.body)
-        caller = identify(call, token, request, self._default_user)
+        caller = identify(call, token, request, self._default_user, self._time_zone)
         character = await self._catalog.find(request.persona, caller.user)
         if character is None:
             raise _unknown_model(request.model)
         token_parameter = b"" if token is None else token.parameter
         calls = PersonaCalls(self._routes, character.persona, token_parameter, self._server.config.timeout)
+        calls.time_zone = caller.time_zone
         return Turn(calls, character, caller, request, self._budget_bytes)
 
     def _warn_if_unstored(self, turn: Turn) -> None:

@@ -1,9 +1,11 @@
 """Determines whose chat a request is."""
 
 from collections.abc import Callable
+from enum import Enum, auto
 from typing import Final, NamedTuple
 from urllib.parse import unquote
 
+from agent.chat import time_zones
 from agent.chat.completions.request import CompletionRequest
 from agent.chat.personas import stories
 from agent.chat.transcripts.wording import line_key
@@ -16,6 +18,16 @@ Verifier = Callable[[bytes], VerifiedToken]
 USER_LENGTH_MAX: Final = 128
 CONVERSATION_LENGTH_MAX: Final = 200
 _TEMPORARY_CHATS: Final = ("local:", "temporary:")
+_CHANNELS: Final = "channel:"
+"""Open WebUI posts the reply to such a chat for all the channel's members."""
+
+
+class Recall(Enum):
+    """What a prompt may quote."""
+
+    EVERYTHING = auto()
+    LORE = auto()
+    NOTHING = auto()
 
 
 class Caller(NamedTuple):
@@ -31,6 +43,8 @@ class Caller(NamedTuple):
     """Open WebUI names only chats that it stores."""
     device: int = 0
     """A checksum of the User-Agent header, without its version numbers."""
+    recall: Recall = Recall.EVERYTHING
+    time_zone: str = ""
 
     @property
     def display_name(self) -> str:
@@ -66,7 +80,7 @@ def named_user(call: Call) -> str:
     return _header(call, b"pilotfish-user", b"x-openwebui-user-id")
 
 
-def identify(call: Call, token: VerifiedToken | None, request: CompletionRequest, default_user: str) -> Caller:
+def identify(call: Call, token: VerifiedToken | None, request: CompletionRequest, default_user: str, default_time_zone: str) -> Caller:
     """With a token, the body's `user` is only the client's own name for its user. Raises ApiError."""
     persona = request.persona
     if not may_chat(token, persona):
@@ -83,7 +97,9 @@ def identify(call: Call, token: VerifiedToken | None, request: CompletionRequest
     story = _story(call, request)
     keeps_history = bool(_header(call, b"x-openwebui-chat-id"))
     program = (call.plan.sender.head.get(b"user-agent") or b"").decode("latin-1")
-    return Caller(user, token, _named_conversation(call, user, story), _wants_storage(call), story, keeps_history, line_key(program))
+    time_zone = time_zones.checked("Pilotfish-Time-Zone", _header(call, b"pilotfish-time-zone")) or default_time_zone
+    conversation = _named_conversation(call, user, story)
+    return Caller(user, token, conversation, _wants_storage(call), story, keeps_history, line_key(program), _recall(call), time_zone)
 
 
 def _story(call: Call, request: CompletionRequest) -> str:
@@ -93,14 +109,26 @@ def _story(call: Call, request: CompletionRequest) -> str:
     return story
 
 
+def _switch(call: Call, name: str) -> bool | None:
+    """Read a header that is `true`, `false` or absent."""
+    value = _header(call, name.lower().encode()).lower()
+    if value not in ("", "true", "false"):
+        raise bad(name, value, "true or false")
+    return value == "true" if value else None
+
+
 def _wants_storage(call: Call) -> bool | None:
-    store = _header(call, b"pilotfish-store").lower()
-    if store not in ("", "true", "false"):
-        raise bad("Pilotfish-Store", store, "true or false")
-    if store:
-        return store == "true"
+    if (store := _switch(call, "Pilotfish-Store")) is not None:
+        return store
     chat = _header(call, b"x-openwebui-chat-id")
     return False if chat.startswith(_TEMPORARY_CHATS) else None
+
+
+def _recall(call: Call) -> Recall:
+    if (recall := _switch(call, "Pilotfish-Recall")) is not None:
+        return Recall.EVERYTHING if recall else Recall.NOTHING
+    chat = _header(call, b"x-openwebui-chat-id")
+    return Recall.LORE if chat.startswith(_CHANNELS) else Recall.EVERYTHING
 
 
 def _named_conversation(call: Call, user: str, story: str) -> str:

@@ -14,8 +14,8 @@ from agent.runtime.api.declaration import Api, Endpoint, Media, Named, Parameter
 from agent.runtime.api.errors import ApiError
 from agent.runtime.api.user_request import UserRequest
 
-BODY_BYTES_MAX: Final = 16 * 1024 * 1024
-"""A request repeats the whole chat, with its images."""
+BODY_BYTES_MAX: Final = 64 * 1024 * 1024
+"""A request repeats the whole chat, with its images. `large_bodies` bounds all requests together."""
 MISTYPED_BASES: Final = ("", "/", "/v1/", "/v1/v1", "/v1/chat/completions")
 """Clients differ in what they append to the URL that a user enters, and some show only "Not Found" of an error."""
 
@@ -69,6 +69,8 @@ API: Final = Api(
                 Parameter("Pilotfish-Chat", "Names the conversation, which is otherwise recognized by its messages"),
                 Parameter("Pilotfish-Story", "Selects a story, as the model `PERSONA/STORY` does"),
                 Parameter("Pilotfish-Store", "`false` for a background call, or `true` for a message that looks like one"),
+                Parameter("Pilotfish-Recall", "`false` adds nothing to the prompt, as for a reply that other people will read"),
+                Parameter("Pilotfish-Time-Zone", "The user's IANA time zone, instead of `chat.time_zone`"),
             ),
             body=Named("ChatCompletionRequest", {"type": "object", "required": ["model", "messages"]}),
             response=Media(("application/json", "text/event-stream"), ANYTHING),

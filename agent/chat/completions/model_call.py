@@ -44,7 +44,7 @@ def _own_bytes(turn: Turn) -> int:
 
 
 def _block_bytes(turn: Turn) -> int:
-    return len(prompt.render(turn.quotes).encode())
+    return len(turn.block().encode())
 
 
 def _room_within(turn: Turn, limit_bytes: int, wanted_bytes: int) -> int:
@@ -125,7 +125,7 @@ class _Attempt:
     def body(self) -> bytes:
         turn = self.turn
         fields = {name: value for name, value in turn.request.fields.items() if not (self.refuses_user and name in USER_FIELDS)}
-        messages = prompt.messages_for_model(turn.request, turn.system_prompt, prompt.render(turn.quotes), turn.dropped)
+        messages = prompt.messages_for_model(turn.request, turn.system_prompt, turn.block(), turn.dropped)
         return encode({**fields, "model": turn.character.model, "messages": messages})
 
     def adjust(self, status: int, error: bytes) -> bool:

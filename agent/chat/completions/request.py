@@ -1,5 +1,6 @@
 """Reads a chat completions request. Whatever the endpoint does not change stays raw, so the model receives it as it was sent."""
 
+from itertools import dropwhile
 from operator import itemgetter
 from typing import Annotated, Any, NamedTuple
 
@@ -8,6 +9,7 @@ from msgspec.json import decode
 
 from agent.chat.conversations.payloads import check_messages
 from agent.chat.personas.context_model import TRANSCRIPT_MESSAGES_MAX
+from agent.chat.transcripts.messages import ASSISTANT, USER
 from agent.chat.transcripts.roles import INSTRUCTION_ROLES
 from agent.runtime.api.errors import NO, ApiError
 from agent.runtime.api.typed import well_formed
@@ -45,6 +47,14 @@ class CompletionRequest(NamedTuple):
     @property
     def is_lone_message(self) -> bool:
         return sum(message["role"] not in INSTRUCTION_ROLES for message in self.messages) == 1
+
+    @property
+    def has_earlier_turn(self) -> bool:
+        """Whether a question and its reply precede the newest question."""
+        roles = map(itemgetter("role"), self.messages)
+        from_question = dropwhile(lambda role: role != USER, roles)
+        from_reply = dropwhile(lambda role: role != ASSISTANT, from_question)
+        return USER in from_reply
 
 
 def parse_request(body: bytes) -> CompletionRequest:

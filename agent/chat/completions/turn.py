@@ -1,11 +1,12 @@
-"""Begins a model call's turn at the owner, and has its reply recorded. No storage failure fails the call."""
+"""Begins a model call's turn at the owner, and has its reply recorded. A storage failure fails the call only if the turn would be lost."""
 
 import asyncio
 from typing import Final, Literal
 
+from agent.chat import time_zones
 from agent.chat.characters.catalog import Character
 from agent.chat.completions import prompt
-from agent.chat.completions.caller import Caller
+from agent.chat.completions.caller import Caller, Recall
 from agent.chat.completions.recorder import Recorder
 from agent.chat.completions.request import CompletionRequest
 from agent.chat.personas.context_model import Context
@@ -33,7 +34,7 @@ class Turn:
         self.character = character
         self.caller = caller
         self.request = request
-        self.budget_bytes = budget_bytes
+        self.budget_bytes = 0 if caller.recall is Recall.NOTHING else budget_bytes
         """The most that the block may have."""
         self.dropped = 0
         """How many of the first messages the model does not get, to make room for the block."""
@@ -42,6 +43,7 @@ class Turn:
         """`BACKGROUND`, or the code of a storage error."""
         self.recorder = Recorder(calls.without_token())
         self._calls = calls
+        self._zone = time_zones.zone_of(caller.time_zone)
         self._start = TurnStart()
         self._sources: list[list[prompt.Quote]] = []
         self._begun: asyncio.Future[ApiError | None] = asyncio.get_running_loop().create_future()
@@ -66,6 +68,11 @@ class Turn:
         """The value of the header Pilotfish-Skipped, or 0."""
         return self._start.skipped
 
+    @property
+    def may_never_be_resent(self) -> bool:
+        """A caller that names its chat may send only the newest message, so no later request could store this one."""
+        return bool(self.caller.conversation) and not self.caller.keeps_history and not self.request.has_earlier_turn
+
     def refuse_if_unstored(self) -> None:
         """Raise ApiError (429) if a later attempt may store the turn. An overloaded owner of version 0.6 times out."""
         if self.unstored_reason in _PASSING_FAILURES and self.caller.wants_storage is not False:
@@ -79,12 +86,16 @@ class Turn:
         """Choose the quotes for a block of this size."""
         self.quotes = prompt.select(self._sources, budget_bytes)
 
+    def block(self) -> str:
+        """The text that precedes the user's last message."""
+        return prompt.render(self.quotes, self._zone)
+
     # -- before the model is called
 
     async def begin(self, *, dry_run: bool = False) -> None:
         """Raises ApiError (401) for a revoked token."""
         try:
-            self._start = await self._begin_at_owner(self._turn_request(dry_run=dry_run))
+            self._start = await self._begin_after_burst(self._turn_request(dry_run=dry_run))
         except ApiError as error:
             if error.status == 401:
                 raise
@@ -112,11 +123,21 @@ class Turn:
             api_key_issued_at=token.issued_at if token is not None and token.grant.api_key else None,
         )
 
+    async def _begin_after_burst(self, request: TurnRequest) -> TurnStart:
+        """Queue once more if the owner has kept the turn waiting. It does that only in a burst: a lasting overload sheds sooner."""
+        loop = asyncio.get_running_loop()
+        asked_at = loop.time()
+        start = await self._begin_at_owner(request)
+        has_waited_long = loop.time() - asked_at >= PATIENCE_SHARE * self._calls.timeout_s
+        if start.unstored_reason == OVERLOADED and has_waited_long:
+            return await self._begin_at_owner(request)
+        return start
+
     async def _begin_at_owner(self, request: TurnRequest) -> TurnStart:
         if len(self.request.fields["messages"]) <= FORWARDED_BYTES_MAX:
             try:
                 async with asyncio.timeout(2 * PATIENCE_SHARE * self._calls.timeout_s):  # for its reads and its writes
-                    return await self._calls.query(TurnStart, "turns.begin", request)
+                    return await self._calls.query(TurnStart, "turns.begin", request, **self._calls.zone_parameter())
             except TimeoutError:
                 return TurnStart(unstored_reason="timeout")
             except ApiError as error:
@@ -131,8 +152,10 @@ class Turn:
             card_lore = self.character.card.lore_for(self._start.query, self.caller.display_name)
             lore += [prompt.quote_lore("card", text) for text in card_lore]
         lore += [prompt.quote_lore(f"lore#{one.id}", one.content) for one in context.lore]
+        if self.caller.recall is not Recall.EVERYTHING:
+            return [lore]
         memories = [prompt.quote_memory(f"memory#{one.id}", one.content) for one in context.memories]
-        passages = [prompt.quote_passage(passage, self.caller.user, self.character.persona) for passage in context.passages]
+        passages = [prompt.quote_passage(passage, self.caller.user, self.character.persona, self._zone) for passage in context.passages]
         return [lore, memories, passages]
 
     async def wait_begun(self) -> None:

@@ -65,6 +65,7 @@ class ConversationWrite:
     ) -> None:
         self.key = key
         self.needs_pruning = False
+        self.is_urgent = False
         self._edit = edit
         self._subject = subject
         self._selection = selection
@@ -75,7 +76,7 @@ class ConversationWrite:
 
         Only `messages_max` bounds a conversation. With a limit in bytes, long messages would fill it for good.
         """
-        return Write(self._apply, self._subject, selection=self._selection, unlimited=True, guard=self._check)
+        return Write(self._apply, self._subject, selection=self._selection, unlimited=True, guard=self._check, is_urgent=self.is_urgent)
 
     def _check(self, replica: Replica) -> None:
         for guard in self._guards:

@@ -1,8 +1,10 @@
-"""Finds the time that a question is about, such as "yesterday" or "last time". Days are in UTC."""
+"""Finds the time that a question is about, such as "yesterday" or "last time"."""
 
 import re
-from datetime import UTC, date, datetime
+from datetime import UTC, date, timedelta, tzinfo
 from typing import Final, NamedTuple
+
+from agent.chat import time_zones
 
 DAY_S: Final = 86_400
 SEARCHED_LENGTH: Final = 1000
@@ -47,20 +49,28 @@ class Period(NamedTuple):
     is_last_sitting: bool = False
 
 
-def period_in(text: str, now: float) -> Period | None:
+def period_in(text: str, now: float, zone: tzinfo = UTC) -> Period | None:
     """Return the period that the text's last question with a time names."""
     sentences = _SENTENCE.findall(text[-SEARCHED_LENGTH:].lower().replace("’", "'"))
-    midnight = now - now % DAY_S
     for sentence in filter(_TIME_HINT.search, reversed(sentences)):
         is_plan = _PLANNING.search(sentence) and not _PAST.search(sentence)
         if is_plan or not _ASKING.search(sentence):
             continue
         is_subject = bool(_TALKING.search(sentence)) and not sentence.lstrip().startswith("when")
-        if days := _days_ago(sentence, datetime.fromtimestamp(now, UTC).date()):
-            return Period(midnight - days[-1] * DAY_S, midnight - (days[0] - 1) * DAY_S, is_subject)
+        today = time_zones.date_at(now, zone)
+        if days := _days_ago(sentence, today):
+            return Period(_midnight(today, days[-1], zone), _midnight(today, days[0] - 1, zone), is_subject)
         if is_subject and _LAST_SITTING.search(sentence):
             return Period(0.0, now, is_subject, is_last_sitting=True)
     return None
+
+
+def _midnight(today: date, days_ago: int, zone: tzinfo) -> float:
+    """Return the start of a day. Those at a change of the clocks do not have 24 hours."""
+    try:
+        return time_zones.start_of(today - timedelta(days_ago), zone)
+    except (OverflowError, ValueError):  # the year 1 or 9999
+        return time_zones.start_of(today, zone) - days_ago * DAY_S
 
 
 def _days_ago(sentence: str, today: date) -> range | None:

@@ -10,6 +10,7 @@ from msgspec import Struct
 from msgspec.json import Decoder
 from msgspec.structs import asdict, replace
 
+from agent.chat import time_zones
 from agent.chat.indexes.scopes import Scope
 from agent.chat.memories.recall import Recall
 from agent.chat.personas import ids
@@ -54,6 +55,7 @@ class ChatsQuery(Struct, frozen=True, array_like=True):
     query: ContextQuery
     partitions: list[int]
     meaning: Meaning | None = None
+    time_zone: str = ""
 
 
 _CHATS: Final = Operation("chats.context", ChatsQuery, Context)
@@ -99,7 +101,7 @@ class ContextApi:
 
     async def gather(self, call: Call) -> Response:
         query = await self._checked(call, call.read_body(_QUERY))
-        read = partial(self._read, persona_name(call), query, self._requests.deadline(call))
+        read = partial(self._read, persona_name(call), query, self._time_zone(call), self._requests.deadline(call))
         return asdict(await self._at_level(call, query.user, read))
 
     async def open(self, call: Call, query: ContextQuery) -> Search | None:
@@ -116,8 +118,11 @@ class ContextApi:
         query = await self._checked(call, query)
         scope = Scope.of_user(key.partition, persona, query.user)
         snapshot = await self._at_level(call, query.user, partial(self._snapshot, scope, query))
-        recall = partial(self._read, persona, deadline=self._requests.deadline(call), snapshot=snapshot)
+        recall = partial(self._read, persona, time_zone=self._time_zone(call), deadline=self._requests.deadline(call), snapshot=snapshot)
         return Search(await self._similar_chats(snapshot, query), recall)
+
+    def _time_zone(self, call: Call) -> str:
+        return time_zones.checked("time_zone", call.plan.text("time_zone")) or self._requests.config.time_zone
 
     async def _checked(self, call: Call, query: ContextQuery) -> ContextQuery:
         """Check the query, and fill in the character's reach."""
@@ -145,15 +150,15 @@ class ContextApi:
         required = self._requests.requirement(call, key)
         return (await self._requests.consistency.read(key, required, versioned)).value
 
-    async def _read(self, persona: str, query: ContextQuery, deadline: float, snapshot: _Snapshot | None = None) -> Context:
+    async def _read(self, persona: str, query: ContextQuery, time_zone: str, deadline: float, snapshot: _Snapshot | None = None) -> Context:
         topics = await _topics(query) if snapshot is None else snapshot.topics
         meaning = await self._meaning_of([topic.text for topic in topics]) if query.bytes else None
 
         async def search_chats() -> list[Context]:
             if snapshot is not None:
                 vector_sets = await self._vector_sets(snapshot.scope, meaning)
-                return [Context(passages=await self._passages(snapshot, query, meaning, vector_sets))]
-            share_of = partial(ChatsQuery, persona, query, meaning=meaning)
+                return [Context(passages=await self._passages(snapshot, query, meaning, vector_sets, time_zone))]
+            share_of = partial(ChatsQuery, persona, query, meaning=meaning, time_zone=time_zone)
             return await self._requests.layout.gather(persona, [partition_of(query.user)], _CHATS, share_of, deadline)
 
         recalling = self._recall.for_prompt(persona, query, meaning, query.bytes // MEMORY_BYTES, deadline)
@@ -178,7 +183,7 @@ class ContextApi:
                 await self._words.index_changes(scope, query.conversation.removeprefix(f"{query.user}/"))
             return Context()
         snapshot, vector_sets = await asyncio.gather(self._snapshot(scope, query), self._vector_sets(scope, request.meaning))
-        passages = await self._passages(snapshot, query, request.meaning, vector_sets)
+        passages = await self._passages(snapshot, query, request.meaning, vector_sets, request.time_zone)
         return Context(passages=passages, chats=await self._similar_chats(snapshot, query))
 
     async def _snapshot(self, scope: Scope, query: ContextQuery) -> _Snapshot:
@@ -200,7 +205,7 @@ class ContextApi:
         return own + await whole.compute(similar_chats.in_other_stories, whole, query)
 
     async def _passages(
-        self, snapshot: _Snapshot, query: ContextQuery, meaning: Meaning | None, vector_sets: "list[VectorSet]"
+        self, snapshot: _Snapshot, query: ContextQuery, meaning: Meaning | None, vector_sets: "list[VectorSet]", time_zone: str
     ) -> list[Passage]:
         from agent.chat.search import later_mentions, passages
 
@@ -208,7 +213,7 @@ class ContextApi:
         corpus = await self._quotable(whole, query)
         if not (corpus.keys and query.bytes):
             return []
-        period = period_in(query.query, time.time())
+        period = period_in(query.query, time.time(), time_zones.zone_of(time_zone))
         candidates = await whole.compute(passages.candidates, corpus, query, topics, meaning, vector_sets, period)
         reader = PassageReader(self._search)
         found = await reader.fill(candidates, query.bytes)

@@ -8,6 +8,7 @@ from typing import Final, TypeVar
 from msgspec.json import Decoder
 from msgspec.structs import asdict, replace
 
+from agent.chat import time_zones
 from agent.chat.admission import Admission, Shed
 from agent.chat.conversations import conversation_model as conversation
 from agent.chat.conversations import importing
@@ -66,6 +67,9 @@ class _OwnerCalls(PersonaCalls):
         plan = call.plan
         super().__init__(routes, persona_name(call), plan.parameters.get(TOKEN_PARAMETER, b""), plan.timeout_s, plan.sender.idempotency)
         self._shared_parameters |= {name: value for name, value in plan.parameters.items() if name in _CONSISTENCY_NAMES}
+        self.time_zone = time_zones.checked("time_zone", plan.text("time_zone"))
+        self.is_urgent = True
+        """False while other turns wait, which gain more from a shared commit."""
         self.written: Response = {}
         """What the response reports about the turn's write."""
         self._requests = requests
@@ -129,7 +133,9 @@ class _OwnerCalls(PersonaCalls):
         names += [reply_id, reply.reply_to, reply.alternative_to]
         oldest = len(batch.messages) + 1 if keep else 0
         selection = Selection().add(conversation.MESSAGES, keys=names, newest=1, oldest=oldest)
-        envelope = await self._conversations.commit(self._call, ConversationWrite(key, edit, batch.user or "", selection))
+        write = ConversationWrite(key, edit, batch.user or "", selection)
+        write.is_urgent = self.is_urgent
+        envelope = await self._conversations.commit(self._call, write)
         self.written.update(envelope)
         await self._replies.expect_tokens(ReplyKey(key, reply.alternative_to or reply_id, reply_id))
 
@@ -165,6 +171,7 @@ class TurnApi:
                 return asdict(await turn_away(calls, request))
             if shed is Shed.RECALL:
                 request = replace(request, bytes=0)
+            calls.is_urgent = not self._admission.waiting
             start = await begin(calls, request, recall_until)
         start = replace(start, shed=start.shed or shed)
         return asdict(start) if start.reply is None else asdict(start) | calls.written

@@ -1,6 +1,7 @@
 """Begins a turn.
 
 No storage failure fails a chat client's turn: the model can answer without memory, and the client's next prompt has the message again.
+The completions endpoint refuses a turn for which that is uncertain.
 A backend sends its question only once, so that fails like any other write, and the SDKs retry it.
 """
 

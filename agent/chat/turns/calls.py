@@ -47,6 +47,8 @@ class PersonaCalls:
         self.persona = persona
         self._request_key = request_key or secrets.token_hex(16)
         self.timeout_s = timeout_s
+        self.time_zone = ""
+        """The user's, for recall. Empty: the owner's default."""
         self.has_token = bool(token)
         self._routes = routes
         self._shared_parameters = {TOKEN_PARAMETER: token} if token else {}
@@ -71,8 +73,11 @@ class PersonaCalls:
     async def query(self, kind: type[T], handler: str, body: object = None, **parameters: Any) -> T:
         return decode(await self.call(handler, body, **parameters), type=kind)
 
+    def zone_parameter(self) -> dict[str, str]:
+        return {"time_zone": self.time_zone} if self.time_zone else {}
+
     async def context(self, query: ContextQuery) -> Context:
-        return await self.query(Context, "context.gather", query)
+        return await self.query(Context, "context.gather", query, **self.zone_parameter())
 
     async def search(self, query: ContextQuery) -> Search:
         """Find the similar chats. Here that recalls too, while the owner leaves it for later."""

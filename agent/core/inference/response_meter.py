@@ -159,13 +159,20 @@ class ResponseMeter:
             self._unknown_tokens += content.text
 
     def _inflate(self, piece: bytes, inflater: "zlib._Decompress") -> bytes:
-        try:
-            piece = inflater.decompress(piece, max(min(INFLATION_MAX * len(piece), INFLATED_BYTES_MAX - self._bytes), 0) + 65_536)
-        except zlib.error:
-            self._readable = False
-        if inflater.unconsumed_tail or self._bytes > INFLATED_BYTES_MAX:
-            self._readable = False
-        return piece
+        """A gzip body may have several members, such as one for each event."""
+        inflated = bytearray()
+        bytes_max = max(min(INFLATION_MAX * len(piece), INFLATED_BYTES_MAX - self._bytes), 0) + 65_536
+        while piece and self._readable:
+            if inflater.eof:
+                inflater = self._inflater = zlib.decompressobj(wbits=47)
+            try:
+                inflated += inflater.decompress(piece, max(bytes_max - len(inflated), 1))
+            except zlib.error:
+                self._readable = False
+            if inflater.unconsumed_tail or len(inflated) > bytes_max or self._bytes > INFLATED_BYTES_MAX:
+                self._readable = False
+            piece = inflater.unused_data
+        return bytes(inflated)
 
     def _feed_json_lines(self, piece: bytes) -> None:
         *lines, rest = (self._line + piece).split(b"\n")

@@ -66,6 +66,8 @@ class Job(NamedTuple):
     fresh: bool = False
     streamed_bytes: int = 0
     """Above 0 for a peer's replication messages, of which a batch takes only so many."""
+    is_urgent: bool = False
+    """It ends the wait for the next tick. See `pacing.py`."""
 
     def needs(self) -> list[Need]:
         if isinstance(self.need, Need):

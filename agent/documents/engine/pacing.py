@@ -41,6 +41,10 @@ class Pacer:
             self._retry_at = self.tick_ends_at + RETRY_S
         self.tick_ends_at = 0.0
 
+    def end_tick_early(self) -> None:
+        """For an urgent write. A wait that was cut short says nothing about whether waiting is useful."""
+        self.tick_ends_at = 0.0
+
     def on_commit(self, began_at: float, now: float, shared_now: float, *, is_write_waiting: bool) -> None:
         """Decide whether the next writes wait for a tick.
 

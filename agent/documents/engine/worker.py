@@ -49,6 +49,7 @@ class StorageWorker:
         self._last_write_at = 0.0
         self._pacer = Pacer()
         self._is_pacing = False
+        self._has_urgent_write = False
         self._stopping = False
         self._thread = threading.Thread(target=self._run, name="documents", daemon=True)
         self._thread.start()
@@ -62,7 +63,13 @@ class StorageWorker:
         return bool(self._writes or self._streamed)
 
     def submit(
-        self, run: Callable[[], T], phase: Phase = Phase.READ, need: Need | list[Need] | None = None, *, fresh: bool = False
+        self,
+        run: Callable[[], T],
+        phase: Phase = Phase.READ,
+        need: Need | list[Need] | None = None,
+        *,
+        fresh: bool = False,
+        is_urgent: bool = False,
     ) -> "asyncio.Future[T]":
         """The future resolves after the commit, or fails with ApiError or NotOwnerError."""
         if self._stopping:
@@ -72,7 +79,7 @@ class StorageWorker:
         if refusal := self._health.refusal:
             raise ApiError(503, "storage_unavailable", f"document storage failed: {refusal}", NO)
         future: asyncio.Future[T] = self._loop.create_future()
-        self._enqueue(Job(run, phase, future, need, fresh))
+        self._enqueue(Job(run, phase, future, need, fresh, is_urgent=is_urgent))
         return future
 
     def post(self, run: Callable[[], object], phase: Phase, streamed_bytes: int = 0) -> None:
@@ -86,7 +93,9 @@ class StorageWorker:
         self._last_write_at = time.monotonic()
         queue = self._streamed if job.streamed_bytes else self._writes
         queue.append(job)
-        if len(queue) == 1 and not self._is_pacing:
+        if job.is_urgent:
+            self._has_urgent_write = True
+        if job.is_urgent or (len(queue) == 1 and not self._is_pacing):
             self._reads.put(None)
 
     def _wake(self) -> None:
@@ -102,6 +111,7 @@ class StorageWorker:
             if self._pacer.tick_ends_at:
                 self._wait_for_tick()
             reads = self._take_reads(0.0 if self._has_writes else self.engine.idle_s)
+            self._has_urgent_write = False
             writes = self._take_streamed()
             is_catching_up = bool(self._streamed)
             writes += [self._writes.popleft() for _ in range(min(len(self._writes), GROUP_MAX))]
@@ -117,11 +127,14 @@ class StorageWorker:
     def _wait_for_tick(self) -> None:
         """Reads do not wait."""
         self._is_pacing = True
-        while (remaining_s := self._pacer.tick_ends_at - time.monotonic()) > 0:
+        while not self._has_urgent_write and (remaining_s := self._pacer.tick_ends_at - time.monotonic()) > 0:
             if reads := self._take_reads(remaining_s):
                 self._transact(reads)
         self._is_pacing = False
-        self._pacer.on_tick_end(self._last_write_at, peer_messages=len(self._streamed))
+        if self._has_urgent_write:
+            self._pacer.end_tick_early()
+        else:
+            self._pacer.on_tick_end(self._last_write_at, peer_messages=len(self._streamed))
 
     def _take_streamed(self) -> list[Job]:
         jobs: list[Job] = []

@@ -24,8 +24,12 @@ SPEC = FeatureSpec(
 
 
 def validate(settings: "Settings") -> list[tuple[str, str]]:
+    from agent.chat import time_zones
+
     config = settings.chat
     problems = []
+    if time_zones.find(config.time_zone) is None:
+        problems.append(("chat.time_zone", f"found {config.time_zone!r}, expected {time_zones.EXPECTED}"))
     if settings.documents is None:
         problems.append(("chat", "needs `documents`, which stores the personas"))
     if not config.half_life:

@@ -47,7 +47,7 @@ class CompletionsFeature(Feature):
         routes = agent.require(DOCUMENT_ROUTES)
         server = agent.require(API)
         catalog = Catalog(config, characters, routes.call, server.config.timeout)
-        self._api = CompletionsApi(server, routes.call, catalog, config, proxy, verifier, agent.log)
+        self._api = CompletionsApi(server, routes.call, catalog, config, proxy, verifier, agent.log, agent.settings.chat.time_zone)
         TypedRoutes(server, memory_endpoints.API, MemoryApi(routes.call, catalog, config.context_tokens * BYTES_PER_TOKEN), agent.log)
 
     def _connect(self, upstream: str) -> ModelProxy:

@@ -26,7 +26,7 @@ class ApiConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     body_bytes_max: Size = 2 * 1024 * 1024
     """Maximum request body size. Larger bodies get 413. The state machine also limits value sizes."""
     head_timeout: Duration = 10.0
-    """Time from a request's first byte to the end of its body (408)."""
+    """Time from a request's first byte to the end of its body (408). A chat completion gets this time again for each 128 KiB."""
     keep_alive: Duration = 120.0
     """Idle time between requests before the connection is closed."""
     timeout: Duration = 5.0

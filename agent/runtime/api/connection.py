@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, Final
 from agent.core.http.body import RequestBody
 from agent.core.http.errors import BadMessage
 from agent.core.http.head import partial_head_error
-from agent.runtime.api import wire
+from agent.runtime.api import large_bodies, wire
 from agent.runtime.api.call import Call, ResponseWriter
 from agent.runtime.api.errors import ApiError
 from agent.runtime.api.plan import CallPlan, Route
@@ -22,6 +22,8 @@ LINGER_BYTES_MAX: Final = 4_194_304
 section 9.6).
 """
 HEADERS_MAX: Final = 64
+PROGRESS_BYTES: Final = 128 * 1024
+"""On a route for large bodies, each further part of this size restarts the request's timeout."""
 CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
 
 
@@ -47,6 +49,12 @@ class ApiConnection(ResponseWriter):
         """The plan of the request whose body is being received."""
         self._body: RequestBody | None = None
         self._pieces: list[bytes] = []
+        self._received_bytes = 0
+        """Of the body, on a route for large bodies. Otherwise -1."""
+        self._is_discarding = False
+        """The budget for large bodies had no room for this one."""
+        self._budgeted_bytes = 0
+        """What the pending calls and the body have taken from that budget."""
         self._last = False
         """No further request is read."""
         self._paused = False
@@ -78,6 +86,8 @@ class ApiConnection(ResponseWriter):
 
     def connection_lost(self, error: BaseException | None) -> None:
         self.disconnected = True
+        self._pieces = []
+        self._release_budget()
         self.api.forget(self)
         self.api.wheel.release(self.alarm)
         stream, self._stream = self._stream, None
@@ -202,8 +212,10 @@ class ApiConnection(ResponseWriter):
 
     def _expect_body(self, plan: CallPlan, rest: bytes) -> None:
         limit = self.api.config.body_bytes_max
-        if plan.route.endpoint is not None:
-            limit = max(limit, plan.route.endpoint.body_bytes_max)
+        self._received_bytes = -1
+        if plan.route.endpoint is not None and plan.route.endpoint.body_bytes_max > limit:
+            limit = max(limit, min(plan.route.endpoint.body_bytes_max, large_bodies.shared_budget().bytes_max))
+            self._received_bytes = 0
         head = plan.sender.head
         try:
             self._body = RequestBody(head.content_length if not head.chunked else -1, limit, 4_096, HEADERS_MAX)
@@ -224,6 +236,8 @@ class ApiConnection(ResponseWriter):
             self._body = None
             self._refuse(ApiError(error.status, "bad_request" if error.status == 400 else "too_large", error.reason, "no"))
             return b""
+        if self._received_bytes >= 0:
+            self._account_for(len(data) - len(body.rest) if body.done else len(data))
         if not body.done:
             return b""
         whole = b"".join(self._pieces)
@@ -231,8 +245,36 @@ class ApiConnection(ResponseWriter):
         assert plan is not None
         self._body = self._plan = None
         self._pieces = []
+        if self._is_discarding:
+            self._refuse(ApiError(429, "busy", "the agent's memory for large requests is in use; send it again", "no"), plan.route)
+            return b""
         self._begin(plan, whole)
         return body.rest
+
+    def _account_for(self, size: int) -> None:
+        """Take a body's bytes beyond the ordinary limit from the shared budget.
+
+        A body without room is still read to its end, because a client that is sending does not look for a response.
+        """
+        before = self._received_bytes
+        self._received_bytes += size
+        if self._received_bytes // PROGRESS_BYTES > before // PROGRESS_BYTES:
+            self._limit(self.api.config.head_timeout)
+        excess = min(size, self._received_bytes - self.api.config.body_bytes_max)
+        if excess > 0 and not self._is_discarding:
+            if large_bodies.shared_budget().take(excess):
+                self._budgeted_bytes += excess
+            else:
+                self._is_discarding = True
+        if self._is_discarding:
+            self._pieces = []
+            if not self.calls:
+                self._release_budget()
+
+    def _release_budget(self) -> None:
+        if self._budgeted_bytes:
+            large_bodies.shared_budget().release(self._budgeted_bytes)
+            self._budgeted_bytes = 0
 
     def _begin(self, plan: CallPlan, body: bytes) -> None:
         self._blank = self._timed = False
@@ -283,6 +325,8 @@ class ApiConnection(ResponseWriter):
                 return
             else:
                 return
+        if self._body is None:
+            self._release_budget()
         if self.disconnected or self._reading:
             return
         if self._last:
@@ -317,7 +361,8 @@ class ApiConnection(ResponseWriter):
         counts[error.code] = counts.get(error.code, 0) + 1
         call = Call(self, self.api.no_plan, b"", keep=False)
         body = error.document() if route is None else route.error_body(error)
-        call.output = wire.response(error.status, wire.JSON, wire.to_json(body), b"", keep=False)
+        fields = b"Retry-After: 2\r\n" if error.status == 429 else b""
+        call.output = wire.response(error.status, wire.JSON, wire.to_json(body), fields, keep=False)
         self.calls.append(call)
         self.advance()
 

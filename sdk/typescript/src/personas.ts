@@ -11,6 +11,14 @@ import { type CausalSession, type LevelOptions, levelQuery, splitOptions } from 
 import { tokenBatches } from "./token_batches.js";
 import type { Call, CallOptions } from "./transport.js";
 
+export interface ContextOptions {
+  size?: number;
+  story?: string;
+  conversation?: string;
+  /** The user's, such as `Europe/Berlin`, for questions about a day. */
+  time_zone?: string;
+}
+
 export const COLLECTION = "personas";
 const IMPORT_MESSAGES = 200;
 /** Below the browser listener's default limit. */
@@ -126,11 +134,12 @@ export class Persona {
   async turn(
     user: string,
     question: string,
-    options: Options<WriterOptions & { conversation?: string; story?: string; size?: number; metadata?: Record<string, unknown> }> = {},
+    options: Options<WriterOptions & ContextOptions & { metadata?: Record<string, unknown> }> = {},
   ): Promise<Turn> {
-    const [call, { idle_timeout_s, size = 8000, ...fields }] = splitOptions(options);
+    const [call, { idle_timeout_s, size = 8000, time_zone, ...fields }] = splitOptions(options);
     const json = { ...fields, user, question, bytes: size };
-    const { conversation, context, dropped, shed, reply } = await this.#send<StartedTurn>("POST", "turns", { ...call, json });
+    const query = { time_zone };
+    const { conversation, context, dropped, shed, reply } = await this.#send<StartedTurn>("POST", "turns", { ...call, query, json });
     const writer = this.#writer(conversation, reply, call, { idle_timeout_s });
     return { conversation, context, dropped, reply: writer, ...(shed ? { shed } : {}) };
   }
@@ -367,10 +376,11 @@ export class Persona {
   async context(
     user: string,
     query: string,
-    options: CallOptions & { size?: number; story?: string; conversation?: string } = {},
+    options: CallOptions & ContextOptions = {},
   ): Promise<Schemas["Context"]> {
-    const [call, { size = 8000, story, conversation }] = splitOptions(options);
-    return this.#send<Schemas["Context"]>("POST", "context", { ...call, json: { user, query, bytes: size, story, conversation } });
+    const [call, { size = 8000, story, conversation, time_zone }] = splitOptions(options);
+    const json = { user, query, bytes: size, story, conversation };
+    return this.#send<Schemas["Context"]>("POST", "context", { ...call, query: { time_zone }, json });
   }
 
   /**

@@ -71,7 +71,7 @@ class SimulatedWorker:
         self.engine = Engine(environment, listener.on_received)
         self._task = self._loop.create_task(self._run_batches())
 
-    def submit(self, run, phase=Phase.READ, need=None, *, fresh=False):
+    def submit(self, run, phase=Phase.READ, need=None, *, fresh=False, is_urgent=False):
         job = Job(run, phase, self._loop.create_future(), need, fresh)
         due = self._loop.time()
         if need is not None:

@@ -113,7 +113,7 @@ class Endpoint:
         self.catalog = Catalog(config, {"mira": load_character(config, "mira")}, self._route, 5.0)
         self.server = ApiServer(ApiConfig())
         proxy = ModelProxy(ModelServer(lambda: self.model, "http://llm:80/v1", "chat/completions"), lambda *_: None)
-        CompletionsApi(self.server, self._route, self.catalog, config, proxy, _verify, self.log)
+        self.api = CompletionsApi(self.server, self._route, self.catalog, config, proxy, _verify, self.log)
 
     async def _route(self, handler, name, parameters, body, timeout_s):
         self.calls[handler].append({"name": name, "timeout_s": timeout_s, **parameters, **json.loads(body or "{}")})

@@ -71,6 +71,47 @@ async def test_nothing_is_shed_below_capacity_or_in_a_burst(rate, seconds, laten
     assert not any(core.admission.shed_turns.values())
 
 
+@pytest.mark.parametrize("size", [300, 1500])
+@in_virtual_time
+async def test_a_long_burst_is_stored_until_its_deadlines(size):
+    counts = sheds(await Core().play(size * 10, 0.1))
+    assert size - counts[Shed.STORAGE] >= 75
+
+
+@pytest.mark.parametrize(("waited_s", "requests"), [(1.2, 1), (3.0, 2)])
+@in_virtual_time
+async def test_a_turn_that_a_burst_has_turned_away_queues_once_more(waited_s, requests):
+    async def route_slowly(handler, *arguments):
+        await asyncio.sleep(waited_s if handler == "turns.begin" else 0)
+        return await route(handler, *arguments)
+
+    endpoint = Endpoint()
+    route, endpoint.api._routes = endpoint.api._routes, route_slowly
+    endpoint.results["turns.begin"] = TURNED_AWAY
+    assert (await endpoint.send()).status == 200
+    assert len(endpoint.calls["turns.begin"]) == requests
+
+
+@pytest.mark.parametrize("result", [TURNED_AWAY, HANG, OUTAGE])
+@pytest.mark.parametrize(
+    ("script", "headers", "status"),
+    [
+        ("u1", {"Pilotfish-Chat": "inn"}, 429),
+        ("s1 a1 u2", {"Pilotfish-Chat": "inn"}, 429),
+        ("u1 a1 u2", {"Pilotfish-Chat": "inn"}, 200),
+        ("u1", {"Pilotfish-Chat": "inn", "Pilotfish-Store": "false"}, 200),
+        ("u1", {"X-OpenWebUI-Chat-Id": "inn"}, 200),
+        ("u1", {}, 200),
+    ],
+)
+@in_virtual_time
+async def test_a_turn_that_no_later_request_would_store_is_refused(result, script, headers, status):
+    endpoint = Endpoint()
+    endpoint.results["turns.begin"] = result
+    assert (await endpoint.send(script, headers)).status == status
+    assert len(endpoint.model.bodies) == (status == 200)
+
+
 @in_virtual_time
 async def test_clients_that_await_their_turns_cause_no_shedding():
     async def client(user):

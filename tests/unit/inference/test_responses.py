@@ -107,7 +107,8 @@ def test_media_in_a_response_without_usage_is_not_text():
 
 def test_usage_is_read_from_gzip_but_a_bomb_is_not_inflated():
     meter, bomb = ResponseMeter(False, b"gzip"), ResponseMeter(False, b"gzip")
-    meter.feed(gzip.compress(b'{"usage": {"prompt_tokens": 9, "completion_tokens": 4}}'))
+    meter.feed(gzip.compress(b'{"usage": ') + gzip.compress(b'{"prompt_tokens": 9, '))  # a body may have several members
+    meter.feed(gzip.compress(b'"completion_tokens": 4}}'))
     bomb.feed(gzip.compress(bytes(20_000_000)))
     assert (meter.input_tokens, meter.output_tokens) == (9, 4)
     assert bomb.estimated_output_tokens() < 500_000

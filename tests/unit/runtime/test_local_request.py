@@ -45,6 +45,7 @@ async def read(server):
         (b"HTTP/1.1 103 Early Hints\r\n\r\n" + OK + b"Content-Length: 5\r\n\r\nHello", None),
         (OK + b"\r\nHello", "close"),
         (OK + b"Content-Encoding: gzip\r\n\r\n" + gzip.compress(b"Hello", mtime=0), "close"),
+        (OK + b"Content-Encoding: gzip\r\n\r\n" + gzip.compress(b"He", mtime=0) + gzip.compress(b"llo", mtime=0), "close"),
     ],
 )
 def test_a_whole_body_is_read(response, ending):

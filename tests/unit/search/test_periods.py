@@ -1,6 +1,7 @@
 """A question about a time gets that time's messages."""
 
 from datetime import UTC, datetime
+from zoneinfo import ZoneInfo
 
 import pytest
 
@@ -60,3 +61,16 @@ async def test_most_quotes_are_from_the_time_that_is_asked_for(tmp_path, monkeyp
         found = await owner.call("context.gather", {"user": "ann", "query": f"What did we talk about {time}?", "bytes": 8000})
         chats = [one["conversation"] for one in found["passages"]]
         assert (chats.count(f"ann/{days}"), len(chats)) == (10, 13)
+
+
+def test_yesterday_is_the_users_also_when_the_clocks_have_changed():
+    zone = ZoneInfo("America/Los_Angeles")
+    period = period_in("What did we talk about yesterday?", datetime(2026, 3, 9, 22, tzinfo=zone).timestamp(), zone)
+    assert period.start == datetime(2026, 3, 8, tzinfo=zone).timestamp()
+    assert period.end - period.start == 23 * 3600
+
+
+@pytest.mark.parametrize("day", ["0001-01-01", "9999-12-31"])
+def test_the_ends_of_the_calendar_are_periods_too(day):
+    period = period_in(f"What did we talk about on {day}?", WEDNESDAY, ZoneInfo("Asia/Tokyo"))
+    assert 0 < period.end - period.start < 2 * DAY_S

@@ -164,5 +164,5 @@ def test_a_long_file_before_a_short_question_is_a_document():
 
 
 def test_a_query_travels_to_other_agents_as_an_array():
-    assert encode(ChatsQuery("mira", ContextQuery("ann"), [3])) == b'["mira",{"user":"ann"},[3],null]'
+    assert encode(ChatsQuery("mira", ContextQuery("ann"), [3])) == b'["mira",{"user":"ann"},[3],null,""]'
     assert encode(Match("mira", 0.5, b"")) == b'["mira",0.5,""]'
