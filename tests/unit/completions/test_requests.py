@@ -91,7 +91,7 @@ def test_an_api_key_opens_every_route_but_the_audited_revocation():
     *public, revocation = endpoints.API.endpoints
     assert all(one.accepts_api_keys for one in public)
     assert revocation.is_audited and not revocation.accepts_api_keys
-    assert [one.body_bytes_max for one in public if one.method == "POST"] == [16 * 2**20] * 3
+    assert [one.body_bytes_max for one in public if one.method == "POST"] == [64 * 2**20] * 3
     assert set(endpoints.API.errors) == {400, 401, 403, 404, 413, 429, 502, 503}
 
 
