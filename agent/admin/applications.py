@@ -69,6 +69,9 @@ async def on_purge(agent: AgentContext, request: web.Request) -> web.Response:
             acks = PurgeAcks(acked=1, of=1, missing=[], early=[], context="")
     except ValueError as error:
         return error_response(f"{count} responses were purged here, but the other agents cannot be notified: {error}")
+    remote_cache = agent.path.remote_cache
+    if parsed.waits and remote_cache is not None:
+        acks["missing"] += [f"tier {name}" for name in await remote_cache.flush_purges()]
     response: Purged = {"purged": count, "soft": parsed.soft, **acks}
     return web.json_response(response)
 

@@ -13,7 +13,6 @@ from agent.core.objects.record import JSON, MSGPACK, Record
 from agent.objects.bodies import BATCH_BYTES_MAX, BatchBody, answer_json, key_of, outcome_json
 from agent.objects.idempotency import IdempotencyCache, IdempotentRequest
 from agent.objects.interfaces import L1, ReadResult, Refused, WriteResult
-from agent.objects.reading import as_new
 from agent.objects.request_options import RequestOptions, checked_tags, parse_get, parse_path, parse_put, token_of
 from agent.objects.responses import BatchRead, BatchResult, BatchWritten, FillReleased, HotListing, ObjectsPurged
 from agent.objects.service import ObjectService
@@ -140,7 +139,7 @@ class ObjectsApi:
                 "you hold the fill lease: load the object and PUT it with the Pilotfish-Fill header, or DELETE ?fill=… if you cannot",
             )
         elif answer.left_ms:
-            error = ApiError(404, "not_found", "timed out waiting for another client to load the object: retry, or load it yourself")
+            error = ApiError(404, "not_found", "another client's load took too long or could not be cached: retry, or load it yourself")
         else:
             error = ApiError(404, "not_found", "there is no such object in any layer")
         if answer.token:
@@ -216,14 +215,12 @@ async def _get(api: ObjectsApi, call: Call, options: RequestOptions) -> None:
     if not options.leases:
         api.answer(call, options, await service.get(options.namespace, options.key, options.seen))
         return
-    result = await service.get_or_lease(options.namespace, options.key, options.lease_s, options.wait_s, refresh=options.refresh)
+    result = await service.get_or_lease(
+        options.namespace, options.key, options.lease_s, options.wait_s, refresh=options.refresh, fresh=options.fresh, seen=options.seen
+    )
     if result.token and call.connection.disconnected:
-        await service.release(options.namespace, options.key, result.token)
+        await service.release(options.namespace, options.key, result.token, has_loaded=False)
         return
-    if options.seen is not None and result.found and not as_new(result.record, options.seen):
-        token = result.token
-        result = await service.get(options.namespace, options.key, options.seen)
-        result.token = token
     api.answer(call, options, result)
 
 

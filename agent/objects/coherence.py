@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from time import perf_counter
 from typing import Final
 
-from agent.core.clocks.hybrid import ClockTooFarAheadError, physical_ms
+from agent.core.clocks.hybrid import ClockTooFarAheadError, make, physical_ms
 from agent.core.objects import invalidation
 from agent.core.objects import record as records
 from agent.core.objects.affinity import named_regions
@@ -22,11 +22,11 @@ from agent.core.objects.store import Namespace
 from agent.core.objects.version import Version, VersionError
 from agent.objects.interfaces import L3
 from agent.objects.placement import Placement
-from agent.objects.purge_stamps import raise_clock
+from agent.objects.purges import RETENTION_MS
 from agent.objects.region_stream import StreamConsumer, StreamPublisher, StreamStats
 from agent.objects.service import ObjectService
 from agent.objects.stats import CoherenceStats
-from agent.runtime.redis.interfaces import Key, Tier
+from agent.runtime.redis.interfaces import Key, Purge, Tier
 from agent.runtime.redis.tracking import Tracker
 
 FLOOR_MS: Final = 10_000
@@ -68,6 +68,7 @@ class Coherence:
         service.on_written = self.on_written
         service.on_purged = self.on_purged
         service.reader.may_be_stale = self.may_be_stale
+        service.purges.is_streamed = lambda namespace: self.listener is not None and self.shared(namespace)
 
     def watch(self, watches: list[Watch]) -> None:
         """Register the tiers with client tracking, whose values may be cached in L1."""
@@ -109,6 +110,9 @@ class Coherence:
         if token.shared and self.listener is not None and not self.listener.trusted:
             return False
         return self.watches[0].tracker.trusts(token)
+
+    def confirmed_at(self, token: TrackingToken) -> float:
+        return self.watches[0].tracker.guards.confirmed_at(token)
 
     @property
     def horizon(self) -> float:
@@ -195,13 +199,13 @@ class Coherence:
             self.stats.lag(GOSSIP, self._age_s(message.version))
             with contextlib.suppress(ClockTooFarAheadError):  # later local writes must rank above this one
                 self.service.writer.clock.receive(message.version.newest, int(self.service.wall_s() * 1000))
-            self.service.invalidate(message.namespace, message.key, message.version)
-            return
-        namespace = self.service.store.namespaces.get(message.namespace)
+        namespace = self.service.announced(message.namespace)
         if namespace is None:
             return
-        if message.stamp:
-            self.service.purged(namespace, message.tag, message.stamp)
+        if message.version is not None:
+            self.service.on_remote_write(namespace, message.key, message.version)
+        elif message.stamp:
+            self.service.store.purge(namespace, message.tag, message.stamp)
         else:
             self._mark_stale([namespace], self._loop.time())
 
@@ -214,6 +218,8 @@ class Coherence:
         for namespace in namespaces:
             if namespace.policy.coherence not in ("ttl", "linearizable") and not namespace.guarded:
                 namespace.missed_before = max(namespace.missed_before, older_than)
+                writes = self.service.store.writes
+                writes.forgotten = max(writes.forgotten, make(int(self.service.wall_s() * 1000)))  # peers may not know it yet
                 for item in namespace.items.values():
                     if item.request_started_at <= older_than:
                         item.fresh_until = 0.0
@@ -224,14 +230,17 @@ class Coherence:
         """Apply other regions' invalidations to the regional tier. Raises TierError."""
         now_ms = round(self.service.wall_s() * 1000)
         work: list[Awaitable[object]] = []
+        purges: dict[str, list[Purge]] = {}
         for message in found:
             if message.version is not None:
                 self.stats.lag(STREAM, self._age_s(message.version))
                 floor = records.encode(records.floor(message.version, now_ms, FLOOR_MS))
                 work.append(tier.delete(Key(message.namespace, message.key), floor, FLOOR_MS))
+                self.service.queues[tier.name].remember(Key(message.namespace, message.key), message.version)
             elif message.stamp:
-                work.append(raise_clock(tier, message.namespace, message.tag.decode("latin-1"), message.stamp))
+                purges.setdefault(message.namespace, []).append(Purge(message.tag.decode("latin-1"), message.stamp))
             self.stats.count_received(STREAM)
+        work += [tier.append_purges(namespace, batch, RETENTION_MS) for namespace, batch in purges.items()]
         for result in await asyncio.gather(*work, return_exceptions=True):
             if isinstance(result, BaseException):
                 raise result

@@ -165,15 +165,12 @@ class HotObjects:
         epoch = store.epoch
         asked_at = self._clock() - self.config.renew
         try:
+            await reader.purges.prepare(namespace, tier)
             data = await tier.get(Key(namespace.name, copy))
             if data is None:
                 return False
             record = records.unpacked(records.decode(data), reader.codec.decompress)
-            if (
-                record.tombstone
-                or not await reader.purge_stamps.allows(namespace, tier, record)
-                or store.invalidated(namespace, key, epoch)
-            ):
+            if record.tombstone or not await reader.is_valid(namespace, tier, key, record) or store.invalidated(namespace, key, epoch):
                 return False
         except (TierError, RecordError):
             return False

@@ -36,6 +36,10 @@ class ReadTracker(Protocol):
 
     def trusts(self, seal: TrackingToken) -> bool: ...
 
+    def confirmed_at(self, seal: TrackingToken) -> float:
+        """The loop time until which the value is known to have matched the tier."""
+        ...
+
     @property
     def horizon(self) -> float:
         """The maximum staleness of a trusted value, in seconds."""

@@ -39,12 +39,16 @@ class PeerObjectStore:
             namespace = service.open(namespace_name.decode())
         except (RecordError, Refused, UnicodeDecodeError):
             return False
-        if service.store.purged(namespace, record) or namespace.guarded:
+        store = service.store
+        if namespace.guarded or store.replaced(namespace, name, record):
             return False
+        if not store.accepts_from_peer(namespace, record, int(service.wall_s() * 1000)):
+            return False
+        service.leases.note_write(key, record.version)
         item = Item(namespace, name, record, service.loop.time(), None, PEER)
         if record.tombstone:
             item.fresh_until = 0.0
-        service.store.put(item)
+        store.put(item)
         service.filler.wake(namespace, name)
         return True
 

@@ -14,9 +14,24 @@ from agent.core.objects.record import Record, RecordError
 from agent.core.objects.store import Namespace, name_of
 from agent.core.objects.version import Version
 from agent.core.peer_cache.interfaces import NO_PEERS, Outcome, PeerCacheClient
-from agent.core.peer_cache.leases import FOUND, LEASED, NOT_OWNER, OVER, WAIT
+from agent.core.peer_cache.leases import FOUND, LEASED, NOT_OWNER, OVER, PASS, WAIT
 from agent.objects.interfaces import PEER
-from agent.runtime.redis.interfaces import Absent, Found, Key, Leased, Mismatch, Older, Stored, TierError, Void, Wait
+from agent.runtime.redis.interfaces import (
+    Absent,
+    Continuity,
+    Found,
+    Key,
+    LastPurges,
+    Leased,
+    Mismatch,
+    Older,
+    Purge,
+    PurgePage,
+    Stored,
+    TierError,
+    Void,
+    Wait,
+)
 
 SPACE: Final = "objects"
 HELD_MAX: Final = 65_536
@@ -70,7 +85,7 @@ class PeerTier:
             if seen is not None and _version(outcome.body) == seen:
                 raise TierError("busy", "the key's owner has the same version")  # fall back to the local lease
             return Found(outcome.body)
-        if outcome.kind in (LEASED, NO_PEERS):
+        if outcome.kind in (LEASED, NO_PEERS, PASS):
             if outcome.kind == LEASED:
                 self._held[name] = outcome
                 if len(self._held) > HELD_MAX:
@@ -117,15 +132,21 @@ class PeerTier:
     async def drop(self, key: Key) -> None:
         """Do nothing: the record belongs to a peer."""
 
-    async def tag_clocks(self, tags: Sequence[tuple[str, str]]) -> list[int]:
-        return [0] * len(tags)
-
-    async def purge_tag(self, namespace: str, tag: str, stamp: int, ttl_ms: int) -> None:
+    async def append_purges(self, namespace: str, purges: Sequence[Purge], ttl_ms: int, *, relayed: int = 0) -> None:
         """Do nothing: every agent receives purges by gossip."""
 
-    async def purge_generation(self, namespace: str, *, create: bool = False) -> int:
+    async def read_purges(self, namespace: str, position: int) -> PurgePage:
+        return PurgePage([], 0, Continuity.COMPLETE)
+
+    async def last_purges(self, namespace: str, tags: Sequence[str]) -> LastPurges:
+        return LastPurges([0] * len(tags), 0)
+
+    async def open_generation(self, namespace: str) -> int:
         """Peers keep no purge history."""
         return 0
+
+    def on_failover(self, callback: Callable[[], None]) -> bool:
+        return False
 
     # -- completing leases
 
@@ -138,12 +159,12 @@ class PeerTier:
         elif not stored:
             self._client.offer_to_owner(SPACE, name, records.encode(record))
 
-    def gave_up(self, namespace: str, key: bytes) -> bool:
-        """Release an unused lease."""
+    def gave_up(self, namespace: str, key: bytes, *, is_uncacheable: bool = False) -> bool:
+        """Release an unused lease. If the load's result `is_uncacheable`, the agents that wait for it all load their own."""
         name = name_of(namespace, key)
         held = self._held.pop(name, None)
         if held is not None:
-            self._client.release(held, SPACE, name, unshared=False)
+            self._client.release(held, SPACE, name, unshared=is_uncacheable)
         return held is not None
 
 

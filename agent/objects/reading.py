@@ -5,6 +5,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from agent.core.cache.eviction.wtinylfu import Sketch
+from agent.core.clocks.hybrid import physical_ms
 from agent.core.objects import record as records
 from agent.core.objects.affinity import allows_copy
 from agent.core.objects.guards import TrackingToken
@@ -14,7 +15,7 @@ from agent.core.objects.store import FRESH, GONE, Namespace, ObjectStore
 from agent.core.objects.version import Version, covers
 from agent.objects.codec import Zstd
 from agent.objects.interfaces import L1, L2, L3, MISS, PEER, STALE, ReadResult, ReadTracker
-from agent.objects.purge_stamps import PurgeStamps
+from agent.objects.purges import Purges
 from agent.objects.stats import ObjectStats
 from agent.runtime.redis.interfaces import Found, Key, Leased, Tier, TierError, Wait
 from agent.runtime.task_set import TaskSet
@@ -27,7 +28,7 @@ PROMOTING_MAX: Final = 256
 class Lease:
     """A request for a fill lease, and its result. `held` means that a tier granted it."""
 
-    __slots__ = ("asked", "behind", "held", "home", "left_ms", "ms", "seen", "token")
+    __slots__ = ("asked", "behind", "held", "holder", "home", "left_ms", "ms", "seen", "token")
 
     def __init__(self, token: int, ms: int, seen: Version | None = None) -> None:
         self.token = token
@@ -41,6 +42,8 @@ class Lease:
         """Whether the key's owner agent granted it instead of a tier."""
         self.left_ms = 0
         """The remaining time of another holder's lease."""
+        self.holder = 0
+        """That holder's token, if known."""
         self.behind: Version | None = None
         """The version that the loaded value must rank above."""
 
@@ -48,7 +51,7 @@ class Lease:
 class Reader:
     """Reads through `tiers`, nearest first.
 
-    `_ask` queries one tier after another until a record is good enough, and checks each against the purge stamps. `_reconcile` then
+    `_ask` queries one tier after another until a record is good enough, and checks each against the known invalidations. `_reconcile` then
     compares it with L1, whose copy may be newer or may have been invalidated meanwhile, and caches it if allowed. Copies from L3 to L2 are
     made in the background.
     """
@@ -62,6 +65,7 @@ class Reader:
         region: str,
         wall_s: Callable[[], float],
         promote_after: int,
+        purges: Purges,
     ) -> None:
         self.store = store
         self.stats = stats
@@ -74,7 +78,7 @@ class Reader:
         """Returns this agent's queued write for a key, if any."""
         self.on_l3_read: Callable[[Namespace, Key, Record, bool], None] | None = None
         """Gets each L3 hit that this region's L2 may hold, and whether it is already being copied there."""
-        self.purge_stamps = PurgeStamps(store)
+        self.purges = purges
         self.promote_after = promote_after
         self.loop = asyncio.get_running_loop()
         self._region = region
@@ -118,8 +122,10 @@ class Reader:
         `asked` holds the store's epoch and the time before the read.
         """
         found, layer = best
+        if found is not None and self.store.purged(namespace, found):  # while a farther tier was read
+            found = None
         own = namespace.items.get(key)
-        if own is not None and (found is None or own.record.version.rank > found.version.rank):
+        if own is not None and (found is None or _supersedes(own.record, found)):
             if found is None and not degraded and self._orphaned(own, asked[1]):
                 self.store.remove(own)
                 return ReadResult(MISS)
@@ -137,7 +143,8 @@ class Reader:
         item: Item | None = Item(namespace, key, found, asked_at, seal, layer)
         if item is None or asked_at <= namespace.missed_before or self.store.invalidated(namespace, key, epoch) or not self.store.put(item):
             item = None
-        fresh = now_ms < found.fresh_until_ms and not (degraded and layer != L3 and self.may_be_stale(namespace))
+        is_unconfirmed = bool(degraded) and layer != L3 and self.may_be_stale(namespace) and not self._is_recent(found)
+        fresh = now_ms < found.fresh_until_ms and not is_unconfirmed
         if not fresh and not found.allows_stale:
             return ReadResult(MISS, None, None, degraded)
         return ReadResult(layer if fresh else STALE, found, item, degraded)
@@ -151,22 +158,36 @@ class Reader:
     def own(self, own: Item, newer: bool, degraded: str) -> ReadResult:
         """Decide how to serve an L1 copy that is newer than the tiers' record or missing from them.
 
-        A queued local write was the newest when it was made, so it stays fresh for the staleness bound. Any other copy that the tiers lack
-        or cannot confirm may have been superseded.
+        A copy that the tiers lack or cannot confirm may have been superseded, so it is fresh only within the staleness bound.
         """
         state = self.store.state(own, self._wall_s())
         if state == GONE or own.record.tombstone:
             return ReadResult(MISS, None, None, degraded)
-        fresh = state == FRESH and ((newer and not degraded) or not own.namespace.guarded or self._just_written(own))
+        fresh = state == FRESH and ((newer and not degraded) or not own.namespace.guarded or self._is_within_horizon(own))
         if not fresh and not own.record.allows_stale:
             return ReadResult(MISS, None, None, degraded)
         return ReadResult(L1 if fresh else STALE, own.record, own, degraded)
 
-    def _just_written(self, own: Item) -> bool:
-        data = self.waiting(Key(own.namespace.name, own.key))
-        if data is None or self.warrants is None or self._wall_s() - own.record.created_ms / 1000.0 > self.warrants.horizon:
+    def _is_within_horizon(self, own: Item) -> bool:
+        """Return whether the copy is known to have been current less than `horizon` ago."""
+        if self._is_recent(own.record):
+            return True
+        if self.warrants is None or own.seal is None or self.may_be_stale(own.namespace):
             return False
-        return records.version_of(data) == own.record.version
+        confirmed_at = min(self.warrants.confirmed_at(own.seal), own.namespace.purges_read_at)
+        return self.loop.time() - confirmed_at <= self.warrants.horizon
+
+    def _is_recent(self, record: Record) -> bool:
+        """Return whether the record was written, or its load began, less than `horizon` ago. No invalidation of it can be older."""
+        age_s = self._wall_s() - physical_ms(record.version.newest) / 1000.0
+        return self.warrants is not None and abs(age_s) <= self.warrants.horizon
+
+    def is_confirmed(self, item: Item) -> bool:
+        """Return whether every invalidation of an item in a guarded namespace would have arrived, but for the last `horizon`."""
+        warrants, seal = self.warrants, item.seal
+        if seal is None or warrants is None or not warrants.trusts(seal):
+            return False
+        return self.loop.time() - item.namespace.purges_read_at <= self.purges.horizon_s
 
     def usable(self, item: Item) -> bool:
         """Return whether the item may be served while it is being refreshed."""
@@ -209,8 +230,7 @@ class Reader:
         return best.tombstone or round(self._wall_s() * 1000) < best.fresh_until_ms
 
     async def _query_one(self, namespace: Namespace, tier: Tier, name: Key, lease: Lease | None) -> Record | None:
-        if not self.purge_stamps.recent(namespace, tier):
-            await self.purge_stamps.learn(namespace, tier)
+        await self.purges.prepare(namespace, tier)
         if lease is None:
             data = await tier.get(name)
         else:
@@ -224,7 +244,7 @@ class Reader:
                     lease.held = tier.name != PEER
                     lease.home = tier.name == PEER
                 elif isinstance(result, Wait):
-                    lease.left_ms = max(result.left_ms, 1)
+                    lease.left_ms, lease.holder = max(result.left_ms, 1), result.holder
         if data is None:
             return None
         try:
@@ -240,7 +260,12 @@ class Reader:
         except RecordError:  # leave it in the tier: it may exceed only this agent's size limit
             self.stats.malformed += 1
             return None
-        return record if await self.purge_stamps.allows(namespace, tier, record) else None
+        return record if await self.is_valid(namespace, tier, name.key, record) else None
+
+    async def is_valid(self, namespace: Namespace, tier: Tier, key: bytes, record: Record) -> bool:
+        """Return whether no purge and no known write has invalidated the tier's record. Raises TierError."""
+        (is_unpurged,) = await self.purges.valid(namespace, tier, (record,))
+        return is_unpurged and not self.store.replaced(namespace, key, record)
 
     async def lookup_many(self, namespace: Namespace, keys: Sequence[bytes]) -> dict[bytes, ReadResult]:
         """Read several keys, with one query per tier for the keys that nearer tiers did not satisfy."""
@@ -265,16 +290,16 @@ class Reader:
             if not missing:
                 break
             try:
-                await self.purge_stamps.learn(namespace, tier)
+                await self.purges.prepare(namespace, tier)
                 data = await tier.get_many([names[key] for key in missing])
+                found = {key: record for key, each in zip(missing, data, strict=True) if (record := self._decode(each)) is not None}
+                unpurged = await self.purges.valid(namespace, tier, list(found.values()))
             except TierError as error:
                 failed.append(f"{tier.name} {error.reason}")
                 continue
-            found = [(key, record) for key, each in zip(missing, data, strict=True) if (record := self._decode(each)) is not None]
-            if tags := {tag for _, record in found for tag in record.tags}:
-                await self.purge_stamps.learn(namespace, tier, list(tags))
-            for key, record in found:
-                if not self.store.purged(namespace, record) and (key not in best or _supersedes(record, best[key][0])):
+            for (key, record), is_unpurged in zip(found.items(), unpurged, strict=True):
+                is_valid = is_unpurged and not self.store.replaced(namespace, key, record)
+                if is_valid and (key not in best or _supersedes(record, best[key][0])):
                     best[key] = record, tier.name
             missing = [key for key in missing if key not in best or not self._enough(namespace, tier, best[key][0], None)]
         for key, (record, layer) in best.items():

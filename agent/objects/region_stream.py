@@ -8,6 +8,7 @@ shared namespaces are not fresh in L1 or L2, and reads go to L3.
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Sequence
+from itertools import islice
 from random import Random
 from typing import Any, Final, Protocol
 
@@ -24,7 +25,8 @@ RENEW_S: Final = 1.0
 POLL_S: Final = 0.02
 """Delay after an empty read of the stream."""
 BATCH: Final = 500
-WAITING_MAX: Final = 1_024
+PUBLISH_BATCH: Final = 256
+WAITING_MAX: Final = 32_768
 """Maximum invalidations queued while the stream is unreachable. Overflow becomes one namespace-wide invalidation."""
 RETRY_S: Final = 0.25
 SETTLE_S: Final = 0.5
@@ -60,7 +62,8 @@ class StreamStats:
 class StreamPublisher:
     """Publishes this agent's writes to the stream before they are acknowledged.
 
-    If the stream is unreachable, invalidations wait in a bounded queue and are retried.
+    If the stream is unreachable, invalidations wait in a bounded queue and are retried in batches. Their order does not matter, so
+    new ones do not wait behind them.
     """
 
     def __init__(self, region: str, l3: Redis, stream: bytes, entries_max: int, stats: StreamStats) -> None:
@@ -69,34 +72,40 @@ class StreamPublisher:
         self._stream = stream
         self._entries_max = entries_max
         self._stats = stats
-        self._waiting: dict[tuple[str, bytes], Invalidation] = {}
+        self._waiting: dict[tuple[str, bytes, bytes, bool], Invalidation] = {}
+        """By namespace, key, tag and whether it is a purge."""
         self._retrying: asyncio.Task[None] | None = None
 
     async def publish(self, message: Invalidation) -> None:
         """Publish or queue an invalidation. Never raises TierError."""
-        if not self._waiting and await self._add(message):
+        if await self._add(message):
             self._stats.published += 1
             return
         self._enqueue(message)
 
     def _enqueue(self, message: Invalidation) -> None:
         if len(self._waiting) >= WAITING_MAX:
-            # Replace the namespace's queued invalidations with one for the whole namespace.
-            for name in [name for name in self._waiting if name[0] == message.namespace]:
-                del self._waiting[name]
+            # One invalidation of unknown keys replaces the namespace's. Its purges are also in L3's purge log.
+            self._waiting = {name: each for name, each in self._waiting.items() if each.namespace != message.namespace}
             message = Invalidation(message.namespace, b"", None)
-        self._waiting[message.namespace, message.key + message.tag] = message
+        name = (message.namespace, message.key, message.tag, bool(message.stamp))
+        queued = self._waiting.get(name)
+        if queued is None or _stamp_of(queued) <= _stamp_of(message):
+            self._waiting[name] = message
         if self._retrying is None:
             self._retrying = asyncio.get_running_loop().create_task(self._retry())
 
     async def _retry(self) -> None:
+        size = 1
         while self._waiting:
-            name, message = next(iter(self._waiting.items()))
-            if await self._add(message):
-                self._stats.published_late += 1
-                if self._waiting.get(name) is message:
+            batch = list(islice(self._waiting.items(), size))
+            added = await asyncio.gather(*(self._add(message) for _, message in batch))
+            for (name, message), is_added in zip(batch, added, strict=True):
+                self._stats.published_late += is_added
+                if is_added and self._waiting.get(name) is message:
                     del self._waiting[name]
-            else:
+            size = PUBLISH_BATCH if any(added) else 1
+            if not any(added):
                 await asyncio.sleep(RETRY_S)
         self._retrying = None
 
@@ -117,9 +126,23 @@ class StreamPublisher:
             raise TierError("protocol", f"XADD: {reply!r:.100}")
         return reply
 
+    async def drain(self, timeout_s: float) -> int:
+        """Wait for the queued invalidations, and return the number that remain."""
+        if self._retrying is not None:
+            await asyncio.wait([self._retrying], timeout=timeout_s)
+        return len(self._waiting)
+
     async def close(self) -> None:
         if self._retrying is not None:
             self._retrying.cancel()
+
+
+def _stamp_of(message: Invalidation) -> int:
+    return message.version.newest if message.version is not None else message.stamp
+
+
+def _outranks(message: Invalidation, other: Invalidation) -> bool:
+    return message.version is not None and other.version is not None and message.version.rank > other.version.rank
 
 
 class StreamConsumer:
@@ -259,7 +282,7 @@ class StreamConsumer:
                 return False
             name = (message.namespace, message.key, message.tag)
             before = latest.get(name)
-            if before is None or before.version is None or message.version is None or message.version.rank > before.version.rank:
+            if before is None or _stamp_of(message) > _stamp_of(before) or _outranks(message, before):
                 latest[name] = message
         if latest:
             await self._carry_out(list(latest.values()))

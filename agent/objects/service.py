@@ -1,7 +1,9 @@
 """One agent's object cache: combines the L1 store, reader, writer and fill leases."""
 
 import asyncio
+import contextlib
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from time import time
 from typing import TYPE_CHECKING, Final
 
@@ -10,10 +12,10 @@ from agent.core.objects.config import ObjectsConfig
 from agent.core.objects.item import Item
 from agent.core.objects.leases import Leases
 from agent.core.objects.policy import resolve
-from agent.core.objects.store import FRESH, Namespace, ObjectStore
+from agent.core.objects.store import FRESH, Namespace, ObjectStore, name_of
 from agent.core.objects.version import Version, covers
 from agent.objects.codec import Zstd
-from agent.objects.filling import Filler
+from agent.objects.filling import Filler, FillRequest
 from agent.objects.interfaces import (
     L1,
     MISS,
@@ -28,6 +30,7 @@ from agent.objects.interfaces import (
 )
 from agent.objects.linearizable import LinearizableAccess
 from agent.objects.peers import PeerTier
+from agent.objects.purges import Purges
 from agent.objects.put_request import PutRequest
 from agent.objects.reading import Reader, as_new
 from agent.objects.responses import HotListing, Objects, TierQueue
@@ -35,7 +38,7 @@ from agent.objects.stats import ObjectStats
 from agent.objects.tier_selector import TierSelector
 from agent.objects.write_behind import WriteBehindQueue
 from agent.objects.writing import Writer
-from agent.runtime.redis.interfaces import Key, Tier
+from agent.runtime.redis.interfaces import Key, Purge, Tier
 from agent.runtime.task_set import TaskSet
 from agent.runtime.ticks import until_tick
 
@@ -69,11 +72,13 @@ class ObjectService:
         self.tier_selector = TierSelector(self.all_tiers)
         self.stores, self.tiers = self.tier_selector.stores, self.tier_selector.tiers
         self.wall_s = wall_s
+        self._region = region
         self.loop = asyncio.get_running_loop()
         self.stats = ObjectStats()
         self.store = ObjectStore(config.size, config.policy)
         self.leases = Leases()
         codec = self.codec = Zstd(config.value_bytes_max)
+        self.purges = Purges(self.store, tiers, self.stores, config.coherence.horizon, wall_s)
         self.queues = {
             tier.name: WriteBehindQueue(
                 tier,
@@ -83,15 +88,17 @@ class ObjectService:
                 config.behind_bytes_max,
                 self._flushed,
                 self._on_superseded,
+                partial(self._purge_tier, tier.name),
+                round(config.tombstone_ttl * 1000),
             )
             for tier in tiers
         }
-        self.reader = Reader(self.store, self.stats, codec, self.tiers, region, wall_s, config.promote_after)
-        self.filler = Filler(self.reader, self.leases, self.stats, self._peek, config.waiters_max)
+        self.reader = Reader(self.store, self.stats, codec, self.tiers, region, wall_s, config.promote_after, self.purges)
         self.writer = Writer(
             self.store, self.stats, codec, self.stores, self.queues, self.leases, region, origin, wall_s, config.tombstone_ttl
         )
-        self.writer.wake, self.writer.give_up = self.filler.wake, self.filler.release
+        self.filler = Filler(self.reader, self.leases, self.stats, self._peek, self.flight, self.writer.stamp, config.waiters_max)
+        self.writer.on_stored, self.writer.give_up = self.filler.on_stored, self.filler.release
         self._linearizable = LinearizableAccess(self.store, self.writer, self.flight, wall_s)
         self.writer.newest = self.reader.newest
         self.reader.waiting = self._waiting
@@ -109,7 +116,7 @@ class ObjectService:
         self._unnamed = 0
         self._sampled = 0
         self._sweeping: asyncio.TimerHandle | None = None
-        self._polling: asyncio.Task[None] | None = None
+        self._polling: asyncio.TimerHandle | None = None
         for name, space in config.namespaces.items():
             self.store.open(name, resolve(space), name)
 
@@ -181,10 +188,8 @@ class ObjectService:
         item = namespace.items.get(key)
         if item is None or self.store.state(item, self.wall_s()) != FRESH:
             return None
-        if namespace.guarded:
-            warrants, seal = self.reader.warrants, item.seal
-            if seal is None or warrants is None or not warrants.trusts(seal):
-                return None
+        if namespace.guarded and not self.reader.is_confirmed(item):
+            return None
         if self.version_oracle is not None and namespace.policy.coherence == "linearizable":
             return None
         if seen is not None and not covers(item.record.version, seen):
@@ -194,8 +199,8 @@ class ObjectService:
             self.count(namespace, key, L1, item.record)
         return item
 
-    def _peek(self, namespace: Namespace, key: bytes) -> ReadResult | None:
-        item = self.peek(namespace, key)
+    def _peek(self, namespace: Namespace, key: bytes, seen: Version | None) -> ReadResult | None:
+        item = self.peek(namespace, key, seen)
         return ReadResult(L1, item.record, item) if item is not None else None
 
     async def get(self, namespace: Namespace, key: bytes, seen: Version | None = None) -> ReadResult:
@@ -263,12 +268,20 @@ class ObjectService:
         return found
 
     async def get_or_lease(
-        self, namespace: Namespace, key: bytes, lease_s: float | None = None, wait_s: float | None = None, *, refresh: bool = False
+        self,
+        namespace: Namespace,
+        key: bytes,
+        lease_s: float | None = None,
+        wait_s: float | None = None,
+        *,
+        refresh: bool = False,
+        fresh: bool = False,
+        seen: Version | None = None,
     ) -> ReadResult:
         """See `Filler.get_or_lease`. Durations are seconds, or None for the configured default."""
         lease_s = self.config.fill_lease if lease_s is None else lease_s
         wait_s = self.config.fill_wait if wait_s is None else wait_s
-        result = await self.filler.get_or_lease(namespace, key, lease_s, wait_s, refresh=refresh)
+        result = await self.filler.get_or_lease(namespace, key, FillRequest(lease_s, wait_s, refresh, fresh, seen))
         if result.record is not None and self.version_oracle is not None and namespace.policy.coherence == "linearizable":
             current = await self._linearizable.read(namespace, key, self.version_oracle)
             result.layer, result.record, result.item, result.degraded = current.layer, current.record, current.item, current.degraded
@@ -276,9 +289,9 @@ class ObjectService:
             self.count(namespace, key, result.layer, result.record)
         return result
 
-    async def release(self, namespace: Namespace, key: bytes, token: int) -> bool:
-        """Release an unused fill lease."""
-        return await self.filler.release(namespace, key, token)
+    async def release(self, namespace: Namespace, key: bytes, token: int, *, has_loaded: bool = True) -> bool:
+        """See `Filler.release`."""
+        return await self.filler.release(namespace, key, token, has_loaded=has_loaded)
 
     def count(self, namespace: Namespace, key: bytes, layer: str, record: records.Record | None) -> None:
         stats = self.stats.space(namespace.label, namespace.policy.data_type)
@@ -326,15 +339,36 @@ class ObjectService:
     async def purge(self, namespace: Namespace, tag: bytes = b"") -> tuple[int, str]:
         """Purge a tag, or the namespace if `tag` is empty, in every layer. Returns the local count and the tiers that failed."""
         stamp = self.writer.stamp()
-        count = self.purged(namespace, tag, stamp)
-        failed = await self.reader.purge_stamps.send_purge(self.stores(namespace), namespace.name, tag.decode("latin-1"), stamp)
+        count = self.store.purge(namespace, tag, stamp)
+        failed = await self.purges.send(namespace, Purge(tag.decode("latin-1"), stamp))
         if self.on_purged is not None:
             waiting = self.on_purged(namespace.name, tag.decode("latin-1"), stamp)
             if waiting is not None:
                 await waiting
         return count, ", ".join(failed)
 
+    def _purge_tier(self, tier: str, namespace_name: str, stamp: int) -> None:
+        """Purge a namespace in place of more invalidations than the tier's queue holds."""
+        self.purges.writers[tier].add(namespace_name, Purge("", stamp))
+        if (namespace := self.store.namespaces.get(namespace_name)) is not None:
+            self.store.purge(namespace, b"", stamp)
+
     # -- remote events
+
+    def announced(self, namespace_name: str) -> Namespace | None:
+        """Return the namespace of an invalidation. With peers it is opened, because one of them may offer an older value later."""
+        if self.peers is not None:
+            with contextlib.suppress(Refused):
+                return self.open(namespace_name)
+        return self.store.namespaces.get(namespace_name)
+
+    def on_remote_write(self, namespace: Namespace, key: bytes, version: Version) -> None:
+        """Invalidate the key's older copy and its load in progress."""
+        self.leases.note_write(name_of(namespace.name, key), version)
+        # Another region's object of the same name may be a local one, which replaces nothing in this region's tiers.
+        if not self.stores(namespace) or version.stamp(self._region) == version.newest:
+            self.store.note_write(namespace, key, version)
+        self.invalidate(namespace.name, key, version)
 
     def invalidate(self, namespace_name: str, key: bytes, version: Version | None = None) -> bool:
         """Drop the local copy if it is older than a remote write's `version`, or unconditionally if that is None."""
@@ -344,10 +378,6 @@ class ObjectService:
         gone = self.store.invalidate(namespace, key, version)
         self.filler.wake(namespace, key)
         return gone
-
-    def purged(self, namespace: Namespace, tag: bytes, stamp: int) -> int:
-        """Apply a local or remote purge to L1."""
-        return self.store.purge_tag(namespace, tag, stamp) if tag else self.store.purge_all(namespace, stamp)
 
     def held(self, namespace_name: str, key: bytes) -> bytes | None:
         """Return the encoded record for a peer if L1 may serve it. The peer checks linearizable version floors itself."""
@@ -381,25 +411,25 @@ class ObjectService:
 
     def start(self) -> None:
         self._sweep()
+        if self.all_tiers:
+            self._poll()
 
     def _sweep(self) -> None:
         self._sweeping = self.loop.call_later(until_tick(self.loop.time(), SWEEP_S), self._sweep)
         self.store.sweep(self.wall_s(), SWEEP_BUDGET)
         self._sampled += 1
-        if self._sampled % 10 == 0 and (self._polling is None or self._polling.done()):
-            self._polling = self.loop.create_task(self._poll())
         if self._sampled % 100 == 0:
             self.leases.sweep(self.loop.time())
 
-    async def _poll(self) -> None:
-        for tier in self.all_tiers:
-            await self.reader.purge_stamps.sync(tier)
+    def _poll(self) -> None:
+        self._polling = self.loop.call_later(until_tick(self.loop.time(), self.config.coherence.beat), self._poll)
+        self.purges.poll()
 
     async def drain(self, timeout_s: float) -> int:
         """Flush the write-behind queues and return the number of writes that remain."""
-        await asyncio.gather(*(self.reader.purge_stamps.resend_pending(tier) for tier in self.all_tiers))
-        left = await asyncio.gather(*(queue.drain(timeout_s) for queue in self.queues.values()))
-        return sum(left)
+        queues = asyncio.gather(*(queue.drain(timeout_s) for queue in self.queues.values()))
+        left, unsent = await asyncio.gather(queues, self.purges.drain(timeout_s))
+        return sum(left) + unsent
 
     async def stop(self) -> None:
         for end in self.endings:
@@ -408,6 +438,8 @@ class ObjectService:
             self._sweeping.cancel()
         if self._polling is not None:
             self._polling.cancel()
+        self.purges.stop()
+        self.writer.copying.cancel()
         await self.reader.close()
         for flight in list(self._flights.values()):
             flight.cancel()

@@ -2,28 +2,39 @@
 
 The queue keeps the newest write per key and waits `delay_s` to coalesce and batch. Failed writes are retried without blocking others,
 because only one cluster node may be down. Killing the agent loses the queue; `oldest_s` measures that window.
+
+A write is also an invalidation of the tier's older value, and that part is never dropped. A value that does not fit, or expires, leaves
+a version floor in its place. When those overflow too, one purge of the namespace replaces them.
 """
 
 import asyncio
 import contextlib
 import math
 import random
-from collections import OrderedDict
-from collections.abc import Callable, Sequence
+import time
+from collections import Counter, OrderedDict, deque
+from collections.abc import Callable
 from typing import Final
 
 from agent.core.backoff import Backoff
+from agent.core.objects import record as records
+from agent.core.objects.version import Version
 from agent.objects.stats import ObjectStats
-from agent.runtime.redis.interfaces import Key, Older, Tier, TierError
+from agent.runtime.redis import layout
+from agent.runtime.redis.interfaces import FAILOVER_WINDOW_S, Key, Older, Tier, TierError
 
-BATCH_MAX: Final = 128
+TOMBSTONES_MAX: Final = 50_000
+"""Deletions and version floors that fit in a queue beyond its limit for values."""
+RECENT_MAX: Final = 20_000
+"""Maximum acknowledged writes that are remembered in case of a failover."""
+BATCH_MAX: Final = 256
 BACKOFF_S: Final = 0.25
-BACKOFF_S_MAX: Final = 5.0
+BACKOFF_S_MAX: Final = 1.0
 """Maximum retry delay for a failing tier. Delays are jittered so that agents do not retry together."""
 
 
 class QueuedWrite:
-    __slots__ = ("data", "key", "since", "tombstone", "ttl_ms", "until")
+    __slots__ = ("data", "has_floor", "key", "since", "tombstone", "ttl_ms", "until")
 
     def __init__(self, key: Key, data: bytes, ttl_ms: int, tombstone: bool, since: float) -> None:
         self.key = key
@@ -31,12 +42,17 @@ class QueuedWrite:
         self.ttl_ms = ttl_ms
         self.tombstone = tombstone
         self.since = since
+        self.has_floor = False
+        """Whether the tier, though it refuses the value, has dropped the older one."""
         self.until = math.inf if tombstone else since + ttl_ms / 1000
         """A queued deletion never expires: the record that it deletes may outlive the tombstone."""
 
 
 class WriteBehindQueue:
-    """One tier's write queue. `done(key, data)` reports a stored write, and `overtaken(key, data)` the newer record that prevented one."""
+    """One tier's write queue. `done(key, data)` reports a stored write, and `overtaken(key, data)` the newer record that prevented one.
+
+    `purge(namespace, stamp)` must purge the namespace in this tier. Version floors last `floor_ms`.
+    """
 
     def __init__(
         self,
@@ -47,6 +63,8 @@ class WriteBehindQueue:
         bytes_max: int,
         done: Callable[[Key, bytes], None],
         overtaken: Callable[[Key, bytes], None],
+        purge: Callable[[str, int], None],
+        floor_ms: int,
     ) -> None:
         self.tier = tier
         self.bytes = 0
@@ -56,6 +74,10 @@ class WriteBehindQueue:
         self._bytes_max = bytes_max
         self._done = done
         self._superseded = overtaken
+        self._purge = purge
+        self._floor_ms = floor_ms
+        self._recent: deque[tuple[float, Key, Version]] = deque(maxlen=RECENT_MAX)
+        self._can_fail_over = tier.on_failover(self._repeat_recent)
         self._loop = asyncio.get_running_loop()
         self._waiting: OrderedDict[Key, QueuedWrite] = OrderedDict()
         """In arrival order."""
@@ -78,11 +100,17 @@ class WriteBehindQueue:
         return self._loop.time() - min(firsts) if firsts else 0.0
 
     def add(self, key: Key, data: bytes, ttl_ms: int, tombstone: bool) -> bool:
-        """Queue a write, replacing any queued one for the key. Returns False if the queue is full."""
+        """Queue a write, replacing an older one for the key. Returns False if a value does not fit; a tombstone always does."""
+        queued = self.peek(key)
+        if queued is not None and _rank(queued) >= _rank(data):
+            return True
+        if tombstone and len(self) >= self._entries_max + TOMBSTONES_MAX:
+            self._collapse()
         held = self._failed if key in self._failed else self._waiting
         old = held.get(key)
         size = len(data) - (len(old.data) if old is not None else 0)
-        if (old is None and len(self) >= self._entries_max) or self.bytes + size > self._bytes_max:
+        is_full = (old is None and len(self) >= self._entries_max) or self.bytes + size > self._bytes_max
+        if is_full and not tombstone:
             return False
         entry = QueuedWrite(key, data, ttl_ms, tombstone, self._loop.time())
         if old is not None:
@@ -95,8 +123,54 @@ class WriteBehindQueue:
             self._wakeup.set()  # it may sleep until `_retry_at`
         return True
 
-    def forget(self, key: Key) -> None:
-        """Drop a key's queued write after a newer one was written directly."""
+    def invalidate(self, key: Key, version: Version) -> None:
+        """Queue the removal of the key's values below this version."""
+        self.add(key, self._floor(version), self._floor_ms, tombstone=True)
+
+    async def invalidate_now(self, key: Key, version: Version) -> None:
+        """Like `invalidate`, but queue it only if the tier fails."""
+        try:
+            await self.tier.delete(key, self._floor(version), self._floor_ms)
+        except TierError:
+            self.invalidate(key, version)
+        else:
+            self.remember(key, version)
+
+    def on_written(self, key: Key, data: bytes) -> None:
+        """Note a write that the tier took directly."""
+        queued = self.peek(key)
+        if queued is not None and _rank(queued) <= _rank(data):
+            self._forget(key)
+        if self._can_fail_over:
+            self.remember(key, records.version_of(data))
+
+    def remember(self, key: Key, version: Version) -> None:
+        """Keep an acknowledged write's version for a while. A new primary may lack the write, and still have the value before it."""
+        if not self._can_fail_over:
+            return
+        now = self._loop.time()
+        self._recent.append((now, key, version))
+        while self._recent[0][0] < now - FAILOVER_WINDOW_S:
+            self._recent.popleft()
+
+    def _repeat_recent(self) -> None:
+        for _, key, version in reversed(self._recent):
+            self.invalidate(key, version)
+
+    def _floor(self, version: Version) -> bytes:
+        return records.encode(records.floor(version, int(time.time() * 1000), self._floor_ms))
+
+    def _collapse(self) -> None:
+        """Replace the queued writes of the namespace that has the most with one purge."""
+        writes = [*self._waiting.values(), *self._failed.values()]
+        ((namespace, _),) = Counter(write.key.namespace for write in writes).most_common(1)
+        replaced = [write for write in writes if write.key.namespace == namespace]
+        self._purge(namespace, max(_stamp(write.data) for write in replaced))
+        for write in replaced:
+            self._stats.writes_lost += not write.tombstone
+            self._forget(write.key)
+
+    def _forget(self, key: Key) -> None:
         for held in (self._waiting, self._failed):
             old = held.pop(key, None)
             if old is not None:
@@ -114,7 +188,7 @@ class WriteBehindQueue:
             return
         result = await self.tier.put(key, write.data, self._left_ms(write))
         if write in (self._waiting.get(key), self._failed.get(key)):
-            self.forget(key)
+            self._forget(key)
         if isinstance(result, Older):
             self._superseded(key, result.record)
         else:
@@ -151,14 +225,9 @@ class WriteBehindQueue:
         due = self._take()
         if not due:
             return
-        if not self.tier.writable:
-            self._retry_later(due)
-            return
         self._in_flight = {write.key: write for write in due}
         try:
-            results: Sequence[object] = await self.tier.put_many([(write.key, write.data, self._left_ms(write)) for write in due])
-        except TierError as error:
-            results = [error] * len(due)
+            results = await self._write(due)
         except asyncio.CancelledError:
             self._in_flight = {}
             self._retry_later(due)
@@ -173,11 +242,36 @@ class WriteBehindQueue:
             if isinstance(result, Older):
                 self._superseded(write.key, result.record)
             else:
+                self.remember(write.key, records.version_of(write.data))
                 self._done(write.key, write.data)
         if failed:
             self._retry_later(failed)
         elif not self._failed:
             self._backoff.reset()
+
+    async def _write(self, due: list[QueuedWrite]) -> list[object]:
+        """Return each write's result or TierError."""
+        results: list[object] = [TierError("open")] * len(due)
+        if self.tier.writable:
+            with contextlib.suppress(TierError):
+                results = list(await self.tier.put_many([(write.key, write.data, self._left_ms(write)) for write in due]))
+        refused = [at for at, result in enumerate(results) if _may_be_full(result) and not due[at].has_floor]
+        if refused and self.tier.available:
+            evictions = await asyncio.gather(*(self._evict(due[at]) for at in refused))
+            for at, result in zip(refused, evictions, strict=True):
+                if due[at].tombstone:
+                    results[at] = result
+        return results
+
+    async def _evict(self, write: QueuedWrite) -> object:
+        """Remove the value that the write replaces, which even a full tier allows."""
+        data = write.data if write.tombstone else self._floor(records.version_of(write.data))
+        try:
+            result = await self.tier.delete(write.key, data, self._floor_ms)
+        except TierError as error:
+            return error
+        write.has_floor = True
+        return result
 
     def _take(self) -> list[QueuedWrite]:
         now = self._loop.time()
@@ -188,10 +282,11 @@ class WriteBehindQueue:
                 break
             del self._waiting[write.key]
             if write.until <= now:
-                self.bytes -= len(write.data)
+                floor = self._floor(records.version_of(write.data))
+                self.bytes += len(floor) - len(write.data)
                 self._stats.writes_lost += 1
-            else:
-                due.append(write)
+                write = QueuedWrite(write.key, floor, self._floor_ms, tombstone=True, since=write.since)
+            due.append(write)
         return due
 
     def _left_ms(self, write: QueuedWrite) -> int:
@@ -226,3 +321,15 @@ class WriteBehindQueue:
         self._stats.writes_lost += len(self)
         self._waiting.clear()
         self._failed.clear()
+
+
+def _rank(data: bytes) -> tuple[bytes, bytes]:
+    return layout.rank(data) or (b"", b"")
+
+
+def _stamp(data: bytes) -> int:
+    return int.from_bytes(_rank(data)[0], "big")
+
+
+def _may_be_full(result: object) -> bool:
+    return isinstance(result, TierError) and result.reason in ("full", "open")

@@ -5,11 +5,11 @@ import contextlib
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, NoReturn
 
-from agent.core.clocks.hybrid import ClockTooFarAheadError, HybridClock, make
+from agent.core.clocks.hybrid import ClockTooFarAheadError, HybridClock
 from agent.core.objects import record as records
 from agent.core.objects.affinity import allows_copy
 from agent.core.objects.item import Item
-from agent.core.objects.leases import Leases
+from agent.core.objects.leases import Lease, Leases
 from agent.core.objects.policy import LOCAL, typed
 from agent.core.objects.record import NEGATIVE, TOMBSTONE, Record, RecordError, tombstone
 from agent.core.objects.store import GONE, Namespace, ObjectStore, name_of
@@ -21,18 +21,23 @@ from agent.objects.put_request import STAMPS_MAX, Expect, PutRequest, WriteProgr
 from agent.objects.stats import ObjectStats
 from agent.objects.write_behind import WriteBehindQueue
 from agent.runtime.redis.interfaces import ABSENT, Absent, Key, Mismatch, Older, Tier, TierError, Void
+from agent.runtime.task_set import TaskSet
 
 DIFFERS: Final = "the object does not have the expected version"
+COPYING_MAX: Final = 1_024
+"""Maximum loaded values on their way to L3. Further ones stay in the region."""
 Newest = Callable[[Namespace, Key, Sequence[Tier]], Awaitable[tuple[Record | None, str]]]
 """Returns the newest valid record in these tiers and its layer."""
 
 
 class Writer:
-    """Applies writes. `queues` holds the write-behind queues by tier name. `wake(namespace, key)` is called when a key gets a new value.
+    """Applies writes. `queues` holds the write-behind queues by tier name. `on_stored` is called with each new record.
 
     A put takes one of four paths. Without tiers it goes only to L1. With the policy `aside` it becomes a delete, and with `behind` it is
     queued. Otherwise `_put_through` writes to the tiers, and repeats with a higher version if one has a newer record. `_finish` queues the
     write for the tiers that failed, and stores it in L1.
+
+    A fill is different: it has the stamp of its lease and never takes a higher one, so it loses to whatever happened during its load.
     """
 
     def __init__(
@@ -58,7 +63,8 @@ class Writer:
         self.on_written: Written | None = None
         self.oracle: VersionOracle | None = None
         self.peers: PeerTier | None = None
-        self.wake: Callable[[Namespace, bytes], None] = _no_wake
+        self.on_stored: Callable[[Namespace, bytes, Record], None] = lambda namespace, key, record: None
+        self.copying = TaskSet()
         self.give_up: Callable[[Namespace, bytes, int], Awaitable[bool]]
         self.newest: Newest = _no_record
         self.loop = asyncio.get_running_loop()
@@ -88,56 +94,44 @@ class Writer:
         """Write to L1 only. Raises Refused."""
         if put_request.expect is not None:
             check(put_request.expect, self._alive(namespace, key))
-        seen = self.seen(namespace, key, put_request.token)
-        self._use_lease(namespace, key, put_request)
-        record = self.record(namespace, put_request, self.version(namespace, put_request.tags, seen))
+        self.leases.invalidate(name_of(namespace.name, key))
+        record = self.record(namespace, put_request, self.version(namespace, put_request.tags, self.seen(namespace, key)))
         return self.store_in_l1(namespace, key, record, [], [])
 
     async def put(self, namespace: Namespace, key: bytes, put_request: PutRequest) -> WriteResult:
         """Raises Refused."""
-        lease = None
+        affinity = _affinity(namespace, put_request)
+        tiers = self._targets(namespace, affinity)
         if put_request.token:
-            lease = self.leases.get(name_of(namespace.name, key), put_request.token, self.loop.time())
-        if lease is not None:
-            began_s = self._wall_s() - (self.loop.time() - lease.begun)
-            # The value may have been loaded before the change that caused the purge.
-            if self.store.purged_since(namespace, put_request.tags, make(int(began_s * 1000))):
+            try:
+                return await self._fill(namespace, key, put_request, tiers)
+            except Refused:
                 await self.give_up(namespace, key, put_request.token)
-                self._refuse_fill()
-        tiers = self._targets(namespace, put_request.affinity)
-        aside = namespace.policy.write == "aside" and not put_request.token and put_request.expect is None
-        if aside:
+                raise
+        if namespace.policy.write == "aside" and put_request.expect is None:
             return await self.delete(namespace, key)
         if not tiers:
             outcome = self.put_in_l1(namespace, key, put_request)
             await self.notify_written(namespace, key, outcome.version, put_request.affinity or "")
             return outcome
-        seen = await self._above(namespace, key, self.seen(namespace, key, put_request.token))
+        seen = await self._above(namespace, key, self.seen(namespace, key))
         linearizable = namespace.policy.coherence == "linearizable"
-        if namespace.policy.write == "behind" and not put_request.token and put_request.expect is None and not linearizable:
-            return await self._put_behind(
-                namespace, key, self.record(namespace, put_request, self.version(namespace, put_request.tags, seen)), tiers
-            )
+        if namespace.policy.write == "behind" and put_request.expect is None and not linearizable:
+            record = self.record(namespace, put_request, self.version(namespace, put_request.tags, seen))
+            return await self._put_behind(namespace, key, record, tiers)
         return await self._put_through(namespace, key, put_request, tiers, seen)
 
     async def _put_through(
         self, namespace: Namespace, key: bytes, put_request: PutRequest, tiers: Sequence[Tier], seen: Version | None
     ) -> WriteResult:
         name = Key(namespace.name, key)
-        token = 0
-        if put_request.token:
-            lease = self.leases.get(name_of(namespace.name, key), put_request.token, self.loop.time())
-            if lease is None:
-                self._refuse_fill()
-            elif lease.shared and tiers[0] is self.tiers(namespace)[0]:
-                token = put_request.token
-        first_of_all = tiers[:1] if token or put_request.expect is not None else tiers
+        first_of_all = tiers[:1] if put_request.expect is not None else tiers
         expect = await self._expected(namespace, name, tiers, put_request)
         for _ in range(STAMPS_MAX):
             record = self.record(namespace, put_request, self.version(namespace, put_request.tags, seen))
             writes = WriteProgress(name, self._data(namespace, record), self._left_ms(record))
             try:
-                newer = await self._round(namespace, writes, first_of_all, token, expect)
+                newer = await self._round(writes, first_of_all, expect)
             except Refused as refused:
                 current = refused.current
                 if current is None or current.version not in put_request.tried:
@@ -145,24 +139,25 @@ class Writer:
                         expect = await self._resolve_mismatch(namespace, name, tiers, expect, current, seen)
                         continue
                     put_request.tried.append(record.version)
-                    self.leases.give_up(name_of(namespace.name, key), put_request.token)
                     raise
                 record, newer = current, None
                 writes = WriteProgress(name, self._data(namespace, record), self._left_ms(record))
                 writes.stored.append(tiers[0].name)
             if newer is None and len(first_of_all) < len(tiers):
-                newer = await self._round(namespace, writes, tiers[1:], 0, None)
+                newer = await self._round(writes, tiers[1:], None)
             if newer is None:
                 break
             seen = newer
             self.stats.superseded += 1
-        if put_request.token:
-            self._use_lease(namespace, key, put_request)
-            if not token:
-                await self._release(namespace, name, put_request.token)
-        else:
-            self.leases.invalidate(name_of(namespace.name, key))
+        self.leases.invalidate(name_of(namespace.name, key))
+        await self._evict_regional_copy(namespace, name, record.version, tiers)
         return await self._finish(namespace, writes, record)
+
+    async def _evict_regional_copy(self, namespace: Namespace, name: Key, version: Version, targets: Sequence[Tier]) -> None:
+        """Remove older versions from L2 if it is not among the tiers that hold this one."""
+        nearest = self.tiers(namespace)[0]
+        if nearest.name == L2 and nearest not in targets:
+            await self.queues[L2].invalidate_now(name, version)
 
     async def _expected(self, namespace: Namespace, name: Key, tiers: Sequence[Tier], put_request: PutRequest) -> Expect:
         """Prepare a compare-and-set in the nearest tier. Raises Refused.
@@ -203,35 +198,27 @@ class Writer:
 
     async def _finish(self, namespace: Namespace, writes: WriteProgress, record: Record) -> WriteResult:
         """Queue the write for the tiers that failed, and complete it."""
-        for tier, error in writes.failed:
-            if namespace.policy.coherence == "linearizable":
-                raise Refused("tier_unavailable", _unavailable(tier, error))
+        _require_tiers(namespace, writes)
+        for tier, _ in writes.failed:
             self.stats.writes_degraded += 1
-            if not self.queues[tier.name].add(writes.name, writes.data, writes.ttl_ms, record.tombstone):
+            queue = self.queues[tier.name]
+            if not queue.add(writes.name, writes.data, writes.ttl_ms, record.tombstone):
                 self.stats.writes_lost += 1
-        degraded = [f"{tier.name} {error.reason}" for tier, error in writes.failed]
-        outcome = self.store_in_l1(namespace, writes.name.key, record, writes.stored, degraded)
+                queue.invalidate(writes.name, record.version)
+        outcome = self.store_in_l1(namespace, writes.name.key, record, writes.stored, _reasons(writes))
         await self.notify_written(namespace, writes.name.key, record.version, record.affinity)
         return outcome
 
-    async def _round(
-        self, namespace: Namespace, writes: WriteProgress, tiers: Sequence[Tier], token: int, expect: Expect
-    ) -> Version | None:
+    async def _round(self, writes: WriteProgress, tiers: Sequence[Tier], expect: Expect) -> Version | None:
         """Write to these tiers. If one has a newer record, return the version that the retry must rank above."""
-        puts = [tier.put(writes.name, writes.data, writes.ttl_ms, token=token, expect=expect) for tier in tiers]
+        puts = [tier.put(writes.name, writes.data, writes.ttl_ms, expect=expect) for tier in tiers]
         newer: Version | None = None
         for tier, result in zip(tiers, await asyncio.gather(*puts, return_exceptions=True), strict=True):
-            if isinstance(result, Void):
-                self._refuse_fill()
-            elif isinstance(result, Mismatch):
+            if isinstance(result, Mismatch):
                 raise Refused("compare_failed", DIFFERS, self._read(result.record))
-            elif isinstance(result, TierError) and expect is not None:
+            if isinstance(result, TierError) and expect is not None:
                 raise Refused("tier_unavailable", _unavailable(tier, result))
-            data = self._record_result(writes, tier, result)
-            if data is not None and token:
-                self._keep_newer(namespace, writes.name.key, self._read(data), tier.name)
-                self._refuse_fill()
-            newer = self._newest(newer, data)
+            newer = self._newest(newer, self._record_result(writes, tier, result))
         return newer
 
     def _newest(self, newest: Version | None, data: bytes | None) -> Version | None:
@@ -253,17 +240,15 @@ class Writer:
             return result.record
         else:
             writes.stored.append(tier.name)
-            self.queues[tier.name].forget(writes.name)
+            self.queues[tier.name].on_written(writes.name, writes.data)
         return None
-
-    async def _release(self, namespace: Namespace, name: Key, token: int) -> None:
-        for tier in self.tiers(namespace)[:1]:
-            with contextlib.suppress(TierError):  # the lease expires anyway
-                await tier.release(name, token)
 
     async def _put_behind(self, namespace: Namespace, key: bytes, record: Record, tiers: Sequence[Tier]) -> WriteResult:
         name, data, ttl_ms = Key(namespace.name, key), self._data(namespace, record), self._left_ms(record)
         degraded: list[str] = []
+        self.leases.invalidate(name_of(namespace.name, key))
+        if L2 in namespace.policy.tiers and L2 in self.queues and tiers[0].name != L2:
+            self.queues[L2].invalidate(name, record.version)
         for tier in tiers:
             queue = self.queues[tier.name]
             if queue.add(name, data, ttl_ms, tombstone=False):
@@ -272,8 +257,76 @@ class Writer:
                 await tier.put(name, data, ttl_ms)
             except TierError as error:
                 self.stats.writes_lost += 1
+                queue.invalidate(name, record.version)
                 degraded.append(f"{tier.name} {error.reason}")
         return self.store_in_l1(namespace, key, record, [], degraded)
+
+    # -- fill
+
+    async def _fill(self, namespace: Namespace, key: bytes, put_request: PutRequest, tiers: Sequence[Tier]) -> WriteResult:
+        """Store a loaded value unless something has invalidated it since the load began. Raises Refused."""
+        name = Key(namespace.name, key)
+        lease = self._valid_lease(namespace, key, put_request)
+        behind = await self._above(namespace, key, lease.behind)
+        if behind is not None and behind is not lease.behind and behind.newest >= lease.stamp:
+            self._refuse_fill()
+        record = self.record(namespace, put_request, self._version_after(behind, lease.stamp))
+        writes = WriteProgress(name, self._data(namespace, record) if tiers else b"", self._left_ms(record))
+        is_awaited = len(tiers) < 2 or namespace.policy.coherence == "linearizable"
+        for tier in tiers if is_awaited else tiers[:1]:
+            holds_lease = lease.shared and tier is self.tiers(namespace)[0]
+            if not await self._offer(namespace, writes, tier, lease.token if holds_lease else 0):
+                self._refuse_fill()
+        if lease.shared and tiers[0] is not self.tiers(namespace)[0]:
+            await self._evict_regional_copy(namespace, name, record.version, tiers)  # which ends the lease there
+        _require_tiers(namespace, writes)
+        self._valid_lease(namespace, key, put_request)
+        self.leases.use(name_of(namespace.name, key), lease.token, self.loop.time())
+        self.stats.fills += 1
+        outcome = self.store_in_l1(namespace, key, record, writes.stored, _reasons(writes))
+        if is_awaited:
+            await self.notify_written(namespace, key, record.version, record.affinity)
+        elif len(self.copying) < COPYING_MAX:
+            self.copying.start(self._copy_to_l3(namespace, writes, record, tiers[1]))
+        return outcome
+
+    def _valid_lease(self, namespace: Namespace, key: bytes, put_request: PutRequest) -> Lease:
+        """Return the fill's lease if the agent can show that nothing it has received invalidates the load. Raises Refused."""
+        lease = self.leases.get(name_of(namespace.name, key), put_request.token, self.loop.time())
+        if lease is None or lease.is_outdated or lease.begun <= namespace.missed_before:
+            self._refuse_fill()
+        purges = namespace.purges
+        if lease.stamp <= purges.latest(put_request.tags) or (put_request.tags and lease.stamp <= purges.forgotten):
+            self._refuse_fill()
+        return lease
+
+    async def _offer(self, namespace: Namespace, writes: WriteProgress, tier: Tier, token: int) -> bool:
+        """Write a loaded value to a tier, and return False if the tier has seen it invalidated. A failure is not retried."""
+        try:
+            result = await tier.put(writes.name, writes.data, writes.ttl_ms, token=token)
+        except TierError as error:
+            writes.failed.append((tier, error))
+            return True
+        if isinstance(result, Older):
+            self._keep_newer(namespace, writes.name.key, self._read(result.record), tier.name)
+        if isinstance(result, Older | Void):
+            return False
+        writes.stored.append(tier.name)
+        return True
+
+    async def _copy_to_l3(self, namespace: Namespace, writes: WriteProgress, record: Record, tier: Tier) -> None:
+        """Share a loaded value with other regions behind the response. If L3 has a newer write, withdraw the value."""
+        try:
+            result = await tier.put(writes.name, writes.data, writes.ttl_ms)
+        except TierError:
+            result = None
+        newer = self._newest(None, result.record) if isinstance(result, Older) else None
+        if newer is None:
+            await self.notify_written(namespace, writes.name.key, record.version, record.affinity)
+            return
+        self.stats.superseded += 1
+        self.store.invalidate(namespace, writes.name.key, newer)
+        await self.queues[L2].invalidate_now(writes.name, newer)
 
     # -- delete
 
@@ -297,9 +350,8 @@ class Writer:
 
     # -- shared helpers
 
-    def _targets(self, namespace: Namespace, affinity: str | None) -> Sequence[Tier]:
+    def _targets(self, namespace: Namespace, home_region: str) -> Sequence[Tier]:
         """Return the tiers that store an object with this affinity."""
-        home_region = namespace.policy.affinity if affinity is None else affinity
         tiers = self.tiers(namespace)
         if home_region == LOCAL:  # even if a region is named "local", which is the default name
             return [tier for tier in tiers if tier.name != L3]
@@ -314,7 +366,6 @@ class Writer:
         fresh_ms = now_ms + round((default_s if put_request.ttl_s is None else put_request.ttl_s) * 1000)
         grace_s = 0.0 if put_request.flags & NEGATIVE else policy.stale_s
         stale_ms = fresh_ms + round((grace_s if put_request.stale_s is None else put_request.stale_s) * 1000)
-        home_region = namespace.policy.affinity if put_request.affinity is None else put_request.affinity
         return Record(
             version,
             put_request.payload,
@@ -324,17 +375,17 @@ class Writer:
             put_request.flags,
             put_request.tags,
             policy.data_type,
-            home_region,
+            _affinity(namespace, put_request),
             put_request.cost_ms,
         )
 
     def version(self, namespace: Namespace, tags: tuple[bytes, ...], seen: Version | None) -> Version:
         """Return a version above the key's known version and its tags' purges, regardless of the local clock."""
-        purged = namespace.clock
-        if namespace.clocks:
-            for tag in tags:
-                purged = max(purged, namespace.clocks.get(tag, 0))
+        purged = namespace.purges.latest(tags)
         stamp = max(self.stamp(max(purged, seen.newest if seen is not None else 0)), purged + 1)
+        return self._version_after(seen, stamp)
+
+    def _version_after(self, seen: Version | None, stamp: int) -> Version:
         return first(self._region, stamp, self._origin) if seen is None else succeed(seen, self._region, stamp, self._origin)
 
     def _known(self, namespace: Namespace, key: bytes) -> Record | None:
@@ -345,14 +396,10 @@ class Writer:
         item = namespace.items.get(key)
         return item.record if item is not None and self.store.state(item, self._wall_s()) != GONE else None
 
-    def seen(self, namespace: Namespace, key: bytes, token: int = 0) -> Version | None:
+    def seen(self, namespace: Namespace, key: bytes) -> Version | None:
         """Return the key's newest locally known version, which a write must rank above."""
         current = self._known(namespace, key)
-        seen = current.version if current is not None else None
-        lease = self.leases.get(name_of(namespace.name, key), token, self.loop.time()) if token else None
-        if lease is not None and lease.behind is not None and (seen is None or lease.behind.rank > seen.rank):
-            return lease.behind
-        return seen
+        return current.version if current is not None else None
 
     async def _above(self, namespace: Namespace, key: bytes, seen: Version | None) -> Version | None:
         """Return the version that a write must rank above, including the floor of a linearizable key. Raises Refused."""
@@ -375,16 +422,8 @@ class Writer:
             return None
 
     def _keep_newer(self, namespace: Namespace, key: bytes, record: Record | None, layer: str) -> None:
-        if record is not None and not record.absent:
+        if record is not None and not record.absent and not self.store.purged(namespace, record):
             self.store.put(Item(namespace, key, record, self.loop.time(), None, layer))
-
-    def _use_lease(self, namespace: Namespace, key: bytes, put_request: PutRequest) -> None:
-        if not put_request.token:
-            self.leases.invalidate(name_of(namespace.name, key))
-        elif self.leases.use(name_of(namespace.name, key), put_request.token, self.loop.time()):
-            self.stats.fills += 1
-        else:
-            self._refuse_fill()
 
     def _refuse_fill(self) -> NoReturn:
         self.stats.fills_invalidated += 1
@@ -396,8 +435,10 @@ class Writer:
         if record.flags & TOMBSTONE:
             item.fresh_until = 0.0  # it blocks older values, but reads must check the tiers for newer ones
         kept = self.store.put(item)
-        self.wake(namespace, key)
+        self.on_stored(namespace, key, record)
         if self.peers is not None:
+            if not self.tiers(namespace):
+                self.store.note_write(namespace, key, record.version)
             self.peers.wrote(namespace, key, record, bool(self.tiers(namespace)))
         layers = (L1, *stored) if kept and not record.tombstone else tuple(stored)
         return WriteResult(record.version, layers, ", ".join(degraded))
@@ -420,8 +461,20 @@ def _unavailable(tier: Tier, error: TierError) -> str:
     return f"{tier.name} does not respond ({error.reason}), so the write's outcome is unknown: read the object, or try again"
 
 
-def _no_wake(namespace: Namespace, key: bytes) -> None:
-    """The default `wake` callback, which does nothing."""
+def _affinity(namespace: Namespace, put_request: PutRequest) -> str:
+    if put_request.affinity is not None:
+        return put_request.affinity
+    return typed(namespace.policy, put_request.data_type).affinity if put_request.data_type else namespace.policy.affinity
+
+
+def _require_tiers(namespace: Namespace, writes: WriteProgress) -> None:
+    """Raise Refused if a tier has failed a linearizable write."""
+    if writes.failed and namespace.policy.coherence == "linearizable":
+        raise Refused("tier_unavailable", _unavailable(*writes.failed[0]))
+
+
+def _reasons(writes: WriteProgress) -> list[str]:
+    return [f"{tier.name} {error.reason}" for tier, error in writes.failed]
 
 
 async def _no_record(namespace: Namespace, name: Key, tiers: Sequence[Tier]) -> tuple[Record | None, str]:

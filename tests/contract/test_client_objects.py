@@ -65,10 +65,11 @@ def test_read_your_writes_and_monotonic_reads(api: ObjectsThread, sidecar: Sidec
     tier.set_raw(Key("n", b"mine"), old)  # the tier has lost the newer one, and so has the agent
     api.do(lambda: api.service.invalidate("n", b"mine"))
     assert not space.get_many(["mine"])
-    assert space.get("mine") is None and space.get_or_load("mine", lambda: 3) == 3
+    assert space.get("mine") is None
     with Sidecar(api.address, timeout_s=10) as other:
         found = other.objects.namespace("n").get("mine")
         assert found is not None and found.value == 1  # a client that has seen no newer version may read it
+    assert [space.get_or_load("mine", lambda value=value: value) for value in (3, 4)] == [3, 3]
 
 
 def test_compare_and_set(sidecar: Sidecar) -> None:

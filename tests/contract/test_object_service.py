@@ -156,7 +156,7 @@ def test_purges_reach_unnotified_agents(rig: ObjectsRig, agents: Agents) -> None
     assert rig.get(far, b"k1")[1] == b"v"
     assert rig.run(a.purge(a.open("n"), b"red")) == (1, "")
     assert rig.get(b, b"k1") == ("miss", None) and rig.get(b, b"k2") == ("l2", b"v")
-    rig.run(far.reader.purge_stamps.poll(far.stores(far.open("n"))[1]))
+    rig.follow_purges(far)
     assert rig.get(far, b"k1") == ("miss", None)
 
 

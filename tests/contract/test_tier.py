@@ -2,12 +2,14 @@
 
 import asyncio
 import contextlib
+import time
 from collections.abc import Iterator
 
 import pytest
 
+from agent.core.clocks.hybrid import make
 from agent.core.objects import record as records
-from agent.runtime.redis.interfaces import ABSENT, Found, Key, Leased, Mismatch, Older, Stored, Tier, Void, Wait
+from agent.runtime.redis.interfaces import ABSENT, LOG_END, Continuity, Found, Key, Leased, Mismatch, Older, Purge, Stored, Tier, Void, Wait
 from agent.runtime.redis.layout import split
 from agent.runtime.redis.tier import RedisTier
 from tests.harness.redis.memory_tier import MemoryTier
@@ -281,12 +283,27 @@ def test_batches(rig: TierRig) -> None:
 
 def test_the_stamp_of_a_tag_only_rises(rig: TierRig) -> None:
     name = new_key().key.decode()
-    assert rig.run(rig.tier.tag_clocks([("ns", name), ("ns2", name)])) == [0, 0]
+    assert rig.run(rig.tier.last_purges("ns", [name])).stamps == [0]
     high = (1 << 63) + 12345
     for stamp in (5, high, 6, high - 1):
-        rig.run(rig.tier.purge_tag("ns", name, stamp, LONG_MS))
-    assert rig.run(rig.tier.tag_clocks([("ns2", name), ("ns", name)])) == [0, high]
-    assert rig.run(rig.tier.tag_clocks([])) == []
+        rig.run(rig.tier.append_purges("ns", [Purge(name, stamp)], LONG_MS))
+    assert rig.run(rig.tier.last_purges("ns", ["other", name])).stamps == [0, high]
+    assert rig.run(rig.tier.last_purges("ns2", [name])).stamps == [0]
+
+
+def test_the_purge_log_lists_purges_once_in_order_of_arrival(rig: TierRig) -> None:
+    namespace = new_key().key.decode()
+    now = make(int(time.time() * 1000))
+    first, delayed, widest = Purge("a", now), Purge("\xe9", now - make(5000)), Purge("", now + 1)
+    assert rig.run(rig.tier.read_purges(namespace, LOG_END)).position == 0
+    rig.run(rig.tier.append_purges(namespace, [first], LONG_MS))
+    page = rig.run(rig.tier.read_purges(namespace, 0))
+    assert (page.purges, page.continuity) == ([first], Continuity.COMPLETE)
+    rig.run(rig.tier.append_purges(namespace, [delayed, first, widest], LONG_MS, relayed=7))
+    page = rig.run(rig.tier.read_purges(namespace, page.position))
+    assert (page.purges, page.continuity, page.relayed) == ([delayed, widest], Continuity.COMPLETE, 7)
+    assert rig.run(rig.tier.read_purges(namespace, page.position)).purges == []
+    assert rig.run(rig.tier.read_purges(namespace, page.position + 1)).continuity is Continuity.LOST
 
 
 def test_a_large_record(rig: TierRig) -> None:

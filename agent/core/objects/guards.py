@@ -133,6 +133,12 @@ class Guards:
         """Return whether a value with this token may be served, in which case it is at most `horizon` seconds stale."""
         return token.epoch == token.guard.epoch and self.is_valid(token.guard, now)
 
+    def confirmed_at(self, token: TrackingToken) -> float:
+        """Return the time until which a value with this token is known to have been current, even if its connection has closed since."""
+        guard = token.guard
+        epoch_while_open = guard.epoch if guard.up else guard.epoch - 1
+        return guard.sent_at if token.epoch == epoch_while_open else float("-inf")
+
     def is_valid(self, guard: Guard, now: float) -> bool:
         """Return whether the guard is currently trusted."""
         return guard.up and now - guard.sent_at <= self.horizon

@@ -7,15 +7,19 @@ load is never stored. Unused tokens expire.
 from collections import OrderedDict
 from typing import Final
 
-from agent.core.objects.version import Version
+from agent.core.objects.version import Version, covers
 
 LEASES_MAX: Final = 65_536
 
 
 class Lease:
-    """A fill lease granted at `begun`. The fill must rank above `behind`, if set. `shared` means that it is fleet-wide."""
+    """A fill lease granted at `begun`. `shared` means that it is fleet-wide.
 
-    __slots__ = ("begun", "behind", "shared", "token", "until")
+    The loaded value gets `stamp`, which is taken before the load begins and ranks above `behind`, if set. Every later invalidation thus
+    outranks the value, wherever and whenever the two meet.
+    """
+
+    __slots__ = ("begun", "behind", "is_outdated", "shared", "stamp", "token", "until")
 
     def __init__(self, token: int, begun: float, until: float) -> None:
         self.token = token
@@ -23,6 +27,9 @@ class Lease:
         self.until = until
         self.behind: Version | None = None
         self.shared = False
+        self.stamp = 0
+        self.is_outdated = False
+        """Whether another agent has announced a write during the load."""
 
 
 class Leases:
@@ -62,6 +69,10 @@ class Leases:
         lease = self._leases.get(name)
         return lease if lease is not None and lease.token == token and lease.until > now else None
 
+    def is_taken(self, name: bytes, now: float) -> bool:
+        lease = self._leases.get(name)
+        return lease is not None and lease.until > now
+
     def holds(self, name: bytes, token: int, now: float) -> bool:
         """Whether this token may fill."""
         return self.get(name, token, now) is not None
@@ -88,6 +99,12 @@ class Leases:
             return False
         self.invalidated += 1
         return True
+
+    def note_write(self, name: bytes, version: Version) -> None:
+        """Outdate the key's load, unless it began after this write was seen."""
+        lease = self._leases.get(name)
+        if lease is not None and (lease.behind is None or not covers(lease.behind, version)):
+            lease.is_outdated = True
 
     def sweep(self, now: float) -> int:
         """Remove expired leases."""

@@ -97,7 +97,7 @@ def resolve(config: NamespaceConfig) -> NamespacePolicy:
 
 
 def typed(policy: NamespacePolicy, data_type: str) -> NamespacePolicy:
-    """Return the policy for an object whose put overrides the data type. It takes that type's lifetimes and weight."""
+    """Return the policy for an object whose put overrides the data type. It takes that type's lifetimes, weight and affinity, if any."""
     if data_type == policy.data_type:
         return policy
     base = DATA_TYPES[data_type]
@@ -111,6 +111,6 @@ def typed(policy: NamespacePolicy, data_type: str) -> NamespacePolicy:
         quota=policy.quota,
         compress_above=base.compress_above,
         tiers=policy.tiers,
-        affinity=policy.affinity,
+        affinity=base.affinity or policy.affinity,
         weight=base.weight,
     )

@@ -6,18 +6,22 @@ from typing import Final
 from agent.core.cache.bookkeeping import PartStats, PurgeMarks, Sweep, TagIndex
 from agent.core.cache.eviction import make_policy
 from agent.core.cache.eviction.base import Node, Policy
+from agent.core.clocks.hybrid import physical_ms
 from agent.core.objects.item import Item, cost_bytes, eviction_cost
 from agent.core.objects.policy import NamespacePolicy
 from agent.core.objects.record import Record
 from agent.core.objects.version import Version, covers
+from agent.core.peer_cache.purge_watermarks import PurgeWatermarks
 from agent.core.statuses import NamespaceStatus, ObjectStoreStatus
 
 FRESH: Final = 2
 STALE: Final = 1
 """Expired, but within its grace period."""
 GONE: Final = 0
-CLOCKS_MAX: Final = 1024
-"""Maximum tags per namespace whose last purge stamp is retained."""
+WRITES_MAX: Final = 16_384
+"""Maximum keys whose last write by another agent is remembered."""
+PEER_LAG_MS: Final = 10_000
+"""Within this time, gossip gives a peer an invalidation or makes it mark its copies stale."""
 SHARE_MIN: Final = 1024 * 1024
 """Minimum capacity shared by the namespaces without a quota."""
 
@@ -25,7 +29,20 @@ SHARE_MIN: Final = 1024 * 1024
 class Namespace:
     """A namespace's L1 state."""
 
-    __slots__ = ("clock", "clocks", "guarded", "items", "label", "missed_before", "name", "policy", "room", "stats", "sweep", "tags")
+    __slots__ = (
+        "guarded",
+        "items",
+        "label",
+        "missed_before",
+        "name",
+        "policy",
+        "purges",
+        "purges_read_at",
+        "room",
+        "stats",
+        "sweep",
+        "tags",
+    )
 
     def __init__(self, name: str, policy: NamespacePolicy, room: Policy, label: str) -> None:
         self.name = name
@@ -38,10 +55,10 @@ class Namespace:
         self.stats = PartStats()
         self.tags = TagIndex()
         self.sweep = Sweep()
-        self.clock = 0
-        """Stamp of the last namespace-wide purge, which invalidates all earlier writes."""
-        self.clocks: dict[bytes, int] = {}
-        """The last purge stamp of each tag."""
+        self.purges = PurgeWatermarks()
+        """The latest purges by tag."""
+        self.purges_read_at = float("-inf")
+        """Monotonic time up to which the nearest tier's purges have been applied."""
         self.missed_before = float("-inf")
         """Monotonic time up to which invalidations may have been missed. Reads started by then are not cached."""
         self.guarded = False
@@ -59,10 +76,13 @@ class ObjectStore:
         self._quota_policies: dict[str, Policy] = {}
         """Eviction policies of the namespaces with a quota."""
         self._marks = PurgeMarks()
+        self.writes = PurgeWatermarks(WRITES_MAX)
+        """By `name_of`, the stamp up to which the latest announced writes have replaced a key's values."""
         self._swept: list[str] = []
         self.marked_stale = 0
         self.on_evicted: Callable[[Item], None] | None = None
         """Called for each evicted item."""
+        self.on_expired: Callable[[Item], None] | None = None
 
     @property
     def used_bytes(self) -> int:
@@ -171,6 +191,8 @@ class ObjectStore:
                 if item is not None and self.state(item, now) == GONE:
                     self.remove(item)
                     dropped += 1
+                    if self.on_expired is not None:
+                        self.on_expired(item)
             if len(keys) < budget:
                 self._swept.pop()
             if keys:
@@ -190,23 +212,27 @@ class ObjectStore:
         namespace.stats.purged += 1
         return self.remove(item)
 
-    def purge_tag(self, namespace: Namespace, tag: bytes, stamp: int) -> int:
-        """Purge the tag's objects written up to `stamp`, including those still in flight (`purged`). Returns the number removed."""
-        if stamp <= namespace.clocks.get(tag, 0):
+    def purge(self, namespace: Namespace, tag: bytes, stamp: int) -> int:
+        """Purge the objects written up to `stamp` that have the tag, or all if it is empty. Returns the number removed."""
+        purges = namespace.purges
+        if stamp <= purges.latest((tag,)):
             return 0
-        namespace.clocks.pop(tag, None)
-        if len(namespace.clocks) >= CLOCKS_MAX:
-            del namespace.clocks[next(iter(namespace.clocks))]
-            self._marks.mark_all()
-        namespace.clocks[tag] = stamp
+        if not tag:
+            purges.raise_all(stamp)
+            return self._purge(list(namespace.items.values()), stamp)
+        forgotten = purges.forgotten
+        purges.raise_to(tag, stamp)
+        if purges.forgotten != forgotten:
+            self.doubt_reads()
         return self._purge([node for node in namespace.tags.of(tag) if isinstance(node, Item)], stamp)
 
-    def purge_all(self, namespace: Namespace, stamp: int) -> int:
-        """Like `purge_tag`, for a whole namespace."""
-        if stamp <= namespace.clock:
-            return 0
-        namespace.clock = stamp
-        return self._purge(list(namespace.items.values()), stamp)
+    def doubt_reads(self) -> None:
+        """Keep the reads in flight from being cached, because an unknown purge may cover them."""
+        self._marks.mark_all()
+
+    def note_write(self, namespace: Namespace, key: bytes, version: Version) -> None:
+        """Remember a write, so that an older value is rejected if a peer or a tier still has one."""
+        self.writes.raise_to(name_of(namespace.name, key), version.newest - 1)
 
     def _purge(self, items: list[Item], stamp: int) -> int:
         count = 0
@@ -221,19 +247,20 @@ class ObjectStore:
 
     def purged(self, namespace: Namespace, record: Record) -> bool:
         """Return whether a known purge covers this record."""
-        newest = record.version.newest
-        if newest <= namespace.clock:
-            return True
-        clocks = namespace.clocks
-        if clocks:
-            for tag in record.tags:
-                if newest <= clocks.get(tag, 0):
-                    return True
-        return False
+        return record.version.newest <= namespace.purges.latest(record.tags)
 
-    def purged_since(self, namespace: Namespace, tags: tuple[bytes, ...], stamp: int) -> bool:
-        """Whether there has been a purge of the namespace, or of one of these tags, since that moment."""
-        return namespace.clock >= stamp or any(namespace.clocks.get(tag, 0) >= stamp for tag in tags)
+    def replaced(self, namespace: Namespace, key: bytes, record: Record) -> bool:
+        """Return whether a known write is newer than this record."""
+        return bool(self.writes) and record.version.newest <= self.writes.latest((name_of(namespace.name, key),))
+
+    def accepts_from_peer(self, namespace: Namespace, record: Record, now_ms: int) -> bool:
+        """Return whether a peer's record can be shown to be valid, apart from `replaced`.
+
+        The peer has applied all but the latest invalidations itself, so only those must still be known here.
+        """
+        forgotten = max(self.writes.forgotten, namespace.purges.forgotten if record.tags else 0)
+        is_in_doubt = record.version.newest <= forgotten and now_ms - physical_ms(forgotten) < PEER_LAG_MS
+        return not is_in_doubt and not self.purged(namespace, record)
 
     def invalidated(self, namespace: Namespace, key: bytes, epoch: int) -> bool:
         """Return whether the key was written or purged since `epoch`, so that a fill started then must not be stored."""

@@ -1,6 +1,6 @@
-"""Remembers purge times, so that an older response from a peer or tier is rejected.
+"""Remembers the latest invalidations, so that a value whose load began before one is rejected.
 
-When the table is full, its older half is replaced by one watermark that applies to every response.
+Times are hybrid clock stamps. When the table is full, it forgets its older half and remembers only how new that was.
 """
 
 from collections.abc import Iterable
@@ -10,52 +10,59 @@ FLOORS_MAX: Final = 8_192
 
 
 class PurgeWatermarks:
-    """Purge times in wall-clock seconds, by caller-defined name and, separately, by URL prefix."""
+    """Invalidation stamps by caller-defined name and, separately, by URL prefix."""
 
     def __init__(self, floors_max: int = FLOORS_MAX) -> None:
         self._max = floors_max
-        self._named: dict[bytes, float] = {}
-        self._prefixes: dict[bytes, float] = {}
-        self.all = 0.0
-        """The watermark that applies to every response."""
+        self.named: dict[bytes, int] = {}
+        self._prefixes: dict[bytes, int] = {}
+        self.all = 0
+        """The watermark that applies to every value."""
+        self.forgotten = 0
+        """The table cannot show that a value up to this stamp is valid."""
+        self.newest = 0
 
     def __len__(self) -> int:
-        return len(self._named) + len(self._prefixes)
+        return len(self.named) + len(self._prefixes)
 
-    def raise_to(self, name: bytes, at: float) -> None:
-        """Invalidate responses with this name that were requested before `at`."""
-        self._put(self._named, name, at)
+    def raise_to(self, name: bytes, stamp: int) -> None:
+        """Invalidate values with this name up to the stamp."""
+        self._put(self.named, name, stamp)
 
-    def raise_prefix(self, prefix: bytes, at: float) -> None:
+    def raise_prefix(self, prefix: bytes, stamp: int) -> None:
         """Like `raise_to`, for every URL with this prefix."""
-        self._put(self._prefixes, prefix, at)
+        self._put(self._prefixes, prefix, stamp)
 
-    def raise_all(self, at: float) -> None:
-        self.all = max(self.all, at)
+    def raise_all(self, stamp: int) -> None:
+        self.all = max(self.all, stamp)
+        self.newest = max(self.newest, stamp)
 
-    def invalidates(self, asked_at: float, names: Iterable[bytes], url: bytes) -> bool:
-        """Return whether a purge invalidates a response with these names and URL that was requested at this time."""
-        if asked_at <= self.all:
-            return True
-        named = self._named
+    def latest(self, names: Iterable[bytes]) -> int:
+        """Return the stamp of the last known invalidation of a value with these names, or 0."""
+        latest = self.all
+        named = self.named
         if named:
             for name in names:
-                at = named.get(name)
-                if at is not None and asked_at <= at:
-                    return True
-        return any(asked_at <= at and url.startswith(prefix) for prefix, at in self._prefixes.items())
+                latest = max(latest, named.get(name, 0))
+        return latest
 
-    def _put(self, table: dict[bytes, float], name: bytes, at: float) -> None:
-        if at <= table.get(name, 0.0):
+    def invalidates(self, stamp: int, names: Iterable[bytes], url: bytes = b"") -> bool:
+        """Return whether a known or a forgotten invalidation may cover a value with this stamp, names and URL."""
+        if stamp <= self.forgotten or stamp <= self.latest(names):
+            return True
+        return any(stamp <= at and url.startswith(prefix) for prefix, at in self._prefixes.items())
+
+    def _put(self, table: dict[bytes, int], name: bytes, stamp: int) -> None:
+        if stamp <= table.get(name, 0):
             return
-        table.pop(name, None)
-        table[name] = at  # keep the newest last
+        table[name] = stamp
+        self.newest = max(self.newest, stamp)
         if len(self) > self._max:
             self._forget_half()
 
     def _forget_half(self) -> None:
-        times = sorted([*self._named.values(), *self._prefixes.values()])
-        middle = times[len(times) // 2]
-        self.raise_all(middle)
-        self._named = {name: at for name, at in self._named.items() if at > middle}
+        stamps = sorted([*self.named.values(), *self._prefixes.values()])
+        middle = stamps[len(stamps) // 2]
+        self.forgotten = max(self.forgotten, middle)
+        self.named = {name: at for name, at in self.named.items() if at > middle}
         self._prefixes = {name: at for name, at in self._prefixes.items() if at > middle}

@@ -48,6 +48,8 @@ class ObjectsFeature(Feature):
 
     async def drain(self, deadline: float) -> None:
         left = await self.service.drain(max(deadline - self.agent.loop.time(), DRAIN_S_MIN))
+        if self.coherence.publisher is not None:
+            left += await self.coherence.publisher.drain(max(deadline - self.agent.loop.time(), DRAIN_S_MIN))
         if left:
             self.agent.log.warning("writes of objects that the tiers did not take are lost", writes=left)
 

@@ -8,6 +8,7 @@ from agent.framework.metrics import Families, MetricDefinitions, MetricSource
 if TYPE_CHECKING:
     from agent.cluster.peer_cache.service import PeerCache
     from agent.features.shared_cache.service import SharedCache
+    from agent.proxy.remote_cache.purges import ResponsePurges
     from agent.proxy.remote_cache.stats import RemoteCacheStats
     from agent.proxy.remote_cache.tiers import ResponseTiers
 
@@ -15,6 +16,7 @@ if TYPE_CHECKING:
 METRICS: Final[MetricDefinitions] = {}
 _LOOKUPS: MetricSource["RemoteCacheStats"] = MetricSource(METRICS)
 _WRITES: MetricSource["RemoteCacheStats"] = MetricSource(METRICS)
+_PURGES: MetricSource["ResponsePurges"] = MetricSource(METRICS)
 _TIERS: MetricSource["ResponseTiers"] = MetricSource(METRICS)
 _PEERS: MetricSource["PeerCache"] = MetricSource(METRICS)
 _WARM_UP: MetricSource[Mapping[str, Any]] = MetricSource(METRICS)
@@ -47,7 +49,7 @@ _WRITES.counter(
     "pilotfish_remote_cache_writes_dropped", "Response writes to tiers dropped because the queue was full", lambda stats: stats.write_drops
 )
 _TIERS.gauge("pilotfish_remote_cache_writes_queued", "Response writes queued for tiers", lambda remote: remote.writes_waiting)
-_TIERS.gauge("pilotfish_remote_cache_purges_queued", "Purges not yet written to every tier", lambda remote: remote.purges_waiting)
+_PURGES.gauge("pilotfish_remote_cache_purges_queued", "Purges not yet written to every tier", len)
 _PEERS.counter(
     "pilotfish_peer_cache_requests",
     "Peer cache requests by outcome and kind: look, fill, offer, release, hottest",
@@ -105,6 +107,7 @@ def sharing_metrics(families: Families, sharing: "SharedCache") -> None:
     if remote is not None:
         _WRITES.collect(families, stats)
         _TIERS.collect(families, remote)
+        _PURGES.collect(families, sharing.remote_cache.purges)
     if sharing.fleet is not None:
         _PEERS.collect(families, sharing.fleet)
     if sharing.warm is not None:

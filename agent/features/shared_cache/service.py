@@ -53,6 +53,7 @@ class SharedCache:
         self.remote_cache = RemoteCache(agent.path, agent.log, self.fleet, self.tiers, settings.agent.region, origin, self._holders)
         if self.remote_cache.remote is not None and self.peers is not None:
             self.remote_cache.remote.lease_ms = int(self.peers.lease * 1000)
+        self.remote_cache.is_url_owner = self._is_url_owner
         region = settings.agent.region
         self._hot_list = (
             HotList(self.remote_cache.copies, self.tiers[0], region, origin, self.remote_cache.services, self._writes_hot_list)
@@ -76,6 +77,7 @@ class SharedCache:
             self._warming = CacheWarmer(self.fleet, warm, self._agent.log, self._expects_peers, self._hot_list)
             self._warming.start()
         if self._hot_list is not None:
+            self.remote_cache.purges.start()
             self._listing = asyncio.get_running_loop().create_task(self._hot_list.run())
 
     def install(self) -> None:
@@ -138,7 +140,7 @@ class SharedCache:
         if self._objects is not None and self._objects.peers is not None:
             self._objects.peers.stop()
         if self.remote_cache.remote is not None:
-            await self.remote_cache.remote.flush(FLUSH_S)
+            await asyncio.gather(self.remote_cache.remote.flush(FLUSH_S), self.remote_cache.purges.drain(FLUSH_S))
         await self.remote_cache.stop()
         if self.fleet is not None:
             await self.fleet.stop()
@@ -159,6 +161,13 @@ class SharedCache:
     def _writes_hot_list(self, service: str) -> bool:
         """Whether this agent is the one member that writes the service's hot-key list."""
         return self.fleet is None or self.fleet.owner(f"http.{service}", PLACE) in ("", self.fleet.name)
+
+    def _is_url_owner(self, service: str, name: bytes) -> bool:
+        """Two members own a purge, so that one still does while their views of the membership differ."""
+        ring = self.fleet.ring(f"http.{service}") if self.fleet is not None else None
+        if self.fleet is None or ring is None or len(ring.members) <= 2:
+            return True
+        return self.fleet.name in (ring.owner(name), ring.second(name))
 
     def _holders(self, key: bytes) -> list[str]:
         node, fleet = self._node, self.fleet

@@ -24,8 +24,7 @@ def subject(kind: str, text: str) -> tuple[bytes, bytes]:
 def purge(path: DataPath, kind: str, host: bytes, value: bytes, soft: bool, heard: bool = False) -> int:
     """Remove matching entries, or mark them stale if `soft`, and return their number.
 
-    An unknown kind, sent by a newer agent, marks everything stale. `heard` means that the purge came from another agent, which has already
-    purged the tiers.
+    An unknown kind, sent by a newer agent, marks everything stale. `heard` means that the purge came from another agent.
     """
     store = path.store
     if path.remote_cache is not None:

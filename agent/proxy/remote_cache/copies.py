@@ -5,6 +5,7 @@ from typing import Final
 
 from agent.core.cache.entry import Entry
 from agent.core.cache.rules import key_of
+from agent.core.clocks.hybrid import make
 from agent.core.peer_cache import response
 from agent.core.peer_cache.purge_watermarks import PurgeWatermarks
 from agent.core.peer_cache.response import Copy, Unreadable, purge_names, url_name
@@ -73,11 +74,11 @@ class ResponseCopies:
     def is_invalidated(self, copy: Copy) -> bool:
         """Return whether a known purge invalidates the copy."""
         entry = copy.entry
-        return self.watermarks.invalidates(copy.asked, purge_names(entry), url_name(entry.host, entry.target))
+        return self.watermarks.invalidates(_stamp(copy.asked), purge_names(entry), url_name(entry.host, entry.target))
 
     def on_purge(self, kind: str, host: bytes, value: bytes) -> list[bytes]:
         """Record a purge watermark, and return the purge names that it covers, if any."""
-        now = time.time()
+        now = _stamp(time.time())
         watermarks = self.watermarks
         host = host.lower()
         if kind == "url":
@@ -98,3 +99,8 @@ class ResponseCopies:
         for name in names:
             watermarks.raise_to(name, now)
         return names
+
+
+def _stamp(wall_s: float) -> int:
+    """The hybrid clock stamp of a time, whose counter holds the fraction of its millisecond."""
+    return int(wall_s * make(1000))

@@ -11,9 +11,9 @@ from msgspec import Meta
 from agent.core.cache.hot import hottest
 from agent.core.clocks.hybrid import make
 from agent.core.objects.version import Version, first
-from agent.core.peer_cache.response import Copy, purge_names
+from agent.core.peer_cache.response import Copy
 from agent.proxy.remote_cache.copies import ResponseCopies
-from agent.proxy.remote_cache.tiers import make_record, maybe_purged, open_record
+from agent.proxy.remote_cache.tiers import last_purges, make_record, maybe_purged, open_record
 from agent.runtime.redis.interfaces import Key, Tier, TierError
 
 PLACE: Final = b"\0hot"
@@ -78,11 +78,9 @@ class HotList:
         for batch in _batches(await self._list(service)):
             records = await self._records([Key(f"http.{service}", key) for key in batch])
             copies = [opened for opened in [self._decode(record, service) for record in records] if opened is not None]
-            tags = [[(f"http.{service}", name.decode("latin-1")) for name in purge_names(one.entry)] for one, _, _ in copies]
-            clocks = iter(await self._tier.tag_clocks([tag for each in tags for tag in each]) if copies else [])
-            generation = await self._tier.purge_generation(f"http.{service}")
-            for (copy, version, size), each in zip(copies, tags, strict=True):
-                if maybe_purged(version, [next(clocks) for _ in each], generation):
+            found = await asyncio.gather(*(last_purges(self._tier, copy) for copy, _, _ in copies))
+            for (copy, version, size), purges in zip(copies, found, strict=True):
+                if maybe_purged(version, purges) or self._copies.is_invalidated(copy):
                     continue
                 if size > bytes_left:
                     return False

@@ -15,6 +15,7 @@ from agent.proxy.exchange import Exchange
 from agent.proxy.interfaces import FillLease
 from agent.proxy.remote_cache.copies import ResponseCopies
 from agent.proxy.remote_cache.peer_store import PeerResponseStore
+from agent.proxy.remote_cache.purges import ResponsePurges
 from agent.proxy.remote_cache.search import Search, Ticket
 from agent.proxy.remote_cache.stats import RemoteCacheStats
 from agent.proxy.remote_cache.tiers import ResponseTiers
@@ -74,7 +75,10 @@ class RemoteCache:
         self.peers = peers
         self.stats = RemoteCacheStats()
         self.copies = ResponseCopies(path, self.stats)
-        self.remote = ResponseTiers(self.copies, tiers, region, origin, self.services) if tiers else None
+        self.remote = ResponseTiers(self.copies, tiers, region, origin) if tiers else None
+        self.purges = ResponsePurges(self.copies, tiers, self.services)
+        self.is_url_owner: Callable[[str, bytes], bool] = lambda service, name: True
+        """Returns whether this agent is among those of its region that write another agent's purge of a URL to the tiers."""
         self._log = log
         self._holders = holders
         self._limiters: dict[str, FillLimiter] = {}
@@ -100,6 +104,7 @@ class RemoteCache:
 
     async def stop(self) -> None:
         await self._searches.stop()
+        self.purges.stop()
         if self.remote is not None:
             await self.remote.stop()
 
@@ -186,7 +191,15 @@ class RemoteCache:
             self._limiters[ticket.service].leave()
 
     def on_purge(self, kind: str, host: bytes, value: bytes, heard: bool) -> None:
-        """Record a purge and apply it to the tiers, unless it came from another agent, which has already done so."""
+        """Record a purge and write it to the tiers. `heard` means that it came from another agent."""
         names = self.copies.on_purge(kind, host, value)
-        if not heard and self.remote is not None:
-            self.remote.purge(names)
+        if self.remote is None:
+            return
+        services = self.services()
+        if heard and kind == "url":  # every unsafe request causes one, so not every agent may write it
+            services = [service for service in services if self.is_url_owner(service, names[0])]
+        self.purges.write(names, services)
+
+    async def flush_purges(self) -> list[str]:
+        """Wait for the tiers to record this agent's purges, and return the names of those that failed."""
+        return await self.purges.flush()

@@ -1,8 +1,7 @@
-"""Reads, writes and purges HTTP responses in the Redis tiers.
+"""Reads and writes HTTP responses in the Redis tiers.
 
 A response is stored under its primary key or, with `Vary`, under key and variant. Its version is the time of the upstream request, so
-the later response wins. A purge raises a stamp for the URL, host, tag or service, which outlives any response; readers compare it with
-the version.
+the later response wins. Readers compare the version with the purges of its URL, host, tags and service (`purges.py`).
 """
 
 import asyncio
@@ -10,8 +9,7 @@ import contextlib
 import random
 import time
 import zlib
-from collections import OrderedDict
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Sequence
 from typing import Final
 
 from msgspec import Struct
@@ -22,12 +20,10 @@ from agent.core.clocks.hybrid import make
 from agent.core.objects.version import Version, VersionError, decode, encode, first
 from agent.core.peer_cache.response import Copy, encode_vary_marker, purge_names
 from agent.proxy.remote_cache.copies import ResponseCopies
-from agent.runtime.redis.interfaces import Found, Key, Leased, Tier, TierError, Wait
+from agent.runtime.redis.interfaces import Found, Key, LastPurges, Leased, Tier, TierError, Wait
 from agent.runtime.redis.layout import FORMAT, MAGIC
 from agent.runtime.task_set import TaskSet
 
-PURGE_MARGIN_MS: Final = 60_000
-"""A purge stamp outlives the responses that it invalidates by at least this."""
 TTL_S_MAX: Final = 86_400.0
 """Maximum TTL in a tier regardless of freshness, because purges are retained only this long."""
 COMPRESSED: Final = 0x02
@@ -39,9 +35,6 @@ POLL_MAX_S: Final = 0.1
 """Maximum interval for polling a key that another agent is loading. Intervals double from POLL_FIRST_S, jittered to 50-100%."""
 WRITES_MAX: Final = 1_024
 """Maximum pending tier writes. Further writes are dropped."""
-PURGES_MAX: Final = 4_096
-"""Maximum purges queued for an unavailable tier. Beyond this, whole services are purged."""
-RETRY_S: Final = 0.5
 GENERATION: Final = "\0purges"
 """Entry of a response's version vector that holds the tier's purge generation. It is below every real stamp, so it does not affect the
 rank, and 0.1 agents ignore it."""
@@ -69,16 +62,12 @@ class TierResult(Struct, gc=False):
 class ResponseTiers:
     """The Redis tiers, nearest first. `origin` and `region` identify this agent in the versions that it writes."""
 
-    def __init__(self, copies: ResponseCopies, tiers: Sequence[Tier], region: str, origin: str, services: Callable[[], list[str]]) -> None:
+    def __init__(self, copies: ResponseCopies, tiers: Sequence[Tier], region: str, origin: str) -> None:
         self._copies = copies
         self._tiers = list(tiers)
         self._region = region
         self._origin = origin
-        self._services = services
         self._writes = TaskSet()
-        self._purges: OrderedDict[tuple[str, str], int] = OrderedDict()
-        """Stamps by (namespace, tag) of purges that have not reached every tier yet."""
-        self._purging: asyncio.Task[None] | None = None
         self.lease_ms = 10_000
         """Fill lease duration."""
 
@@ -162,8 +151,7 @@ class ResponseTiers:
             return TierResult(names=found, data=data, layer=tier.name), version
         if not self._copies.adopt(found, primary, service, older):
             return None, version
-        tags = [(tier_key.namespace, name.decode("latin-1")) for name in purge_names(found.entry)]
-        if maybe_purged(version, await tier.tag_clocks(tags), await tier.purge_generation(tier_key.namespace)):
+        if maybe_purged(version, await last_purges(tier, found)) or self._copies.is_invalidated(found):
             self._copies.stats.void += 1
             return None, version
         return TierResult(copy=found, data=data, layer=tier.name), version
@@ -221,79 +209,34 @@ class ResponseTiers:
         except TierError as error:
             self._copies.stats.wrote(self._tiers[0].name, error.reason)
 
-    # -- purging
-
-    def purge(self, names: list[bytes]) -> None:
-        """Invalidate responses with these purge names in every tier, or all responses if `names` is empty.
-
-        Runs in the background and retries until each tier accepts the purge.
-        """
-        stamp = make(int(time.time() * 1000), 0xFFFF)
-        for service in self._services():
-            namespace = f"http.{service}"
-            for name in names or [b"s:" + service.encode()]:
-                if name.startswith(b"s:") and name != b"s:" + service.encode():
-                    continue
-                if len(self._purges) >= PURGES_MAX:
-                    self._purges.clear()
-                    for each in self._services():
-                        self._purges[f"http.{each}", f"s:{each}"] = stamp
-                    break
-                self._purges[namespace, name.decode("latin-1")] = stamp
-        if self._purging is None or self._purging.done():
-            self._purging = asyncio.ensure_future(self._send_purges())
-
-    async def _send_purges(self) -> None:
-        """Send pending purges independently, so that an unavailable tier or cluster node does not block the others."""
-        while self._purges:
-            for name, stamp in list(self._purges.items()):
-                if await self._send_purge(*name, stamp) and self._purges.get(name) == stamp:
-                    del self._purges[name]
-            if self._purges:
-                await asyncio.sleep(RETRY_S)
-
-    async def _send_purge(self, namespace: str, tag: str, stamp: int) -> bool:
-        """Send one purge, and return whether every tier accepted it."""
-        failed = ""
-        for tier in self._tiers:
-            try:
-                await tier.purge_tag(namespace, tag, stamp, int(TTL_S_MAX * 1000) + PURGE_MARGIN_MS)
-            except TierError as error:
-                failed = error.reason
-        self._copies.stats.wrote("purge", failed or "done")
-        return not failed
-
-    @property
-    def purges_waiting(self) -> int:
-        return len(self._purges)
-
     @property
     def writes_waiting(self) -> int:
         return len(self._writes)
 
     async def flush(self, within_s: float) -> None:
-        """Wait up to `within_s` for pending writes and purges."""
-        tasks = [*self._writes, *([self._purging] if self._purging is not None else [])]
-        if tasks:
-            await asyncio.wait(tasks, timeout=within_s)
+        """Wait up to `within_s` for pending writes."""
+        if len(self._writes):
+            await asyncio.wait(list(self._writes), timeout=within_s)
 
     async def stop(self) -> None:
-        tasks = [*self._writes, *([self._purging] if self._purging is not None else [])]
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await self._writes.stop()
 
 
-def maybe_purged(version: Version, stamps: Sequence[int], generation: int) -> bool:
-    """Whether a purge covers the response, or the tier has lost the history that would show it. Read `generation` after `stamps`.
-    Responses stored by 0.1 have no generation."""
-    return any(stamp >= version.newest for stamp in stamps) or version.stamp(GENERATION) not in (0, generation)
+async def last_purges(tier: Tier, copy: Copy) -> LastPurges:
+    """Look up every purge that could match the response. Raises TierError."""
+    names = [name.decode("latin-1") for name in purge_names(copy.entry)]
+    return await tier.last_purges(f"http.{copy.entry.service}", names)
+
+
+def maybe_purged(version: Version, purges: LastPurges) -> bool:
+    """Whether a purge covers the response, or the tier has lost the history that would show it. Responses of 0.1 have no generation."""
+    return max(purges.stamps) >= version.newest or version.stamp(GENERATION) not in (0, purges.generation)
 
 
 async def _with_generation(tier: Tier, namespace: str, record: bytes) -> bytes:
     """The record, valid only while the tier keeps its current purge history. Raises TierError."""
     version, end = decode(record, 4)
-    stamps = {**dict(version.stamps), GENERATION: await tier.purge_generation(namespace, create=True)}
+    stamps = {**dict(version.stamps), GENERATION: await tier.open_generation(namespace)}
     return record[:4] + encode(Version(stamps.items(), version.origin)) + record[end:]
 
 

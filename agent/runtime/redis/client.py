@@ -173,7 +173,10 @@ class Client:
             self.denials.note(command[0], str(reply))
             failure = classify_error(str(reply))
             if failure is not None:
-                node.record_failure(breaker, ticket, began, failure[0])
+                if write or failure[0] != "full":
+                    node.record_failure(breaker, ticket, began, failure[0])
+                else:
+                    breaker.gave_up(ticket)  # an invalidation that was sent past the write breaker says nothing about reads
                 self.node_pool.hint()
                 raise TierError(failure[0], str(reply))
         if breaker.record_success(ticket, self._loop.time()):

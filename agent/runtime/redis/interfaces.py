@@ -4,12 +4,17 @@ A tier never lets an older record replace a newer one. A fill lease lets one cal
 newer write invalidates it (Nishtala et al., Scaling Memcache at Facebook, NSDI 2013, section 3.2.1).
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from enum import Enum, auto
 from typing import Final, Literal, NamedTuple, Protocol
 
 from agent.core.objects.version import Version
 
 TOKEN_MAX: Final = (1 << 64) - 1
+LOG_END: Final = -1
+"""As a position in a purge log: skip all existing entries."""
+FAILOVER_WINDOW_S: Final = 15.0
+"""A failover may lose the writes that the former primary acknowledged within this time of its last one."""
 
 Reason = Literal[
     "open", "timeout", "gone", "refused", "loading", "cluster_down", "read_only", "full", "busy", "moved", "protocol", "closed"
@@ -76,6 +81,8 @@ class Wait(NamedTuple):
 
     left_ms: int
     behind: bytes | None
+    holder: int = 0
+    """The token of the lease, if known."""
 
 
 class Stored(NamedTuple):
@@ -96,6 +103,45 @@ class Mismatch(NamedTuple):
     """Not stored, because the comparison failed. `record` is the current one, if any."""
 
     record: bytes | None
+
+
+class Purge(NamedTuple):
+    """Invalidates the records with this tag, or all records if it is empty, whose stamps are at most `stamp`."""
+
+    tag: str
+    stamp: int
+
+
+class Continuity(Enum):
+    """How a page of the purge log relates to the position that it was read from."""
+
+    COMPLETE = auto()
+    SKIPPED = auto()
+    """Entries in between were trimmed, or the reader asked for the end."""
+    LOST = auto()
+    """The tier no longer has entries up to the position, although it did not trim them."""
+
+
+class PurgePage(NamedTuple):
+    """A part of a purge log. The next one is read from `position`."""
+
+    purges: list[Purge]
+    position: int
+    continuity: Continuity
+    is_last: bool = True
+    trimmed_stamp: int = 0
+    """No trimmed entry has a higher stamp."""
+    relayed: int = 0
+    """The position up to which this log holds the entries of the next tier's."""
+    unlogged_ms: int = 0
+    """The time of the last purge of objects by an agent of 0.7 or earlier, which the log does not list."""
+
+
+class LastPurges(NamedTuple):
+    """The last purge stamp of each tag or 0, and the namespace's generation (`Tier.open_generation`) or 0."""
+
+    stamps: list[int]
+    generation: int
 
 
 class Tier(Protocol):
@@ -156,14 +202,22 @@ class Tier(Protocol):
         """Remove the key unconditionally, for example if its value is corrupt."""
         ...
 
-    async def tag_clocks(self, tags: Sequence[tuple[str, str]]) -> list[int]:
-        """Return the last purge stamp of each (namespace, tag), or 0 if it was never purged."""
+    async def append_purges(self, namespace: str, purges: Sequence[Purge], ttl_ms: int, *, relayed: int = 0) -> None:
+        """Record up to a page of purges for `ttl_ms`, even if the tier is full. A tag's stamp never decreases, nor does `relayed`."""
         ...
 
-    async def purge_tag(self, namespace: str, tag: str, stamp: int, ttl_ms: int) -> None:
-        """Invalidate the tag's records that have older stamps. A tag's stamp never decreases."""
+    async def read_purges(self, namespace: str, position: int) -> PurgePage:
+        """Return the purges that arrived after a position. 0 is the start of the log."""
         ...
 
-    async def purge_generation(self, namespace: str, *, create: bool = False) -> int:
-        """A number that changes when the tier loses the namespace's purge history. 0: there is none, and `create` was not set."""
+    async def last_purges(self, namespace: str, tags: Sequence[str]) -> LastPurges:
+        """Look up at most a few thousand tags."""
+        ...
+
+    async def open_generation(self, namespace: str) -> int:
+        """Return a number that changes when the tier loses the namespace's purge history."""
+        ...
+
+    def on_failover(self, callback: Callable[[], None]) -> bool:
+        """Register a callback for when a primary is replaced, which may lose recent writes. Returns False if that is never reported."""
         ...

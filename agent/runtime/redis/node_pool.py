@@ -50,6 +50,8 @@ class NodePool:
         """Called when a node's connectivity or breaker state changes."""
         self.on_topology_error: Callable[[TierError | None], None] = lambda trouble: None
         """Called with the error when topology refreshes start failing, and with None when they recover."""
+        self.failover_callbacks: list[Callable[[], None]] = []
+        """Called when a node has stopped being a primary, once commands go to its successor."""
         self._probe = probe
         self._random = random
         self._seeds = places_of(config)
@@ -180,9 +182,12 @@ class NodePool:
 
     def _serve(self, nodes: list[Node]) -> None:
         before, self.serving = self.serving, nodes
-        for node in before:
-            if node not in nodes:
-                node.demoted()
+        demoted = [node for node in before if node not in nodes]
+        for node in demoted:
+            node.demoted()
+        if demoted:
+            for callback in self.failover_callbacks:
+                callback()
         self._retire()
 
     def _retire(self) -> None:

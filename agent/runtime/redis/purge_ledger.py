@@ -1,8 +1,20 @@
-"""A namespace's purge ledger: one sorted set in Redis that tells an evicted purge stamp from a tag that was never purged.
+"""A namespace's purge ledger: one sorted set in Redis, which holds a log of the latest purges and an index of all of them.
 
-Members are digests of tags, scored by the time of their last purge in milliseconds. Three members have negated scores, which exempts them
-from trimming: `all` (the last purge of the whole namespace), `floor` (the newest purge trimmed for lack of room; it applies to every
-unlisted tag) and `generation` (a random number, which changes if the ledger itself is lost).
+- **The index** answers when a tag was last purged. Members are digests of tags, scored by that time in milliseconds.
+- **The log** lists purges in the order of their arrival. A member is a stamp (u64 big-endian) and a tag, scored by its position minus
+  `LOG_BASE`. Positions follow the server's clock, so they are not reused after data loss.
+- **Named members** have negated scores:
+
+| Member | Value |
+|---|---|
+| `all` | The time of the last purge of the whole namespace |
+| `floor` | The time of the newest purge trimmed from the index; it applies to every unlisted tag |
+| `generation` | A random number, which changes if the ledger itself is lost |
+| `head`, `length` | The position of the log's last entry, and its number of entries |
+| `start`, `trimmed` | The position of the last entry trimmed from the log, and the newest time among those trimmed |
+| `relayed` | The position up to which the log of the next tier has been copied to this one |
+
+Releases up to 0.7 use only the index, and trim only positive scores. They mark each purge of objects by also purging the tag `ANY`.
 """
 
 from hashlib import blake2b
@@ -11,30 +23,110 @@ from typing import Final
 from agent.runtime.redis.scripts import Script
 
 ENTRIES_MAX: Final = 100_000
+LOG_ENTRIES_MAX: Final = 8_192
+LOG_BASE: Final = 1 << 52
+PAGE_ENTRIES_MAX: Final = 1_024
 FLOOR: Final = b"floor"
 GENERATION: Final = b"generation"
+ANY: Final = ","
+"""The pseudo-tag that agents up to 0.7 poll. The tags of objects cannot contain commas."""
 
-RECORD: Final = Script("""
-local key, member, ttl_ms = KEYS[1], ARGV[1], tonumber(ARGV[3])
-local function raise(name, ms, sign)
-  ms = math.max(ms, math.abs(tonumber(redis.call('ZSCORE', key, name) or 0)))
-  redis.call('ZADD', key, sign * ms, name)
-  return ms
+_COMMON: Final = f"""
+local key, base = KEYS[1], {LOG_BASE}
+local function text(number) return string.format('%.0f', number) end
+local function scores(names)
+  local found = redis.pcall('ZMSCORE', key, unpack(names))
+  local is_denied = found.err ~= nil
+  local values = {{}}
+  for at, name in ipairs(names) do
+    local score = found[at]
+    if is_denied then score = redis.call('ZSCORE', key, name) end
+    values[at] = math.abs(tonumber(score or 0))
+  end
+  return values
 end
-local ms = raise(member, tonumber(ARGV[2]), member == 'all' and -1 or 1)
-local expired = math.min(ms, tonumber(redis.call('TIME')[1]) * 1000) - ttl_ms
-local oldest = redis.call('ZRANGEBYSCORE', key, '(0', '+inf', 'WITHSCORES', 'LIMIT', 0, 8)
+"""
+
+APPEND: Final = Script(
+    _COMMON
+    + """
+local ttl_ms, entries_max, log_max, relayed = tonumber(ARGV[1]), tonumber(ARGV[2]), tonumber(ARGV[3]), tonumber(ARGV[4])
+local now_s = tonumber(redis.call('TIME')[1])
+local head, length = unpack(scores({'head', 'length'}))
+-- A full server accepts the rest of a script once it has run a write that needs no memory. The ledger's size is bounded.
+redis.call('ZREM', key, 'length')
+
+local function raise(name, value, sign)
+  value = math.max(value, math.abs(tonumber(redis.call('ZSCORE', key, name) or 0)))
+  redis.call('ZADD', key, text(sign * value), name)
+  return value
+end
+
+local function time_of(entry)
+  local high, low = struct.unpack('>I4I2', entry)
+  return high * 65536 + low
+end
+
+local latest = {}
+for at = 5, #ARGV, 2 do
+  local member, entry = ARGV[at], ARGV[at + 1]
+  local ms = raise(member, time_of(entry), member == 'all' and -1 or 1)
+  local position = math.max(head + 1, now_s * 100000)
+  if ms == time_of(entry) and redis.call('ZADD', key, 'NX', text(position - base), entry) == 1 then
+    head, length = position, length + 1
+  end
+  latest[#latest + 1] = ms
+end
+
+local budget = #latest + 7
+local expired = math.min(math.max(0, unpack(latest)), now_s * 1000) - ttl_ms
+local oldest = redis.call('ZRANGEBYSCORE', key, '-inf', text(-base / 2), 'WITHSCORES', 'LIMIT', 0, budget)
+for at = 1, #oldest, 2 do
+  if length <= log_max and (ttl_ms == 0 or time_of(oldest[at]) >= expired) then break end
+  raise('start', tonumber(oldest[at + 1]) + base, -1)
+  raise('trimmed', time_of(oldest[at]), -1)
+  redis.call('ZREM', key, oldest[at])
+  length = length - 1
+end
+
+oldest = redis.call('ZRANGEBYSCORE', key, '(0', '+inf', 'WITHSCORES', 'LIMIT', 0, budget)
 for at = 1, #oldest, 2 do
   local purged = tonumber(oldest[at + 1])
   if ttl_ms == 0 or purged >= expired then
-    if redis.call('ZCARD', key) <= tonumber(ARGV[4]) then break end
+    if redis.call('ZCARD', key) - length <= entries_max then break end
     raise('floor', purged, -1)
   end
   redis.call('ZREM', key, oldest[at])
 end
-return ms
-""")
-"""Arguments: member, purge time, retention (both in ms), maximum size. Returns the member's latest purge time."""
+
+if head > 0 then redis.call('ZADD', key, text(-head), 'head') end
+if length > 0 then redis.call('ZADD', key, text(-length), 'length') end
+if relayed > 0 then raise('relayed', relayed, -1) end
+return latest
+"""
+)
+"""Arguments: retention in ms, the sizes of index and log, `relayed` or 0, then each purge's index member and log entry.
+
+Returns each tag's latest purge time.
+"""
+
+READ: Final = Script(
+    _COMMON
+    + """
+local position, count = tonumber(ARGV[1]), tonumber(ARGV[2])
+local named = scores({'head', 'start', 'trimmed', 'relayed', ARGV[3]})
+local entries = {}
+if position >= 0 and position ~= named[1] then
+  entries = redis.call('ZRANGEBYSCORE', key, text(position - base), text(-base / 2), 'WITHSCORES', 'LIMIT', 0, count)
+  for at = 2, #entries, 2 do entries[at] = tonumber(entries[at]) + base end
+end
+return {named, entries}
+"""
+)
+"""Arguments: a position or -1, a count, and the member of `ANY`. Returns the named values, and entries with positions from that one on."""
+
+LOOK_UP: Final = Script(_COMMON + "return scores(ARGV)")
+"""Returns the value of each member, or 0."""
 
 OPEN: Final = Script("""
 redis.call('ZADD', KEYS[1], 'NX', -tonumber(ARGV[1]), 'generation')
@@ -44,5 +136,5 @@ return -tonumber(redis.call('ZSCORE', KEYS[1], 'generation'))
 
 
 def member(tag: str) -> bytes:
-    """The tag's name in the ledger. The empty tag means the whole namespace."""
+    """The tag's name in the index. The empty tag means the whole namespace."""
     return blake2b(tag.encode(), digest_size=12).digest() if tag else b"all"

@@ -50,7 +50,7 @@ elseif living(record) and (seen == '' or above(record, seen) ~= 0) then return {
 local time = redis.call('TIME')
 local now = tonumber(time[1]) * 1000 + math.floor(tonumber(time[2]) / 1000)
 if held == token and ends > now then return {{2, record}} end
-if ends > now and ends <= now + {LEASE_MS_MAX} then return {{3, record, ends - now}} end
+if ends > now and ends <= now + {LEASE_MS_MAX} then return {{3, record, ends - now, held}} end
 local till = now + lease_ms
 local high = math.floor(till / 4294967296)
 local value = string.char(0xD1) .. token .. struct.pack('>I4I4', high, till - high * 4294967296) .. record
@@ -60,7 +60,8 @@ return {{2, record}}
 
 _PUT: Final = """
 local new, ttl_ms, token, expect, ends_lease = ARGV[1], tonumber(ARGV[2]), ARGV[3], ARGV[4], ARGV[5]
-local record, held = record_in(redis.call('GET', KEYS[1]))
+local value = redis.call('GET', KEYS[1])
+local record, held = record_in(value)
 if not whole(record) then record = '' end
 if token ~= '' and held ~= token then return {3} end
 local ending = held ~= '' and (token ~= '' or ends_lease == '1')
@@ -83,7 +84,13 @@ if record ~= '' then
     return {1}
   end
 end
-if ttl_ms > 0 then redis.call('SET', KEYS[1], new, 'PX', ttl_ms) else redis.call('SET', KEYS[1], new) end
+if ends_lease == '1' and ttl_ms > 0 then
+  -- A full server accepts the rest of a script once it has run a write that needs no memory. A floor under no value can be left out.
+  local is_needed = value or string.byte(new, 3) % 8 < 4
+  if is_needed then redis.call('DEL', KEYS[1]) end
+  local reply = redis.pcall('SET', KEYS[1], new, 'PX', ttl_ms)
+  if reply.err and (is_needed or not string.find(reply.err, 'OOM')) then return reply end
+elseif ttl_ms > 0 then redis.call('SET', KEYS[1], new, 'PX', ttl_ms) else redis.call('SET', KEYS[1], new) end
 return {1}
 """
 
@@ -112,7 +119,11 @@ if value and #value == 8 then
   local there_high, there_low = struct.unpack('>I4I4', value)
   if there_high > high or (there_high == high and there_low >= low) then return 0 end
 end
-if tonumber(ARGV[2]) > 0 then redis.call('SET', KEYS[1], ARGV[1], 'PX', ARGV[2]) else redis.call('SET', KEYS[1], ARGV[1]) end
+-- A full server refuses a new stamp, for which the ledger stands in. It replaces one after a DEL, as it does a record.
+if value or ARGV[3] == '1' then redis.call('DEL', KEYS[1]) end
+local expiry = tonumber(ARGV[2]) > 0 and {'PX', ARGV[2]} or {}
+local reply = redis.pcall('SET', KEYS[1], ARGV[1], unpack(expiry))
+if reply.err and not string.find(reply.err, 'OOM') then return reply end
 return 1
 """
 

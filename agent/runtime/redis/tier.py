@@ -10,14 +10,31 @@ from typing import Final, TypeVar
 from hiredis import ReplyError
 
 from agent.core.clocks.hybrid import physical_ms
+from agent.core.objects.policy import RESERVED
 from agent.core.objects.version import Version, encode
 from agent.runtime.redis import layout, purge_ledger
-from agent.runtime.redis.batch import Call, call_each, get_each
+from agent.runtime.redis.batch import AT_ONCE_MAX, Call, call_each, get_each
 from agent.runtime.redis.breaker import CLOSED
 from agent.runtime.redis.client import Client
 from agent.runtime.redis.config import TierConfig
 from agent.runtime.redis.connection import Argument, Reply
-from agent.runtime.redis.interfaces import Absent, Found, Key, Leased, Mismatch, Older, Stored, TierError, Void, Wait
+from agent.runtime.redis.interfaces import (
+    LOG_END,
+    Absent,
+    Continuity,
+    Found,
+    Key,
+    LastPurges,
+    Leased,
+    Mismatch,
+    Older,
+    Purge,
+    PurgePage,
+    Stored,
+    TierError,
+    Void,
+    Wait,
+)
 from agent.runtime.redis.lease_renewal import LeaseRenewer
 from agent.runtime.redis.scripts import LEASE, PUT, RELEASE, RISE, Script
 from agent.runtime.redis.stats import TierStats
@@ -93,7 +110,7 @@ class RedisTier:
             return Found(record)
         self.stats.count("lease", "leased" if kind == 2 else "wait")
         if kind == 3:
-            return Wait(int(reply[2]), record or None)
+            return Wait(int(reply[2]), record or None, int.from_bytes(reply[3], "big"))
         self.holding.have(name, _token(token), lease_ms)
         return Leased(token, record or None)
 
@@ -136,42 +153,70 @@ class RedisTier:
         _checked(await self._timed("delete", self.client.call(name, ("DEL", name), write=True)))
         self.stats.count("delete", "done")
 
-    async def tag_clocks(self, tags: Sequence[tuple[str, str]]) -> list[int]:
-        # The floors are read last, so that an entry trimmed in between is not missed.
-        members = [(namespace, purge_ledger.member(tag)) for namespace, tag in tags]
-        members += {(namespace, purge_ledger.FLOOR) for namespace, tag in tags if tag}
-        values, replies = await asyncio.gather(self._values("tag", [self.names.tag(*tag) for tag in tags]), self._read_ledgers(members))
-        scores = dict(zip(members, replies, strict=True))
-        stamps = []
-        for (namespace, tag), value, score in zip(tags, values, replies, strict=False):
-            if isinstance(value, TierError):
-                raise value
-            if value is not None and len(value) == layout.STAMP_BYTES:
-                stamps.append(int.from_bytes(value, "big"))
-                continue
-            purged_ms = _score(score) or (_score(scores[namespace, purge_ledger.FLOOR]) if tag else 0)
-            stamps.append(_last_stamp(purged_ms) if purged_ms else 0)
-        return stamps
-
-    async def purge_tag(self, namespace: str, tag: str, stamp: int, ttl_ms: int) -> None:
-        entry = (purge_ledger.member(tag), physical_ms(stamp), ttl_ms, purge_ledger.ENTRIES_MAX)
-        latest_ms = await _or_error(self._timed("tag", self.run_script(purge_ledger.RECORD, self.names.purge_ledger(namespace), entry)))
-        if isinstance(latest_ms, int) and latest_ms > physical_ms(stamp):  # a delayed purge must not hide a later, evicted one
-            stamp = max(stamp, *await self.tag_clocks([(namespace, tag)]))
-        await self._timed("tag", self.run_script(RISE, self.names.tag(namespace, tag), (stamp.to_bytes(8, "big"), ttl_ms)))
-        if isinstance(latest_ms, TierError):
-            raise latest_ms
+    async def append_purges(self, namespace: str, purges: Sequence[Purge], ttl_ms: int, *, relayed: int = 0) -> None:
+        args: list[Argument] = [ttl_ms, purge_ledger.ENTRIES_MAX, purge_ledger.LOG_ENTRIES_MAX, relayed]
+        for purge in purges:
+            args += (purge_ledger.member(purge.tag), _stamp(purge.stamp) + purge.tag.encode())
+        ledger = self.names.purge_ledger(namespace)
+        latest = await self._timed("tag", self.run_script(purge_ledger.APPEND, ledger, tuple(args), write=not self._is_full(ledger)))
+        # A delayed purge must not hide a later one whose stamp key was evicted.
+        timely = [purge for purge, latest_ms in zip(purges, latest, strict=True) if latest_ms == physical_ms(purge.stamp)]
+        for at in range(0, len(timely), AT_ONCE_MAX):
+            await _all([self._raise_stamp(namespace, purge, ttl_ms) for purge in timely[at : at + AT_ONCE_MAX]])
+        if timely and not namespace.startswith(RESERVED):
+            await self._raise_stamp(namespace, Purge(purge_ledger.ANY, max(purge.stamp for purge in timely)), ttl_ms)
         self.stats.count("tag", "done")
 
-    async def purge_generation(self, namespace: str, *, create: bool = False) -> int:
-        if create:
-            candidate = 1 + randbelow(1 << 32)
-            return int(await self._timed("tag", self.run_script(purge_ledger.OPEN, self.names.purge_ledger(namespace), (candidate,))))
-        return _score((await self._read_ledgers([(namespace, purge_ledger.GENERATION)]))[0])
+    async def _raise_stamp(self, namespace: str, purge: Purge, ttl_ms: int) -> None:
+        """Write the tag's own key, which has the exact stamp, survives the ledger's loss, and is what agents up to 0.7 read first."""
+        name = self.names.tag(namespace, purge.tag)
+        args = (_stamp(purge.stamp), ttl_ms, int(purge.tag == purge_ledger.ANY))
+        await self._timed("tag", self.run_script(RISE, name, args, write=not self._is_full(name)))
 
-    async def _read_ledgers(self, members: Sequence[tuple[str, bytes]]) -> list[Reply | TierError]:
-        named = [(self.names.purge_ledger(namespace), member) for namespace, member in members]
-        return await call_each(self.client, [(name, ("ZSCORE", name, member)) for name, member in named], write=False)
+    async def read_purges(self, namespace: str, position: int) -> PurgePage:
+        args = (position, purge_ledger.PAGE_ENTRIES_MAX, purge_ledger.member(purge_ledger.ANY))
+        named, flat = await self._timed("tag", self.run_script(purge_ledger.READ, self.names.purge_ledger(namespace), args, write=False))
+        head, start, trimmed_ms, relayed, unlogged_ms = named
+        entries, positions = flat[::2], flat[1::2]
+        if position in (head, start) or positions[:1] == [position]:
+            continuity = Continuity.COMPLETE
+        elif position == LOG_END or position < start:
+            continuity = Continuity.SKIPPED
+        else:
+            continuity = Continuity.LOST
+        purges = [_purge(entry) for entry, at in zip(entries, positions, strict=True) if at != position]
+        reached = positions[-1] if positions else head
+        trimmed_stamp = _last_stamp(trimmed_ms) if trimmed_ms else 0
+        return PurgePage(purges, reached, continuity, reached >= head, trimmed_stamp, relayed, unlogged_ms)
+
+    async def last_purges(self, namespace: str, tags: Sequence[str]) -> LastPurges:
+        members = (purge_ledger.GENERATION, purge_ledger.FLOOR, *map(purge_ledger.member, tags))
+        values, scores = await asyncio.gather(
+            self._values("tag", [self.names.tag(namespace, tag) for tag in tags]),
+            self._timed("tag", self.run_script(purge_ledger.LOOK_UP, self.names.purge_ledger(namespace), members, write=False)),
+        )
+        generation, floor_ms, *times_ms = scores
+        stamps = []
+        for tag, value, listed_ms in zip(tags, values, times_ms, strict=True):
+            if isinstance(value, TierError) and not listed_ms:
+                raise value
+            exact = int.from_bytes(value, "big") if isinstance(value, bytes) and len(value) == layout.STAMP_BYTES else 0
+            purged_ms = listed_ms or (floor_ms if tag and not exact else 0)
+            stamps.append(exact if physical_ms(exact) >= purged_ms else _last_stamp(purged_ms))
+        return LastPurges(stamps, generation)
+
+    async def open_generation(self, namespace: str) -> int:
+        candidate = 1 + randbelow(1 << 32)
+        return int(await self._timed("tag", self.run_script(purge_ledger.OPEN, self.names.purge_ledger(namespace), (candidate,))))
+
+    def on_failover(self, callback: Callable[[], None]) -> bool:
+        self.client.node_pool.failover_callbacks.append(callback)
+        return self.config.mode != "standalone"
+
+    def _is_full(self, name: bytes) -> bool:
+        """Whether the key's node refuses writes for lack of memory. It still accepts invalidations, so they bypass its write breaker."""
+        node = self.client.node_pool.of(name)
+        return node is not None and node.writes.why == "full"
 
     async def _put_one(self, operation: str, key: Key, record: bytes, ttl_ms: int, ends_lease: bytes) -> Stored | Older:
         reply = await self._put(operation, key, record, ttl_ms, 0, None, ends_lease)
@@ -183,8 +228,9 @@ class RedisTier:
     ) -> Stored | Older | Void | Mismatch:
         args = _put_args(record, ttl_ms, token, expect, ends_lease)
         name = self.names.record(key.namespace, key.key)
+        bypasses = operation == "delete" and self._is_full(name)
         try:
-            return self._put_result(operation, await self._timed(operation, self.run_script(PUT, name, args)))
+            return self._put_result(operation, await self._timed(operation, self.run_script(PUT, name, args, write=not bypasses)))
         finally:
             if token:
                 self.holding.forget(name, _token(token))  # even on failure: the token is never reused, and others may load the key
@@ -213,13 +259,13 @@ class RedisTier:
         self.stats.fail("lease", error.reason)
         raise error
 
-    async def run_script(self, script: Script, name: bytes, args: tuple[Argument, ...]) -> Reply:
-        """Run a script on one key. Raises TierError."""
+    async def run_script(self, script: Script, name: bytes, args: tuple[Argument, ...], *, write: bool = True) -> Reply:
+        """Run a script on one key, under the breaker for writes or for reads. Raises TierError."""
         remember = script is LEASE  # the only script whose result may be cached
         try:
-            reply = await self.client.call(name, ("EVALSHA", script.sha1, 1, name, *args), write=True, remember=remember)
+            reply = await self.client.call(name, ("EVALSHA", script.sha1, 1, name, *args), write=write, remember=remember)
             if type(reply) is ReplyError and str(reply).startswith("NOSCRIPT"):
-                reply = await self.client.call(name, ("EVAL", script.text, 1, name, *args), write=True, remember=remember)
+                reply = await self.client.call(name, ("EVAL", script.text, 1, name, *args), write=write, remember=remember)
             _checked(reply)
         except TierError as error:
             if error.reason in ("protocol", "refused"):
@@ -269,10 +315,19 @@ def _put_args(record: bytes, ttl_ms: int, token: int, expect: Version | Absent |
     return (record, ttl_ms, _token(token) if token else b"", expected, ends_lease)
 
 
-def _score(reply: Reply | TierError) -> int:
-    if isinstance(reply, TierError):
-        raise reply
-    return abs(int(float(_checked(reply) or 0)))
+async def _all(works: Sequence[Awaitable[None]]) -> None:
+    for result in await asyncio.gather(*works, return_exceptions=True):
+        if isinstance(result, BaseException):
+            raise result
+
+
+def _stamp(stamp: int) -> bytes:
+    return stamp.to_bytes(layout.STAMP_BYTES, "big")
+
+
+def _purge(entry: bytes) -> Purge:
+    stamp, tag = entry[: layout.STAMP_BYTES], entry[layout.STAMP_BYTES :]
+    return Purge(tag.decode("utf-8", "replace"), int.from_bytes(stamp, "big"))
 
 
 def _last_stamp(ms: int) -> int:

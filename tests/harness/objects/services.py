@@ -73,6 +73,14 @@ class ObjectsRig:
         answer = self.run(agent.get(agent.open(namespace), key))
         return answer.layer, answer.record.payload if answer.found and answer.record is not None else None
 
+    def follow_purges(self, agent: ObjectService) -> None:
+        """Read the tiers' purge logs once, as a running agent does at each heartbeat."""
+
+        async def follow() -> None:
+            await asyncio.gather(*agent.purges.poll())
+
+        self.run(follow())
+
     def close(self) -> None:
         for agent in self.agents.values():
             self.run(agent.stop())

@@ -6,7 +6,24 @@ from time import time
 from agent.core.objects.record import NEGATIVE, TOMBSTONE
 from agent.core.objects.version import Version
 from agent.runtime.redis import layout
-from agent.runtime.redis.interfaces import Absent, Found, Key, Leased, Mismatch, Older, Reason, Stored, TierError, Void, Wait
+from agent.runtime.redis.interfaces import (
+    LOG_END,
+    Absent,
+    Continuity,
+    Found,
+    Key,
+    LastPurges,
+    Leased,
+    Mismatch,
+    Older,
+    Purge,
+    PurgePage,
+    Reason,
+    Stored,
+    TierError,
+    Void,
+    Wait,
+)
 from agent.runtime.redis.stats import TierStats
 
 FLOOR = TOMBSTONE | NEGATIVE
@@ -22,7 +39,10 @@ class MemoryTier:
         self.failing_writes: Reason | None = None
         self._wall_s = wall_s
         self._values: dict[Key, tuple[bytes, float]] = {}
-        self._tags: dict[tuple[str, str], int] = {}
+        self._logs: dict[str, dict[int, Purge]] = {}
+        self._relayed: dict[str, int] = {}
+        self._position = 0
+        self.failover_callbacks: list[Callable[[], None]] = []
 
     @property
     def available(self) -> bool:
@@ -54,7 +74,7 @@ class MemoryTier:
         if now_ms < until_ms and held == token:
             return Leased(token, record or None)
         if now_ms < until_ms <= now_ms + layout.LEASE_MS_MAX:
-            return Wait(until_ms - now_ms, record or None)
+            return Wait(until_ms - now_ms, record or None, held)
         self._check(writes=True)
         ends = self._values[key][1] if value is not None and record else (now_ms + lease_ms) / 1000
         self._values[key] = (layout.leased(token, now_ms + lease_ms, record), ends)
@@ -113,21 +133,42 @@ class MemoryTier:
         self._check(writes=True)
         self._values.pop(key, None)
 
-    async def tag_clocks(self, tags: Sequence[tuple[str, str]]) -> list[int]:
-        self._check()
-        return [self._tags.get(tag, 0) for tag in tags]
-
-    async def purge_tag(self, namespace: str, tag: str, stamp: int, ttl_ms: int) -> None:
+    async def append_purges(self, namespace: str, purges: Sequence[Purge], ttl_ms: int, *, relayed: int = 0) -> None:
         self._check(writes=True)
-        self._tags[(namespace, tag)] = max(stamp, self._tags.get((namespace, tag), 0))
+        log = self._logs.setdefault(namespace, {})
+        known = set(log.values())
+        for purge in purges:
+            if purge not in known:
+                self._position += 1
+                log[self._position] = purge
+        self._relayed[namespace] = max(relayed, self._relayed.get(namespace, 0))
 
-    async def purge_generation(self, namespace: str, *, create: bool = False) -> int:
-        self._check(writes=create)
+    async def read_purges(self, namespace: str, position: int) -> PurgePage:
+        self._check()
+        log, relayed = self._logs.get(namespace, {}), self._relayed.get(namespace, 0)
+        head = max(log, default=0)
+        if position == LOG_END:
+            return PurgePage([], head, Continuity.SKIPPED, relayed=relayed)
+        continuity = Continuity.COMPLETE if position == 0 or position in log else Continuity.LOST
+        return PurgePage([purge for at, purge in log.items() if at > position], head, continuity, relayed=relayed)
+
+    async def last_purges(self, namespace: str, tags: Sequence[str]) -> LastPurges:
+        self._check()
+        stamps = dict(sorted(self._logs.get(namespace, {}).values()))
+        return LastPurges([stamps.get(tag, 0) for tag in tags], 1)
+
+    async def open_generation(self, namespace: str) -> int:
+        self._check(writes=True)
         return 1
+
+    def on_failover(self, callback: Callable[[], None]) -> bool:
+        self.failover_callbacks.append(callback)
+        return True
 
     def forget_purges(self) -> None:
         """Drop purge records, like a server that is low on memory."""
-        self._tags.clear()
+        self._logs.clear()
+        self._relayed.clear()
 
     def set_raw(self, key: Key, data: bytes) -> None:
         """Store arbitrary bytes, as another program might."""

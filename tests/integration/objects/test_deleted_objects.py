@@ -9,6 +9,7 @@ from agent.client import Sidecar
 from agent.core.clocks.hybrid import make
 from agent.runtime.redis import purge_ledger
 from agent.runtime.redis.config import TierConfig
+from agent.runtime.redis.interfaces import Purge
 from agent.runtime.redis.tier import RedisTier
 from tests.harness.agent import AgentProcess
 from tests.harness.redis.servers import RedisServer
@@ -63,7 +64,7 @@ def test_without_redis_only_objects_with_a_stale_period_are_served():
 
 
 def test_the_ledger_covers_evicted_stamps_even_when_trimmed(redis, monkeypatch):
-    monkeypatch.setattr(purge_ledger, "ENTRIES_MAX", 5)
+    monkeypatch.setattr(purge_ledger, "ENTRIES_MAX", 6)
     now_ms = int(time.time() * 1000)
     purges = {tag: make(now_ms + at, 0xFFFF) for at, tag in enumerate(["", *"abcdefgh"])}
 
@@ -72,12 +73,12 @@ def test_the_ledger_covers_evicted_stamps_even_when_trimmed(redis, monkeypatch):
         tier.start()
         try:
             for tag, stamp in purges.items():
-                await tier.purge_tag("n", tag, stamp, 600_000)
+                await tier.append_purges("n", [Purge(tag, stamp)], 600_000)
             redis.cli("DEL", *redis.cli("KEYS", "pf:t:*"))
-            await tier.purge_tag("n", "h", purges["a"], 600_000)  # a delayed retry
-            return await tier.tag_clocks([("n", tag) for tag in purges])
+            await tier.append_purges("n", [Purge("h", purges["a"])], 600_000)  # a delayed retry
+            return (await tier.last_purges("n", list(purges))).stamps
         finally:
             await tier.close()
 
     assert asyncio.run(stamps_after_eviction()) == [purges[tag] for tag in ["", *"eeeeefgh"]]
-    assert redis.cli("ZCARD", "pf:p:{n}") == 5
+    assert redis.cli("ZCOUNT", "pf:p:{n}", 0, "+inf") == 3

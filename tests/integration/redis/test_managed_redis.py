@@ -10,7 +10,7 @@ import uvloop
 from agent.app.settings import ConfigError, parse
 from agent.runtime.redis.config import TierConfig, TierTls
 from agent.runtime.redis.connect import connect, tls_context
-from agent.runtime.redis.interfaces import Leased, Stored, TierError
+from agent.runtime.redis.interfaces import Leased, Purge, Stored, TierError
 from agent.runtime.redis.sweep import sweep
 from agent.runtime.redis.tracking import HELLO
 from tests.harness.agent import ROOT, AgentProcess
@@ -102,8 +102,9 @@ def test_documented_acl_suffices_and_denies_flushall(program):
         assert await put(tier) == Stored()
         assert await tier.get_many([key, new_key()]) == [None, None]
         assert await tier.purge_generation("test", create=True)
-        await tier.purge_tag("test", "tag", STAMP, TTL_MS)
-        assert await tier.tag_clocks([("test", "tag")]) == [STAMP]
+        await tier.append_purges("test", [Purge("tag", STAMP)], TTL_MS)
+        assert (await tier.last_purges("test", ["tag"])).stamps == [STAMP]
+        assert (await tier.read_purges("test", 0)).purges == [Purge("tag", STAMP)]
         assert await sweep(tier, lambda _: True) == 1
         connection = await connect(config, server.host, server.port)
         for command in (["INFO"], ["ROLE"], ["ASKING"], ["CLUSTER", "SLOTS"], HELLO):

@@ -10,6 +10,7 @@ from agent.core.objects.policy import resolve
 from agent.core.objects.record import Record
 from agent.core.objects.store import FRESH, GONE, STALE, Namespace, ObjectStore
 from agent.core.objects.version import first
+from agent.core.peer_cache.purge_watermarks import FLOORS_MAX
 from tests.harness.budget import examples
 
 SPACES = {"a": 0, "b": 0, "own": 20_000}
@@ -71,8 +72,8 @@ class StoreMachine(RuleBasedStateMachine):
     @rule(name=NAMES, tag=st.sampled_from([b"t1", b"t2"]), back=st.integers(0, 5))
     def purge_tag(self, name: str, tag: bytes, back: int) -> None:
         part, stamp = self.parts[name], self.stamp - back
-        known = part.clocks.get(tag, 0)
-        self.store.purge_tag(part, tag, stamp)
+        known = part.purges.latest((tag,))
+        self.store.purge(part, tag, stamp)
         for (space, key), item in list(self.model.items()):
             if space == name and tag in item.record.tags and item.record.version.newest <= stamp and stamp > known:
                 del self.model[(space, key)]
@@ -81,7 +82,7 @@ class StoreMachine(RuleBasedStateMachine):
     @rule(name=NAMES, back=st.integers(0, 5))
     def purge_namespace(self, name: str, back: int) -> None:
         part, stamp = self.parts[name], self.stamp - back
-        self.store.purge_all(part, stamp)
+        self.store.purge(part, b"", stamp)
         for (space, key), item in list(self.model.items()):
             if space == name and item.record.version.newest <= stamp:
                 del self.model[(space, key)]
@@ -162,8 +163,8 @@ def test_purged_tag_overflow_invalidates_in_flight_fills() -> None:
     store = ObjectStore(1 << 20)
     part = store.open("a", resolve(NamespaceConfig()), "a")
     epoch = store.epoch
-    for number in range(1_024):
-        store.purge_tag(part, b"%d" % number, number + 1)
+    for number in range(FLOORS_MAX):
+        store.purge(part, b"%d" % number, number + 1)
     assert not store.invalidated(part, b"k", epoch)
-    store.purge_tag(part, b"one more", 5_000)
+    store.purge(part, b"one more", 50_000)
     assert store.invalidated(part, b"k", epoch)

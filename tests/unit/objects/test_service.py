@@ -90,7 +90,9 @@ def test_cache_aside_put_invalidates_and_fill_stores(make: Make) -> None:
     rig = make(default=NamespaceConfig(write="aside"))
     a, b = rig.agent("a"), rig.agent("b")
     token = rig.run(a.get_or_lease(space(rig), b"k")).token
-    assert rig.put(a, b"k", b"v", token=token).stored == ("l1", "l2", "l3")
+    assert rig.put(a, b"k", b"v", token=token).stored == ("l1", "l2")
+    rig.run(asyncio.sleep(0))
+    assert rig.get(rig.agent("far", "us"), b"k") == ("l3", b"v")
     assert rig.get(b, b"k") == ("l2", b"v")
     assert rig.put(a, b"k", b"new").stored == ("l2", "l3")
     assert rig.get(a, b"k") == ("miss", None)
@@ -200,7 +202,7 @@ def test_tier_selection(make: Make) -> None:
     assert rig.put(a, b"home", b"v", affinity="eu").stored == ("l1", "l2", "l3")
     assert rig.put(far, b"home", b"w", affinity="eu").stored == ("l1", "l3")
     assert rig.get(rig.agent("far2", "us"), b"home") == ("l3", b"w")
-    assert rig.run(rig.l2["us"].get(Key("n", b"home"))) is None  # no copy where it does not belong
+    assert records.decode(rig.run(rig.l2["us"].get(Key("n", b"home")))).floor  # no copy where it does not belong
     assert rig.put(rig.agent("c", "local"), b"here", b"v", affinity="local").stored == ("l1", "l2")  # a region's default name
 
 

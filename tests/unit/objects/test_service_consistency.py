@@ -66,9 +66,12 @@ def test_read_is_at_least_as_new_as_the_readers_version(make: Make) -> None:
 class Trust:
     """Tracking guarantees that the test grants and revokes."""
 
+    horizon = 2.0
+
     def __init__(self) -> None:
         self.seals: Any = object()
         self.holds = True
+        self.confirmed = float("inf")
 
     def begin(self, key: Key) -> Any:
         return key
@@ -78,6 +81,9 @@ class Trust:
 
     def trusts(self, seal: Any) -> bool:
         return self.holds
+
+    def confirmed_at(self, seal: Any) -> float:
+        return self.confirmed
 
 
 def test_cached_read_is_trusted_while_tracked(make: Make) -> None:
@@ -91,6 +97,9 @@ def test_cached_read_is_trusted_while_tracked(make: Make) -> None:
     rig.l2["eu"].failing = "timeout"
     assert rig.l3 is not None
     rig.l3.failing = "timeout"
+    rig.now += 3
+    assert rig.get(b, b"k")[0] == "l1"  # within the horizon of its last heartbeat
+    trust.confirmed = float("-inf")
     assert rig.get(b, b"k")[0] == "stale"
     rig.l2["eu"].failing = None
     trust.holds, trust.seals = True, None
@@ -228,6 +237,7 @@ def test_own_write_is_stale_once_the_tier_loses_it(make: Make) -> None:
     rig.put(a, b"k", b"1")
     rig.put(rig.agent("b"), b"k", b"2")
     rig.l2["eu"].failing = "gone"
+    rig.now += 2.1
     assert rig.get(a, b"k") == ("stale", b"1")
     rig.put(a, b"k", b"3")  # queued for the tier, and treated as the newest for a while
     assert rig.get(a, b"k") == ("l1", b"3")

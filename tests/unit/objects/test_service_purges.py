@@ -26,26 +26,26 @@ def test_tag_purge_reaches_unnotified_agents(make: Make) -> None:
     a.on_purged = lambda *said: told.append(said)
     rig.run(a.purge(space(rig), b"u"))
     assert told[0][:2] == ("n", "u")
-    b.purged(space(rig, "b"), b"u", told[0][2] + (5000 << 16))  # from an agent whose clock is ahead
+    b.store.purge(space(rig, "b"), b"u", told[0][2] + (5000 << 16))  # from an agent whose clock is ahead
     rig.put(b, b"k3", b"v", tags=(b"u",))
     assert rig.get(b, b"k3") == ("l1", b"v")  # it was written after the purge
 
 
 def test_polling_finds_an_unannounced_purge(make: Make) -> None:
-    rig = make(default=NamespaceConfig(coherence="ttl"))
+    rig = make(l3=False, default=NamespaceConfig(coherence="ttl"))
     a, b = rig.agent("a"), rig.agent("b")
     for key in (b"k1", b"k2"):
         rig.put(a, key, b"v", tags=(b"t", key))
         assert [rig.get(b, key)[0] for _ in range(2)] == ["l2", "l1"]
     rig.run(a.purge(space(rig), b"k1"))
     rig.l2["eu"].failing = "timeout"
-    rig.run(b.reader.purge_stamps.poll(rig.l2["eu"]))
+    rig.follow_purges(b)
     assert rig.get(b, b"k1")[0] == "l1"  # not polled yet
     rig.l2["eu"].failing = None
-    rig.run(b.reader.purge_stamps.poll(rig.l2["eu"]))
+    rig.follow_purges(b)
     assert rig.get(b, b"k1")[0] == "miss" and rig.get(b, b"k2")[0] == "l1"
     rig.run(a.purge(space(rig)))
-    rig.run(b.reader.purge_stamps.poll(rig.l2["eu"]))
+    rig.follow_purges(b)
     assert rig.get(b, b"k2")[0] == "miss"
 
 
@@ -57,21 +57,22 @@ def test_purge_is_retried_when_the_tier_recovers(make: Make) -> None:
     tier = rig.l2["eu"]
     tier.failing = "timeout"
     assert rig.run(a.purge(space(rig), b"k1")) == (1, "l2 timeout")
-    rig.run(a.reader.purge_stamps.resend_pending(tier))
+    rig.run(a.purges.writers["l2"].flush())
     tier.failing = None
-    rig.run(a.reader.purge_stamps.resend_pending(tier))
+    rig.run(a.purges.writers["l2"].flush())
     assert rig.get(rig.agent("b"), b"k1") == ("miss", None) and rig.get(rig.agent("b"), b"k2") == ("l2", b"v")
 
 
 def test_purge_is_resent_after_tier_data_loss(make: Make) -> None:
-    rig = make(default=NamespaceConfig(coherence="ttl"))
+    rig = make(l3=False, default=NamespaceConfig(coherence="ttl"))
     a, tier = rig.agent("a"), rig.l2["eu"]
     for key in (b"k1", b"k2"):
         rig.put(a, key, b"v", tags=(key,))
     rig.run(a.purge(space(rig), b"k1"))
+    rig.follow_purges(a)
     tier.forget_purges()
-    rig.run(a.reader.purge_stamps.restore_lost(tier))
-    rig.run(a.reader.purge_stamps.sync(tier))
+    rig.follow_purges(a)
+    rig.run(a.purges.drain(5))
     assert rig.get(rig.agent("b"), b"k1") == ("miss", None) and rig.get(rig.agent("b"), b"k2") == ("l2", b"v")
 
 
