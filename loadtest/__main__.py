@@ -70,6 +70,10 @@ def parser() -> argparse.ArgumentParser:
     late.add_argument("--ways", default="tracking,gossip,stream", help="which of these (all)")
     late.add_argument("--json", action="store_true", help="one JSON document")
     late.set_defaults(run=_coherence)
+    far = commands.add_parser("distance", help="staleness and hit rate of objects in a region that is 80 ms from the one that writes")
+    far.add_argument("--seconds", type=float, default=60.0, help="duration (60)")
+    far.add_argument("--json", action="store_true", help="one JSON document")
+    far.set_defaults(run=_distance)
     gone = commands.add_parser("failover", help="how long no replica of the coordinator leads after the one that did was killed or ended")
     gone.add_argument("--rounds", type=int, default=8, help="of each (8)")
     gone.add_argument("--stores", default="group,etcd", help="group, etcd or both (both)")
@@ -103,6 +107,12 @@ def _coherence(options: argparse.Namespace) -> int:
     from loadtest.objects import coherence
 
     return coherence.main(options.rounds, options.ways.split(","), options.json)
+
+
+def _distance(options: argparse.Namespace) -> int:
+    from loadtest.objects import distance
+
+    return distance.main(options.seconds, options.json)
 
 
 def _tier(options: argparse.Namespace) -> int:

@@ -8,7 +8,7 @@ import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from time import perf_counter
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from agent.core.clocks.hybrid import ClockTooFarAheadError, make, physical_ms
 from agent.core.objects import invalidation
@@ -29,6 +29,9 @@ from agent.objects.stats import CoherenceStats
 from agent.runtime.redis.interfaces import Key, Purge, Tier
 from agent.runtime.redis.tracking import Tracker
 
+if TYPE_CHECKING:
+    from agent.runtime.redis.untracking import Untracker
+
 FLOOR_MS: Final = 10_000
 """TTL of a version floor in L2. It must outlast any in-flight promotion of an older value from L3."""
 GOSSIP: Final = "gossip"
@@ -42,9 +45,12 @@ Broadcast = Callable[[str, bytes, bytes], None]
 class Watch:
     """A tier with client tracking. `name` and `key` convert between object keys and Redis key names."""
 
-    def __init__(self, tier: str, tracker: Tracker, name: Callable[[Key], bytes], key: Callable[[bytes], Key | None]) -> None:
+    def __init__(
+        self, tier: str, tracker: Tracker, untracker: "Untracker", name: Callable[[Key], bytes], key: Callable[[bytes], Key | None]
+    ) -> None:
         self.tier = tier
         self.tracker = tracker
+        self.untracker = untracker
         self.name = name
         self.key = key
 
@@ -91,10 +97,13 @@ class Coherence:
 
     # -- read tracking
 
+    def _watch_of(self, namespace: Namespace) -> Watch:
+        names = [tier.name for tier in self.service.tiers(namespace)]
+        return next((watch for watch in self.watches if watch.tier in names), self.watches[0])
+
     def begin(self, key: Key) -> PendingRead:
         namespace = self.service.open(key.namespace)
-        names = [tier.name for tier in self.service.tiers(namespace)]
-        watch = next((watch for watch in self.watches if watch.tier in names), self.watches[0])
+        watch = self._watch_of(namespace)
         mark = watch.tracker.begin(watch.name(key))
         self._marks[mark] = (watch, self.listener is not None and self.shared(namespace))
         return mark
@@ -105,6 +114,10 @@ class Coherence:
         if token is not None:
             token.shared = shared
         return token
+
+    def untrack(self, key: Key) -> None:
+        watch = self._watch_of(self.service.open(key.namespace))
+        watch.untracker.add(watch.name(key))
 
     def trusts(self, token: TrackingToken) -> bool:
         if token.shared and self.listener is not None and not self.listener.trusted:
@@ -270,6 +283,7 @@ class Coherence:
             await self.publisher.close()
         for watch in self.watches:
             watch.tracker.close()
+            watch.untracker.stop()
 
 
 async def _all(waits: Sequence[Awaitable[None]]) -> None:

@@ -34,6 +34,9 @@ class ReadTracker(Protocol):
     def end(self, mark: PendingRead) -> TrackingToken | None:
         """Call after the read, even if it failed. Returns None if the value must not be trusted later."""
 
+    def untrack(self, key: Key) -> None:
+        """Call when nothing depends any longer on a tracked read that did not find the key in the nearest tier."""
+
     def trusts(self, seal: TrackingToken) -> bool: ...
 
     def confirmed_at(self, seal: TrackingToken) -> float:

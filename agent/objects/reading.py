@@ -104,9 +104,22 @@ class Reader:
             if tracker is not None and mark is not None:
                 seal = tracker.end(mark)
         result = self._reconcile(namespace, key, (found, layer), degraded, (epoch, asked_at), seal)
+        if lease is None:  # a lease is written to the key
+            self._untrack_if_absent(name, layer, seal, result)
         if found is not None and result.record is found:
             self.stats.observe_latency(layer, self.loop.time() - asked_at)
         return result
+
+    def _untrack_if_absent(self, name: Key, layer: str, seal: TrackingToken | None, result: ReadResult) -> None:
+        """End the tracking of a key that the nearest tier may lack, unless it guards a copy from L3."""
+        guards_copy = result.item is not None and result.item.seal is seal
+        if seal is not None and self.warrants is not None and layer != L2 and not guards_copy:
+            self.warrants.untrack(name)
+
+    def on_dropped(self, item: Item) -> None:
+        """Handle the eviction or expiry of an item."""
+        if item.layer == L3 and item.seal is not None and self.warrants is not None:
+            self.warrants.untrack(Key(item.namespace.name, item.key))
 
     def _reconcile(
         self,
@@ -279,7 +292,12 @@ class Reader:
         finally:
             if tracker is not None:
                 seals = {key: tracker.end(mark) for key, mark in marks.items()}
-        return {key: self._reconcile(namespace, key, best.get(key, (None, "")), degraded, asked, seals.get(key)) for key in names}
+        results: dict[bytes, ReadResult] = {}
+        for key, name in names.items():
+            found, layer = best.get(key, (None, ""))
+            results[key] = self._reconcile(namespace, key, (found, layer), degraded, asked, seals.get(key))
+            self._untrack_if_absent(name, layer, seals.get(key), results[key])
+        return results
 
     async def _query_many(self, namespace: Namespace, names: dict[bytes, Key]) -> tuple[dict[bytes, tuple[Record, str]], str]:
         """Return each key's newest record and layer, and the tiers that failed."""
@@ -348,6 +366,7 @@ class Reader:
 
     def demoted(self, item: Item) -> None:
         """Copy an object evicted from L1 to L2 if it came from L3 and was read often."""
+        self.on_dropped(item)
         if item.layer == L3 and item.hits >= self.promote_after and not item.record.absent and self._wall_s() < item.fresh_until:
             if self._copy(item.namespace, Key(item.namespace.name, item.key), item.record, 0):
                 self.stats.demoted += 1

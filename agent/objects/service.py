@@ -103,6 +103,7 @@ class ObjectService:
         self.writer.newest = self.reader.newest
         self.reader.waiting = self._waiting
         self.store.on_evicted = self.reader.demoted
+        self.store.on_expired = self.reader.on_dropped
         self.on_purged: Purged | None = None
         self.observers: list[Observer] = []
         self.ahead: ObjectPrefetcher | None = None
@@ -393,7 +394,7 @@ class ObjectService:
         return records.encode(item.record) if item is not None else None
 
     def _flushed(self, key: Key, data: bytes) -> None:
-        if self.writer.on_written is not None:
+        if self.writer.on_written is not None and key.namespace in self.store.namespaces:
             record = records.decode(data)
             waiting = self.writer.on_written(key.namespace, key.key, record.version, record.affinity)
             if waiting is not None:

@@ -167,17 +167,18 @@ class Namespace(Generic[T]):
         affinity: str | None = None,
         lease_s: float = 10.0,
         wait_s: float = 5.0,
+        fresh: bool = False,
         timeout_s: float | None = None,
     ) -> T | None:
         """Return the cached value, or call `load` and cache its result. A result of None is also cached for a while.
 
-        One caller in the fleet gets the fill lease, which passes to another after `lease_s`. The rest wait up to `wait_s`, then load the
-        value themselves. A stale value is returned immediately and refreshed in the background. If the agent or cache is unavailable, the
-        value is loaded without caching. Exceptions from `load` propagate.
+        One caller in the fleet gets the fill lease, which passes to another after `lease_s`. The rest load the value themselves after
+        `wait_s`, or as soon as that load fails or cannot be cached. A stale value is returned immediately and refreshed in the background,
+        unless `fresh` is set. If the agent or cache is unavailable, the value is loaded without caching. Exceptions from `load` propagate.
         """
         options = Options(ttl_s, stale_s, tag_names(tags), data_type, affinity)
         try:
-            found, token = await self.find_or_lease(key, lease_s, wait_s, timeout_s)
+            found, token = await self.find_or_lease(key, lease_s, wait_s, timeout_s, fresh=fresh)
         except ToLoad as missing:
             return await self._load(key, load, options, missing.token)
         if token:
@@ -190,9 +191,13 @@ class Namespace(Generic[T]):
         _refreshing.add(task)
         task.add_done_callback(_refreshing.discard)
 
-    async def find_or_lease(self, key: Octets, lease_s: float, wait_s: float, timeout_s: float | None) -> tuple[T | None, str]:
+    async def find_or_lease(
+        self, key: Octets, lease_s: float, wait_s: float, timeout_s: float | None, *, fresh: bool = False
+    ) -> tuple[T | None, str]:
         """Return the value (None if known to be absent) and, if it needs a refresh, a fill token. Raises ToLoad on a miss."""
         query = {"lease": duration(lease_s), "wait": duration(wait_s)}
+        if fresh:
+            query["fresh"] = "true"
         for extra_query in ({}, {"refresh": "true"}):
             try:
                 call = Call("GET", self._of(key), {**query, **extra_query}, self._headers(key, ""), None, _READ_STATUSES)
@@ -218,7 +223,7 @@ class Namespace(Generic[T]):
             return
         query = {**options.query(), "cost": duration(cost_s)}
         if value is None:
-            query = {"negative": "true"}
+            query = {"negative": "true", **Options(tags=options.tags).query()}  # a purge must remove it too
         headers = {"Content-Type": self._codec.content_type, "Pilotfish-Fill": token}
         try:
             body = b"" if value is None else self._codec.encode(value)

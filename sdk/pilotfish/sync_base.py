@@ -61,12 +61,13 @@ class NamespaceBase(Generic[T]):
         affinity: str | None = None,
         lease_s: float = 10.0,
         wait_s: float = 5.0,
+        fresh: bool = False,
         timeout_s: float | None = None,
     ) -> T | None:
-        """Return the cached value, or call `load` in this thread and cache it. Stale values are refreshed in another thread."""
+        """Return the cached value, or call `load` in this thread and cache it. Without `fresh`, a stale one is refreshed in another."""
         options = Options(ttl_s, stale_s, tag_names(tags), data_type, affinity)
         try:
-            found, token = self._portal.run(self.asynchronous.find_or_lease(key, lease_s, wait_s, timeout_s))
+            found, token = self._portal.run(self.asynchronous.find_or_lease(key, lease_s, wait_s, timeout_s, fresh=fresh))
         except ToLoad as missing:
             return self._load(key, load, options, missing.token)
         if token:

@@ -19,6 +19,9 @@ UNDERSTOOD: Final = frozenset({200, 203, 204, 300, 301, 302, 303, 307, 308, 404,
 _NEVER: Final = frozenset({206, 304})
 """A 206 is evaluated as its equivalent 200 (`agent.core.cache.partial_content`)."""
 
+CREDENTIALS: Final = (b"api-key", b"authorization", b"cookie", b"x-api-key", b"x-auth-token", b"x-goog-api-key", b"x-user")
+"""Request headers that identify the client, and that a prefetch does not send."""
+
 _DROPPED: Final = f.CONNECTION | f.HOP | f.TRANSFER_ENCODING | f.CONTENT_LENGTH | f.AGE | f.VIA | f.CACHE_STATUS | f.TRAILER
 
 
@@ -54,6 +57,9 @@ def decide_storage(request: RequestHead, response: ResponseHead, policy: CachePo
     vary = vary_names(response, policy)
     if vary is None:
         return Storage(store=False, rule="vary-star", section="RFC 9111 4.1")
+    if not rules.public and _is_anonymous_prefetch(request):
+        # No client made this request, so its response must not stand in for one that would have been signed in.
+        vary = tuple(sorted(set(vary + CREDENTIALS)))
     date = parse_http_date(response.get(b"date") or b"")
     lifetime = lifetime_of(response, directives, targeted, policy, float(date) if date is not None else now)
     validator = bool(response.flags & f.VALIDATOR)
@@ -69,6 +75,11 @@ def decide_storage(request: RequestHead, response: ResponseHead, policy: CachePo
     verdict.targeted = targeted
     verdict.vary = vary
     return verdict
+
+
+def _is_anonymous_prefetch(request: RequestHead) -> bool:
+    purpose = request.get(b"sec-purpose")
+    return purpose is not None and purpose.startswith(b"prefetch") and all(request.get(name) is None for name in CREDENTIALS)
 
 
 def _refusal(request: RequestHead, response: ResponseHead, rules: Directives, policy: CachePolicy) -> Storage | None:

@@ -46,10 +46,11 @@ def start_coherence(agent: AgentContext, config: "ObjectsConfig", service: Objec
 
 def _watch(agent: AgentContext, config: "ObjectsConfig", coherence: Coherence, tier: "RedisTier") -> Watch:
     from agent.runtime.redis.tracking import Tracker
+    from agent.runtime.redis.untracking import Untracker
 
     tracker = Tracker(Guards(config.coherence.horizon), config.coherence.beat, lambda names: coherence.changed(watch, names))
     tracker.on_refused = lambda text: agent.log.warning("tier tells of no changes", tier=tier.name, why=text)
-    watch = Watch(tier.name, tracker, lambda key: tier.names.record(*key), tier.names.key)
+    watch = Watch(tier.name, tracker, Untracker(tier.client, tracker), lambda key: tier.names.record(*key), tier.names.key)
     tier.client.track(tracker)
     return watch
 

@@ -55,8 +55,9 @@ class SharedCache:
             self.remote_cache.remote.lease_ms = int(self.peers.lease * 1000)
         self.remote_cache.is_url_owner = self._is_url_owner
         region = settings.agent.region
+        remote = self.remote_cache
         self._hot_list = (
-            HotList(self.remote_cache.copies, self.tiers[0], region, origin, self.remote_cache.services, self._writes_hot_list)
+            HotList(remote.copies, self.tiers[0], region, origin, remote.services, self._writes_hot_list, remote.purges.is_purged)
             if self.tiers
             else None
         )

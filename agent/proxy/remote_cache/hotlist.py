@@ -13,7 +13,7 @@ from agent.core.clocks.hybrid import make
 from agent.core.objects.version import Version, first
 from agent.core.peer_cache.response import Copy
 from agent.proxy.remote_cache.copies import ResponseCopies
-from agent.proxy.remote_cache.tiers import last_purges, make_record, maybe_purged, open_record
+from agent.proxy.remote_cache.tiers import PurgeCheck, make_record, open_record
 from agent.runtime.redis.interfaces import Key, Tier, TierError
 
 PLACE: Final = b"\0hot"
@@ -32,7 +32,14 @@ class HotList:
     """Stores and loads the hot key lists of `services`. `ours(service)` selects the one agent that writes each list."""
 
     def __init__(
-        self, copies: ResponseCopies, tier: Tier, region: str, origin: str, services: Callable[[], list[str]], ours: Callable[[str], bool]
+        self,
+        copies: ResponseCopies,
+        tier: Tier,
+        region: str,
+        origin: str,
+        services: Callable[[], list[str]],
+        ours: Callable[[str], bool],
+        is_purged: PurgeCheck,
     ) -> None:
         self._copies = copies
         self._tier = tier
@@ -40,6 +47,7 @@ class HotList:
         self._origin = origin
         self.services = services
         self._ours = ours
+        self._is_purged = is_purged
         self.written = 0
 
     async def run(self) -> None:
@@ -78,9 +86,9 @@ class HotList:
         for batch in _batches(await self._list(service)):
             records = await self._records([Key(f"http.{service}", key) for key in batch])
             copies = [opened for opened in [self._decode(record, service) for record in records] if opened is not None]
-            found = await asyncio.gather(*(last_purges(self._tier, copy) for copy, _, _ in copies))
-            for (copy, version, size), purges in zip(copies, found, strict=True):
-                if maybe_purged(version, purges) or self._copies.is_invalidated(copy):
+            purged = await asyncio.gather(*(self._is_purged(self._tier, copy, version) for copy, version, _ in copies))
+            for (copy, _, size), is_purged in zip(copies, purged, strict=True):
+                if is_purged:
                     continue
                 if size > bytes_left:
                     return False

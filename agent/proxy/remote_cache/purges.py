@@ -11,9 +11,11 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from agent.core.clocks.hybrid import COUNTER_MAX, make
+from agent.core.objects.version import Version
+from agent.core.peer_cache.response import Copy, purge_names
 from agent.proxy.remote_cache import tiers as response_tiers
 from agent.proxy.remote_cache.copies import ResponseCopies
-from agent.runtime.redis.interfaces import Purge, Tier
+from agent.runtime.redis.interfaces import Purge, Tier, TierError
 from agent.runtime.redis.purge_log import PurgeFollower, PurgeWriter
 
 PURGE_MARGIN_MS: Final = 60_000
@@ -49,6 +51,16 @@ class ResponsePurges:
                 if tag == own or not tag.startswith("s:"):
                     for writer in self._writers:
                         writer.add(namespace, Purge(tag, stamp))
+
+    async def is_purged(self, tier: Tier, copy: Copy, version: Version) -> bool:
+        """Whether a purge covers the tier's response, or the tier has lost the history that would show it. Raises TierError."""
+        service = copy.entry.service
+        nearest = self._followers_of(service)[0]
+        if not nearest.has_read and (failure := await nearest.catch_up()) is not None:  # or a late purge could fall between the two
+            raise TierError(failure.reason, failure.detail, failure.why)
+        found = await tier.last_purges(PREFIX + service, [name.decode("latin-1") for name in purge_names(copy.entry)])
+        has_history = version.stamp(response_tiers.GENERATION) in (0, found.generation)  # responses of 0.1 have no generation
+        return max(found.stamps) >= version.newest or not has_history or self._copies.is_invalidated(copy)
 
     async def flush(self) -> list[str]:
         """Send the pending purges now, and return the names of the tiers that still lack some."""

@@ -75,8 +75,8 @@ class RemoteCache:
         self.peers = peers
         self.stats = RemoteCacheStats()
         self.copies = ResponseCopies(path, self.stats)
-        self.remote = ResponseTiers(self.copies, tiers, region, origin) if tiers else None
         self.purges = ResponsePurges(self.copies, tiers, self.services)
+        self.remote = ResponseTiers(self.copies, tiers, region, origin, self.purges.is_purged) if tiers else None
         self.is_url_owner: Callable[[str, bytes], bool] = lambda service, name: True
         """Returns whether this agent is among those of its region that write another agent's purge of a URL to the tiers."""
         self._log = log

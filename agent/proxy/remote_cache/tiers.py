@@ -9,7 +9,7 @@ import contextlib
 import random
 import time
 import zlib
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 from msgspec import Struct
@@ -18,9 +18,9 @@ from agent.core.backoff import Backoff
 from agent.core.cache.entry import Entry
 from agent.core.clocks.hybrid import make
 from agent.core.objects.version import Version, VersionError, decode, encode, first
-from agent.core.peer_cache.response import Copy, encode_vary_marker, purge_names
+from agent.core.peer_cache.response import Copy, encode_vary_marker
 from agent.proxy.remote_cache.copies import ResponseCopies
-from agent.runtime.redis.interfaces import Found, Key, LastPurges, Leased, Tier, TierError, Wait
+from agent.runtime.redis.interfaces import Found, Key, Leased, Tier, TierError, Wait
 from agent.runtime.redis.layout import FORMAT, MAGIC
 from agent.runtime.task_set import TaskSet
 
@@ -38,6 +38,9 @@ WRITES_MAX: Final = 1_024
 GENERATION: Final = "\0purges"
 """Entry of a response's version vector that holds the tier's purge generation. It is below every real stamp, so it does not affect the
 rank, and 0.1 agents ignore it."""
+
+PurgeCheck = Callable[[Tier, Copy, Version], Awaitable[bool]]
+"""Returns whether a response from the tier may have been purged. Raises TierError."""
 
 
 class TierLease(Struct, frozen=True, gc=False):
@@ -62,8 +65,9 @@ class TierResult(Struct, gc=False):
 class ResponseTiers:
     """The Redis tiers, nearest first. `origin` and `region` identify this agent in the versions that it writes."""
 
-    def __init__(self, copies: ResponseCopies, tiers: Sequence[Tier], region: str, origin: str) -> None:
+    def __init__(self, copies: ResponseCopies, tiers: Sequence[Tier], region: str, origin: str, is_purged: PurgeCheck) -> None:
         self._copies = copies
+        self._is_purged = is_purged
         self._tiers = list(tiers)
         self._region = region
         self._origin = origin
@@ -151,7 +155,7 @@ class ResponseTiers:
             return TierResult(names=found, data=data, layer=tier.name), version
         if not self._copies.adopt(found, primary, service, older):
             return None, version
-        if maybe_purged(version, await last_purges(tier, found)) or self._copies.is_invalidated(found):
+        if await self._is_purged(tier, found, version):
             self._copies.stats.void += 1
             return None, version
         return TierResult(copy=found, data=data, layer=tier.name), version
@@ -220,17 +224,6 @@ class ResponseTiers:
 
     async def stop(self) -> None:
         await self._writes.stop()
-
-
-async def last_purges(tier: Tier, copy: Copy) -> LastPurges:
-    """Look up every purge that could match the response. Raises TierError."""
-    names = [name.decode("latin-1") for name in purge_names(copy.entry)]
-    return await tier.last_purges(f"http.{copy.entry.service}", names)
-
-
-def maybe_purged(version: Version, purges: LastPurges) -> bool:
-    """Whether a purge covers the response, or the tier has lost the history that would show it. Responses of 0.1 have no generation."""
-    return max(purges.stamps) >= version.newest or version.stamp(GENERATION) not in (0, purges.generation)
 
 
 async def _with_generation(tier: Tier, namespace: str, record: bytes) -> bytes:

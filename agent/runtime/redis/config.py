@@ -61,16 +61,16 @@ class TierConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     sentinel_username: str = ""
     """ACL user on the Sentinels; `default` if empty."""
     sentinel_password_file: str = ""
-    """A file with the Sentinels' password."""
+    """A file with the Sentinels' password. Without it, Sentinels that require one get the servers' user and password."""
     tls: TierTls | None = None
     """If unset, connections use plain TCP."""
     database: Count = 0
     """Database number. Redis Cluster supports only 0."""
     timeout: Duration = 0.05
-    """Call timeout, including redirections. On timeout the agent continues without the tier. Above 400 ms, the breaker may take more than a
-    second to open."""
+    """Call timeout, including redirections; in ``l3`` the default is 1 s. On timeout the agent continues without the tier. Above 400 ms,
+    the breaker may take more than a second to open."""
     connect_timeout: Duration = 0.5
-    """Connection timeout, including TLS and authentication."""
+    """Connection timeout, including TLS and authentication; in ``l3`` the default is 3 s."""
     connections_max: Positive = 2
     """Maximum connections per node. Calls are pipelined over them."""
     in_flight_max: Positive = 1024

@@ -69,18 +69,27 @@ async def connect(
 
 
 async def _handshake(connection: Connection, config: TierConfig, sentinel: bool) -> None:
-    username, password = credentials(config, sentinel)
+    try:
+        await _log_in(connection, config, credentials(config, sentinel), 0 if sentinel else config.database)
+    except TierError as error:
+        if not sentinel or config.sentinel_password_file or not error.detail.startswith("NOAUTH"):
+            raise
+        await _log_in(connection, config, credentials(config), 0)  # Sentinels commonly share the servers' password
+
+
+async def _log_in(connection: Connection, config: TierConfig, login: tuple[str, str], database: int) -> None:
+    username, password = login
     command: list[Argument] = ["HELLO", 3]
     if password:
         command += ["AUTH", username or "default", password]
     command += ["SETNAME", CLIENT_NAME]
     pending = [connection.call(*command, timeout_s=config.connect_timeout)]
-    if config.database and not sentinel:
-        pending.append(connection.call("SELECT", config.database, timeout_s=config.connect_timeout))
+    if database:
+        pending.append(connection.call("SELECT", database, timeout_s=config.connect_timeout))
     for reply in await asyncio.gather(*pending):
         if isinstance(reply, ReplyError):
             raise _refusal(str(reply))
-    connection.login = username, password
+    connection.login = login
 
 
 async def renew_logins(config: TierConfig, connections: Sequence[Connection]) -> None:

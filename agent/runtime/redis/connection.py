@@ -103,6 +103,11 @@ class Connection(asyncio.Protocol):
             self._arm(deadline)
         return future
 
+    def subscribe(self, channel: bytes) -> None:
+        """Subscribe an idle connection to a channel. The confirmation is a push message, and a refusal closes the connection."""
+        if self.open:
+            self._transport.write(pack_command((b"SUBSCRIBE", channel)))  # type: ignore[arg-type]  # as in `call`
+
     def close(self, why: str = "closed") -> None:
         """Close the connection. Pending calls fail with `gone`."""
         self._close_reason = self._close_reason or why

@@ -1,6 +1,7 @@
 """Tracks which Redis node serves each key.
 
-The topology is fetched at startup, every `refresh` seconds, after MOVED or a node failure, and repeatedly while a node is unhealthy.
+The topology is fetched at startup, every `refresh` seconds, after MOVED, a node failure or a Sentinel's announcement, and
+repeatedly while a node is unhealthy.
 """
 
 import asyncio
@@ -15,6 +16,7 @@ from agent.runtime.redis.config import TierConfig
 from agent.runtime.redis.connection import Connection
 from agent.runtime.redis.interfaces import TierError
 from agent.runtime.redis.node import Node
+from agent.runtime.redis.sentinel_events import follow_failovers
 from agent.runtime.redis.topology import Place, Share, places_of, query_cluster, query_sentinels
 from agent.runtime.redis.tracking import Tracker
 from agent.runtime.task_set import TaskSet
@@ -60,6 +62,7 @@ class NodePool:
         self._primary: Node | None = None
         self._hint = asyncio.Event()
         self._latest: Place | None = None
+        """The cluster node or Sentinel that last reported a change. The others may not know of it yet."""
         self._tasks = TaskSet()
 
     def start(self) -> None:
@@ -70,6 +73,8 @@ class NodePool:
             self.known.set()
         else:
             self._run(self._keep_fresh())
+        if self.config.mode == "sentinel":
+            self._run(follow_failovers(self.config, self._random.sample(self._seeds, len(self._seeds)), self._on_announcement))
 
     async def close(self) -> None:
         self._tasks.cancel()
@@ -81,6 +86,10 @@ class NodePool:
 
     def hint(self) -> None:
         """Request a topology refresh, because roles may have changed."""
+        self._hint.set()
+
+    def _on_announcement(self, sentinel: Place) -> None:
+        self._latest = sentinel
         self._hint.set()
 
     def node_changed(self, node: Node) -> None:
@@ -137,6 +146,7 @@ class NodePool:
             if self._cluster:
                 self._set_slots(await query_cluster(self.config, self._connections(), seeds))
             else:
+                seeds.sort(key=lambda seed: seed != self._latest)
                 self._set_primary(await query_sentinels(self.config, seeds, self._healthy_primary()))
         except Exception as error:  # including internal errors, which must not stop the refresh task
             self.trouble = error if isinstance(error, TierError) else TierError("protocol", repr(error))

@@ -34,15 +34,10 @@ ANY: Final = ","
 _COMMON: Final = f"""
 local key, base = KEYS[1], {LOG_BASE}
 local function text(number) return string.format('%.0f', number) end
-local function scores(names)
-  local found = redis.pcall('ZMSCORE', key, unpack(names))
-  local is_denied = found.err ~= nil
-  local values = {{}}
-  for at, name in ipairs(names) do
-    local score = found[at]
-    if is_denied then score = redis.call('ZSCORE', key, name) end
-    values[at] = math.abs(tonumber(score or 0))
-  end
+local function named_values()
+  local found = redis.call('ZRANGEBYSCORE', key, text(-base / 2), '(0', 'WITHSCORES')
+  local values = {{head = 0, length = 0, start = 0, trimmed = 0, relayed = 0}}
+  for at = 1, #found, 2 do values[found[at]] = -tonumber(found[at + 1]) end
   return values
 end
 """
@@ -52,7 +47,8 @@ APPEND: Final = Script(
     + """
 local ttl_ms, entries_max, log_max, relayed = tonumber(ARGV[1]), tonumber(ARGV[2]), tonumber(ARGV[3]), tonumber(ARGV[4])
 local now_s = tonumber(redis.call('TIME')[1])
-local head, length = unpack(scores({'head', 'length'}))
+local named = named_values()
+local head, length = named.head, named.length
 -- A full server accepts the rest of a script once it has run a write that needs no memory. The ledger's size is bounded.
 redis.call('ZREM', key, 'length')
 
@@ -114,19 +110,29 @@ READ: Final = Script(
     _COMMON
     + """
 local position, count = tonumber(ARGV[1]), tonumber(ARGV[2])
-local named = scores({'head', 'start', 'trimmed', 'relayed', ARGV[3]})
+local named = named_values()
+local unlogged = tonumber(redis.call('ZSCORE', key, ARGV[3]) or 0)
 local entries = {}
-if position >= 0 and position ~= named[1] then
+if position >= 0 and position ~= named.head then
   entries = redis.call('ZRANGEBYSCORE', key, text(position - base), text(-base / 2), 'WITHSCORES', 'LIMIT', 0, count)
   for at = 2, #entries, 2 do entries[at] = tonumber(entries[at]) + base end
 end
-return {named, entries}
+return {{named.head, named.start, named.trimmed, named.relayed, unlogged}, entries}
 """
 )
 """Arguments: a position or -1, a count, and the member of `ANY`. Returns the named values, and entries with positions from that one on."""
 
-LOOK_UP: Final = Script(_COMMON + "return scores(ARGV)")
-"""Returns the value of each member, or 0."""
+LOOK_UP: Final = Script("""
+local found = redis.pcall('ZMSCORE', KEYS[1], unpack(ARGV))
+local values = {}
+for at, member in ipairs(ARGV) do
+  local score = found[at]
+  if found.err then score = redis.call('ZSCORE', KEYS[1], member) end
+  values[at] = math.abs(tonumber(score or 0))
+end
+return values
+""")
+"""Returns the value of each member, or 0. The rights that releases up to 0.7 asked for do not include ZMSCORE."""
 
 OPEN: Final = Script("""
 redis.call('ZADD', KEYS[1], 'NX', -tonumber(ARGV[1]), 'generation')

@@ -163,6 +163,10 @@ class PurgeFollower:
         self._unlogged_ms = 0
         self._reading: asyncio.Task[TierError | None] | None = None
 
+    @property
+    def has_read(self) -> bool:
+        return self._position != LOG_END
+
     def poll(self) -> "asyncio.Task[TierError | None]":
         """Start reading the log, unless that is in flight. The task's result is its failure, if any."""
         if self._reading is None or self._reading.done():

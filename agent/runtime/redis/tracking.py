@@ -36,6 +36,8 @@ class Tracker:
         self.refusals = 0
         """Connections on which tracking was refused, by an old server or an ACL without CLIENT."""
         self.refusal = ""
+        self.is_paused = False
+        """Whether new reads go untracked, so that the server's table stops growing."""
         self.on_refused: Callable[[str], None] = lambda text: None
         """Called with each new refusal message."""
         self._beat_s = beat_s
@@ -90,7 +92,7 @@ class Tracker:
         """Register a read that is about to be sent, and return whether the server should track its key."""
         if not self.guards.wants(key):
             return False
-        guard = self._connections.get(connection)
+        guard = None if self.is_paused else self._connections.get(connection)
         self.guards.begin_read(key, guard)
         return guard is not None
 

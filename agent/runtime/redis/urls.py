@@ -1,10 +1,12 @@
-"""Expands `redis://` and `rediss://` URLs in a tier's `nodes` into the tier's other fields."""
+"""Expands `redis://` and `rediss://` URLs in a tier's `nodes` into the tier's other fields, and applies the defaults of L3."""
 
 from collections.abc import Mapping
 from typing import Any, Final
 from urllib.parse import unquote, urlsplit
 
 DEFAULT_PORT: Final = 6379
+L3_DEFAULTS: Final = {"timeout": 1.0, "connect_timeout": 3.0}
+"""L3 may be on another continent: a call can take two round trips of 250 ms, and connecting with TLS six."""
 
 
 def expand_tiers(section: dict[str, Any], environ: Mapping[str, str]) -> list[str]:
@@ -12,6 +14,8 @@ def expand_tiers(section: dict[str, Any], environ: Mapping[str, str]) -> list[st
     for tier in section.values():
         if isinstance(tier, dict):
             expand(tier)
+    if isinstance(section.get("l3"), dict):
+        section["l3"] = L3_DEFAULTS | section["l3"]
     return []
 
 

@@ -52,6 +52,10 @@ class ObjectAgent(AgentProcess):
         found: dict[str, Any] = json.loads(reply.body)
         return found
 
+    def status(self) -> dict[str, Any]:
+        found: dict[str, Any] = json.loads(self.ask("GET", "/v1/objects").body)
+        return found
+
     def read(self, target: str) -> tuple[str | None, bytes | None]:
         """The layer and the value."""
         reply = self.ask("GET", f"/v1/objects/{target}")

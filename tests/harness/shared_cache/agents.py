@@ -3,6 +3,7 @@
 import contextlib
 from typing import Any
 
+from agent.runtime.redis.layout import LEASE_BYTES
 from tests.harness.agent import AgentProcess
 from tests.harness.cluster.mesh import Mesh
 from tests.harness.proxy.client import RawClient, Reply
@@ -63,6 +64,11 @@ def with_tiers(agent: AgentProcess) -> AgentProcess:
     """Return the agent once its tiers are available."""
     wait_until(lambda: all(row["writable"] and row["nodes"] for row in agent.get("/status")["tiers"]), "the tiers to be there")
     return agent
+
+
+def stored_responses(redis: Any, part: str) -> int:
+    """The number of responses in Redis whose key contains `part`. A key that holds only a lease does not count."""
+    return sum(redis.cli("STRLEN", name) > LEASE_BYTES for name in redis.cli("KEYS", f"*:o:http.web:*{part}*"))
 
 
 def burst(agents: list[AgentProcess], target: str, each: int, *fields: str) -> "Burst":

@@ -29,6 +29,8 @@ CHEAP = {"fetch_price": "0s", "mib_price": "0s", "visitor": "header:X-Visitor"}
 
 def answer(request: Received) -> bytes:
     fresh = {"/private": "private", "/tenants": "max-age=1", "/soon": "max-age=1"}.get(request.target, "max-age=600")
+    if request.target.startswith("/public"):
+        fresh += ", public"
     varies = [("Vary", "X-Tenant")] if request.target == "/tenants" else []
     return response(request.target * 10, headers=[("Cache-Control", fresh), *varies])
 
@@ -271,3 +273,13 @@ def test_rankers_are_trained_from_the_rows_of_running_agents(upstream: Upstream)
         command = [sys.executable, "-m", "agent.ml.prefetch", "--watch", f"http://{agent.admin[0]}:{agent.admin[1]}", "--rounds", "1"]
         done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True)
         assert done.stderr.startswith("web: ")
+
+
+@pytest.mark.parametrize("credential", ["Cookie: session=ada", "Authorization: Bearer ada", "X-Api-Key: ada"])
+@pytest.mark.parametrize("page", ["public", "unmarked"])
+def test_only_a_public_prefetch_answers_a_request_with_credentials(agent: AgentProcess, page: str, credential: str) -> None:
+    visitor = Visitor(agent)
+    target = f"/{page}?{credential[:4]}"
+    visitor.get(target, "Sec-Purpose: prefetch")
+    assert "hit" in visitor.get(target)
+    assert ("hit" in visitor.get(target, credential)) == (page == "public")

@@ -244,24 +244,27 @@ def test_writes_behind_to_one_node_do_not_wait_for_another_that_is_down() -> Non
 
 
 @pytest.mark.slow
-def test_purges_propagate_with_one_redis_node_down() -> None:
-    """The agent gets no notification, and its namespace's purge records are on that node."""
+def test_a_namespace_whose_purge_log_is_down_misses_while_others_work() -> None:
     with RedisCluster(replicas=0, cluster_require_full_coverage="no") as cluster:
-        names = [f"space{number}" for number in range(40)]
-        dead = [name for name in names if key_slot(f"{{{name}:,}}".encode()) < SLOTS // 3]
-        alive = next(
-            name
-            for name in names
-            if all(key_slot(f"{{{name}:{tag}}}".encode()) >= SLOTS // 3 for tag in (",", "", "t")) and name not in dead
-        )
-        config = {**settings(None, "a", default={"coherence": "ttl"}), "tiers": {"l2": {"mode": "cluster", "nodes": cluster.addresses}}}
+
+        def survives(hash_tag: str) -> bool:
+            return key_slot(hash_tag.encode()) >= SLOTS // 3
+
+        names = [f"space{number}" for number in range(99)]
+        cut_off = next(name for name in names if not survives(name))
+        intact = next(name for name in names if all(map(survives, (name, f"{name}:", f"{name}:,", f"{name}:t"))))
+        key = next(filter(survives, map(str, range(99))))
+        tier = {"mode": "cluster", "nodes": cluster.addresses, "timeout": "5s"}
+        config = {**settings(None, "a"), "tiers": {"l2": tier}}
         with ObjectAgent(config) as a, ObjectAgent({**config, "agent": {"id": "b", "region": "eu"}}) as b:
             for agent in (a, b):
                 wait_until(lambda agent=agent: agent.get("/status")["tiers"][0]["available"], "its tier")
-            key = next(f"{number}" for number in range(99) if key_slot(f"{number}".encode()) >= SLOTS // 3)
-            for name in (dead[0], alive):
+            for name in (cut_off, intact):
                 a.put(f"{name}/{key}?tags=t", b"value")
-                assert [b.read(f"{name}/{key}")[0] for _ in range(2)] == ["l2", "l1"]
+                wait_until(lambda name=name: b.read(f"{name}/{key}")[0] == "l1", "a copy in memory")
             cluster.nodes[0].kill()
-            assert a.ask("DELETE", f"/v1/objects/{alive}?tag=t").status == 200
-            wait_until(lambda: b.read(f"{alive}/{key}") == ("miss", None), "the purge to be heard of")
+            wait_until(lambda: b.read(f"{cut_off}/{key}") == ("miss", None), "the horizon to pass")
+            assert b.read(f"{intact}/{key}")[1] == b"value"
+            assert a.ask("DELETE", f"/v1/objects/{cut_off}?tag=t").header("pilotfish-degraded")
+            assert a.ask("DELETE", f"/v1/objects/{intact}?tag=t").header("pilotfish-degraded") is None
+            wait_until(lambda: b.read(f"{intact}/{key}") == ("miss", None), "the purge to be heard of")

@@ -207,7 +207,8 @@ def test_failed_publish_is_retried(clean: list[RedisServer]) -> None:
                 await eu.put(b"k", b"%d" % number)
             link.accept()
             await gets(us, b"k", b"19")
-            assert eu.stats.published_late >= 1 and us.stats.gaps == 1
+            await until(lambda: eu.stats.published_late, "the retry")
+            assert us.stats.gaps == 1
             await us.close()
             await eu.close()
 

@@ -101,7 +101,7 @@ def test_documented_acl_suffices_and_denies_flushall(program):
         assert await tier.release(key, 7)
         assert await put(tier) == Stored()
         assert await tier.get_many([key, new_key()]) == [None, None]
-        assert await tier.purge_generation("test", create=True)
+        assert await tier.open_generation("test")
         await tier.append_purges("test", [Purge("tag", STAMP)], TTL_MS)
         assert (await tier.last_purges("test", ["tag"])).stamps == [STAMP]
         assert (await tier.read_purges("test", 0)).purges == [Purge("tag", STAMP)]

@@ -12,9 +12,10 @@ from redis import Redis
 from agent.core.objects.version import first
 from agent.proxy.remote_cache.tiers import make_record, open_record
 from tests.harness.agent import AgentProcess
+from tests.harness.net.slow_link import SlowLink
 from tests.harness.proxy.upstream import Received, Upstream, response
 from tests.harness.redis.servers import RedisServer
-from tests.harness.shared_cache.agents import HOST, SharedCacheMesh, burst, get, with_tiers
+from tests.harness.shared_cache.agents import HOST, SharedCacheMesh, burst, get, stored_responses, with_tiers
 from tests.harness.wait import wait_until
 
 _numbers = itertools.count()
@@ -258,3 +259,17 @@ def test_a_response_in_the_released_format_is_served_without_a_ledger(pair, redi
         client.set(key, make_record(first("local", version.newest, version.origin), payload, compress=False))
         client.delete(*client.keys("t2:p:*"))
     assert get(b, target).body == b"1 "
+
+
+@pytest.mark.slow
+def test_a_purge_that_reaches_redis_late_also_clears_an_agent_that_started_meanwhile(redis: RedisServer) -> None:
+    origin, target = Origin(), f"/late/{next(_numbers)}"
+    with origin.server, SlowLink((redis.host, redis.port)) as link, AgentProcess(configured("a", origin, link)) as first:
+        get(with_tiers(first), target)
+        wait_until(lambda: stored_responses(redis, target), "the response in Redis")
+        link.refuse()
+        assert first.post("/cache/purge", {"url": f"http://{HOST}{target}", "wait": "1s"})["missing"] == ["tier l2"]
+        with AgentProcess(configured("b", origin, redis)) as later:
+            assert get(with_tiers(later), target).body == b"1 "
+            link.accept()
+            wait_until(lambda: get(later, target).body == b"2 ", "the purge to arrive")

@@ -82,6 +82,9 @@ class Trust:
     def trusts(self, seal: Any) -> bool:
         return self.holds
 
+    def untrack(self, key: Key) -> None:
+        pass
+
     def confirmed_at(self, seal: Any) -> float:
         return self.confirmed
 

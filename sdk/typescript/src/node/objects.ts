@@ -113,17 +113,23 @@ export class Namespace<T> {
   /**
    * The cached value, or else the result of `load`, which is cached even if null.
    *
-   * One caller in the fleet gets the fill lease, for `lease_s`. The rest wait up to `wait_s`, then load the value themselves. A stale value
-   * is returned immediately and refreshed in the background. If the agent is unavailable, the value is loaded without caching.
+   * One caller in the fleet gets the fill lease, for `lease_s`. The rest load the value themselves after `wait_s`, or as soon as that load
+   * fails or cannot be cached. A stale value is returned immediately and refreshed in the background, unless `fresh` is set. If the agent
+   * is unavailable, the value is loaded without caching.
    */
-  async getOrLoad(key: Bytes, load: Loader<T>, options: ObjectOptions & { lease_s?: number; wait_s?: number } = {}): Promise<T | null> {
+  async getOrLoad(
+    key: Bytes,
+    load: Loader<T>,
+    options: ObjectOptions & { lease_s?: number; wait_s?: number; fresh?: boolean } = {},
+  ): Promise<T | null> {
     const { lease_s = 10, wait_s = 5, timeout_s = BRIEF_S, signal } = options;
+    const lease = { lease: duration(lease_s), wait: duration(wait_s), fresh: options.fresh || undefined };
     const [path, query] = [this.#of(key), objectQuery(options)];
     let token: string | undefined;
     for (const refresh of [undefined, true]) {
       let response: HttpResponse;
       try {
-        response = await this.#read(path, { lease: duration(lease_s), wait: duration(wait_s), refresh }, { timeout_s, signal, wait_s });
+        response = await this.#read(path, { ...lease, refresh }, { timeout_s, signal, wait_s });
       } catch (error) {
         if (isTransient(error) || error instanceof Full) break;
         throw error;
@@ -151,7 +157,7 @@ export class Namespace<T> {
     let isFilled = false;
     try {
       const value = (await load()) ?? null;
-      const query = value === null ? { negative: true } : { ...options, cost: duration(now() - began) };
+      const query = value === null ? { negative: true, tags: options.tags } : { ...options, cost: duration(now() - began) };
       const headers = { "Content-Type": this.codec.content_type, "Pilotfish-Fill": token };
       const body = value === null ? new Uint8Array() : this.codec.encode(value);
       try {

@@ -1,0 +1,58 @@
+"""Makes Redis forget the absent keys that it tracks for this agent.
+
+Redis keeps a tracked key in its table, which it cannot evict, until the key is next written. A key that does not exist may never be.
+Writing an expired lease, which every reader takes for an absent key, frees the entry.
+"""
+
+import asyncio
+from itertools import islice
+from typing import Final
+
+from agent.runtime.redis import layout
+from agent.runtime.redis.batch import AT_ONCE_MAX, Call, call_each
+from agent.runtime.redis.client import Client
+from agent.runtime.redis.interfaces import TierError
+from agent.runtime.redis.tracking import Tracker
+
+DELAY_S: Final = 0.5
+"""Repeated misses of a key within this time cost one write."""
+BACKLOG_MAX: Final = 8_192
+"""While this many keys wait, new reads are not tracked."""
+_EXPIRED_LEASE: Final = layout.leased(0, 0, b"")
+
+
+class Untracker:
+    """The backlog is bounded because a paused tracker adds no keys."""
+
+    def __init__(self, client: Client, tracker: Tracker) -> None:
+        self._client = client
+        self._tracker = tracker
+        self._names: dict[bytes, None] = {}
+        self._task: asyncio.Task[None] | None = None
+
+    def add(self, name: bytes) -> None:
+        """Stop tracking a key soon, unless it exists by then."""
+        self._names[name] = None
+        self._tracker.is_paused = len(self._names) >= BACKLOG_MAX
+        if self._task is None or self._task.done():
+            self._task = asyncio.get_running_loop().create_task(self._run())
+
+    def stop(self) -> None:
+        if self._task is not None:
+            self._task.cancel()
+
+    async def _run(self) -> None:
+        has_failed = False
+        while self._names:
+            if has_failed or len(self._names) < AT_ONCE_MAX:
+                await asyncio.sleep(DELAY_S)
+            has_failed = not await self._write(list(islice(self._names, BACKLOG_MAX)))
+
+    async def _write(self, names: list[bytes]) -> bool:
+        calls: list[Call] = [(name, ("SET", name, _EXPIRED_LEASE, "NX", "PX", 1)) for name in names]
+        replies = await call_each(self._client, calls, write=True)
+        written = [name for name, reply in zip(names, replies, strict=True) if not isinstance(reply, TierError)]
+        for name in written:
+            del self._names[name]
+        self._tracker.is_paused = len(self._names) >= BACKLOG_MAX
+        return len(written) == len(names)

@@ -1,0 +1,282 @@
+"""An invalidated value never comes back: seeded changes and faults against real agents, with every read checked against the bound.
+
+`COHERENCE_SEEDS=10` runs ten schedules. The nightly test undoes one rule at a time, and requires the check to notice.
+"""
+
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from functools import partial
+from random import Random
+from threading import Event
+
+import pytest
+
+from tests.harness.agent import ROOT
+from tests.harness.faults.injection import paused, refusing, stalled
+from tests.harness.objects.application import NAMESPACES, PAGES, Application, Row
+from tests.harness.objects.fleet import SEEDS, broken
+from tests.harness.objects.sites import Peers, Regions
+from tests.harness.proxy.upstream import Upstream
+from tests.harness.redis.servers import GROUP
+from tests.harness.wait import wait_until
+
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("objects coherence")]
+
+BOUND_S = 7.0
+"""The default `horizon` and `region_horizon`."""
+QUEUE_ENTRIES = 300
+"""Smaller than the default, so that a short outage fills the queue."""
+
+
+class Campaign:
+    """Runs one round of changes for each fault, while every agent keeps reading."""
+
+    def __init__(self, site, application, seed):
+        self.site = site
+        self.application = application
+        self.random = Random(seed)
+        self.rows = []
+        self.writers = site.agents
+        """The agents at which this round's changes are made."""
+
+    def run(self, faults):
+        is_over = Event()
+        with ThreadPoolExecutor(1) as background:
+            reading = background.submit(self._keep_reading, Random(self.random.random()), is_over)
+            try:
+                for fault in self.random.sample(faults, len(faults)):
+                    self._round(fault)
+                time.sleep(BOUND_S)
+                for region in self.site.regions:  # first, since other agents' reads would repair the tiers
+                    self._read_everywhere(self.rows, [self.site.add_agent(region)])
+                self._read_everywhere(self.rows, self.site.agents)
+            finally:
+                is_over.set()
+            reading.result()
+
+    def _round(self, fault):
+        cached = self._new_rows(f"{fault.__name__}-cached", (*NAMESPACES, "rows", "rows", PAGES), 3)
+        loading = self._new_rows(f"{fault.__name__}-loading", (*NAMESPACES, "rows", "rows"), 2)
+        self._read_everywhere(cached, self.site.agents)
+        self._read_everywhere(cached, self.site.agents)
+        self.rows += cached
+        self.writers = self.site.agents
+        with fault(self):
+            steps = [self._change(row) for row in cached] + [self._slow_load(row) for row in loading]
+            _run_together(self.random.sample(steps, len(steps)))
+        self.rows += loading
+        self.site.wait_until_settled()
+        self.application.is_disturbed = False
+        self.application.confirm_all()
+
+    def _new_rows(self, prefix, spaces, each):
+        return [Row(space, f"{prefix}-{at}") for at, space in enumerate(spaces * each)]
+
+    def _change(self, row):
+        return partial(self.application.change, self.random.choice(self.writers), row, self.random.choice(row.ways))
+
+    def _slow_load(self, row):
+        """A load that reads the row, and is stored only after the row has changed."""
+        change = self._change(row)
+        delay_s = self.random.choice((0.0, 0.1, 1.0))
+
+        def during_load():
+            change()
+            time.sleep(delay_s)
+
+        return partial(self.application.read, self.random.choice(self.writers), row, during_load)
+
+    def _read_everywhere(self, rows, agents):
+        for agent in list(agents):
+            _run_together([partial(self.application.read, agent, row) for row in rows])
+
+    def _keep_reading(self, random, is_over):
+        """Read half of the rows. A load could hide an old copy of the others from the agents that start later."""
+        while not is_over.wait(0.02):
+            if self.rows:
+                self.application.read(random.choice(self.site.agents), random.choice(self.rows[::2]))
+
+    def flood(self, agent, count):
+        """Cache other objects at one agent."""
+        for start in range(0, count, 200):
+            rows = [{"key": f"filler-{start + at}", "json": at} for at in range(200)]
+            assert agent.ask("POST", "/v1/objects/filler", {"put": rows}).status == 200
+
+
+def _run_together(steps):
+    with ThreadPoolExecutor(8) as pool:
+        for future in [pool.submit(step) for step in steps]:
+            future.result()
+
+
+# -- faults
+
+
+@contextmanager
+def healthy(campaign):
+    yield
+
+
+@contextmanager
+def new_agent(campaign):
+    yield
+    campaign.site.add_agent(campaign.random.choice(campaign.site.regions))
+
+
+@contextmanager
+def frozen_agent(campaign):
+    frozen = campaign.random.choice(campaign.site.agents)
+    campaign.writers = [agent for agent in campaign.site.agents if agent is not frozen]
+    campaign.application.is_disturbed = True
+    with paused(frozen.process.pid):
+        yield
+
+
+@contextmanager
+def l2_outage(campaign):
+    campaign.writers = campaign.site.members("eu")[:1]
+    with refusing(campaign.site.near_link):
+        campaign.flood(campaign.writers[0], 2 * QUEUE_ENTRIES)
+        yield
+
+
+@contextmanager
+def l3_outage(campaign):
+    campaign.writers = campaign.site.members("eu")[:1]
+    with refusing(campaign.site.far_link):
+        campaign.flood(campaign.writers[0], 2 * QUEUE_ENTRIES)
+        yield
+
+
+@contextmanager
+def stalled_link(campaign):
+    with stalled(campaign.random.choice((campaign.site.near_link, campaign.site.far_link))):
+        yield
+
+
+@contextmanager
+def full_server(campaign):
+    """The server stays full for longer than the bound, so invalidations must not wait for room."""
+    campaign.writers = campaign.site.members("eu")
+    campaign.site.eu_l2.fill()
+    yield
+    campaign.application.confirm_all()
+    time.sleep(BOUND_S)
+    for agent in campaign.writers:
+        _run_together([partial(campaign.application.read, agent, row) for row in campaign.rows])
+    campaign.site.eu_l2.empty_out()
+
+
+@contextmanager
+def planned_failover(campaign):
+    """The changes go to a primary whose replica no longer follows it, as between a promotion and its announcement."""
+    group = campaign.site.us_l2
+    former = group.primary
+    (replica,) = [server for server in group.servers if server is not former]
+    campaign.writers = campaign.site.members("us")
+    campaign.application.is_disturbed = True
+    former.cli("WAIT", 1, 2000)
+    former.cli("ACL", "SETUSER", "default", "-psync", "-sync")
+    former.cli("CLIENT", "KILL", "TYPE", "replica")
+    yield
+    group.sentinels[0].cli("SENTINEL", "FAILOVER", GROUP)
+    wait_until(lambda: all(_uses(agent, replica) for agent in campaign.writers), "the agents to use the new primary", interval_s=0.1)
+
+
+def _uses(agent, server):
+    return server.address in str(agent.get("/status")["tiers"])
+
+
+FAULTS = {
+    Regions: [healthy, new_agent, l2_outage, l3_outage, stalled_link, full_server, planned_failover],
+    Peers: [healthy, new_agent, frozen_agent],
+}
+
+
+def problems(deployment, seed, faults, environ=None):
+    application = Application()
+    with Upstream(application.serve_page) as upstream, deployment(upstream.address, {"behind_entries_max": QUEUE_ENTRIES}, environ) as site:
+        Campaign(site, application, seed).run(faults)
+    layers = {read.layer for read in application.reads}
+    expected = {"l1", "l2", "l3", "pilotfish"} if deployment is Regions else {"l1", "peer", "pilotfish"}
+    unused = [f"no read from {layer}" for layer in expected - layers]
+    if deployment is Regions and not any(read.agent.startswith("eu") and read.layer == "l1" for read in application.reads):
+        unused.append("no read from l1 in the far region")
+    return application.old_reads(BOUND_S) + unused
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("deployment", FAULTS)
+def test_no_read_returns_an_invalidated_value(deployment, seed):
+    assert problems(deployment, seed, FAULTS[deployment]) == []
+
+
+FILL_STAMPED_AT_ITS_END = """
+from agent.objects.writing import Writer
+check = Writer._valid_lease
+def restamped(self, namespace, key, put_request):
+    lease = self.leases.get(store.name_of(namespace.name, key), put_request.token, self.loop.time())
+    if lease is not None:
+        lease.is_outdated, lease.stamp = False, self.stamp()
+    return check(self, namespace, key, put_request)
+Writer._valid_lease = restamped
+"""
+ONLY_THE_ASKED_AGENT_WRITES_A_PURGE = """
+from agent.proxy.remote_cache.service import RemoteCache
+write = RemoteCache.on_purge
+RemoteCache.on_purge = lambda self, *purge: self.copies.on_purge(*purge[:3]) if purge[3:] == (True,) else write(self, *purge)
+"""
+PURGES_ARE_NOT_COPIED_TO_L2 = """
+from agent.runtime.redis.purge_log import PurgeFollower
+async def skip(self, nearer): pass
+PurgeFollower._relay_to = skip
+"""
+A_FULL_QUEUE_DROPS_DELETES = """
+from agent.objects.write_behind import WriteBehindQueue
+add = WriteBehindQueue.add
+WriteBehindQueue.add = lambda self, *write, **named: len(self) < self._entries_max and add(self, *write, **named)
+"""
+ONE_INVALIDATION_PER_ROUND_TRIP = """
+import agent.objects.region_stream as stream
+stream.PUBLISH_BATCH = 1
+async def publish(self, message):
+    if self._waiting or not await self._add(message): self._enqueue(message)
+stream.StreamPublisher.publish = publish
+"""
+L3_HAS_THE_TIMEOUT_OF_L2 = """
+import agent.runtime.redis.urls as urls
+urls.L3_DEFAULTS = {"timeout": 0.05}
+"""
+A_FULL_SERVER_KEEPS_OLD_VALUES = """
+from agent.runtime.redis.tier import RedisTier
+RedisTier._is_full = lambda self, name: False
+"""
+A_FAILOVER_UNDOES_WRITES = """
+from agent.runtime.redis.tier import RedisTier
+RedisTier.on_failover = lambda self, callback: False
+"""
+BUGS = {
+    "late stamp with peers": (Peers, healthy, FILL_STAMPED_AT_ITS_END),
+    "late stamp with Redis": (Regions, healthy, FILL_STAMPED_AT_ITS_END),
+    "purge of pages stays in its region": (Regions, healthy, ONLY_THE_ASKED_AGENT_WRITES_A_PURGE + PURGES_ARE_NOT_COPIED_TO_L2),
+    "purge of objects stays in its region": (Regions, healthy, PURGES_ARE_NOT_COPIED_TO_L2),
+    "dropped deletes": (Regions, l2_outage, A_FULL_QUEUE_DROPS_DELETES),
+    "slow catching up": (Regions, l3_outage, ONE_INVALIDATION_PER_ROUND_TRIP),
+    "short timeout": (Regions, healthy, L3_HAS_THE_TIMEOUT_OF_L2),
+    "full server": (Regions, full_server, A_FULL_SERVER_KEEPS_OLD_VALUES),
+    "failover": (Regions, planned_failover, A_FAILOVER_UNDOES_WRITES),
+}
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("bug", BUGS)
+def test_the_campaign_finds_each_undone_rule(bug, tmp_path, monkeypatch):
+    monkeypatch.setenv("PILOTFISH_TEST_BUILD", "source")  # compiled modules cannot be patched
+    deployment, fault, patch = BUGS[bug]
+    environ = broken(tmp_path, ROOT, patch)
+    if bug == "short timeout":
+        with pytest.raises(AssertionError, match="follow the stream"):
+            problems(deployment, 1, [fault], environ)
+        return
+    assert any("after a" in problem for seed in (1, 2, 3) for problem in problems(deployment, seed, [fault], environ))
