@@ -1,41 +1,48 @@
 """Accepts local connections into tunnels, and connects other regions' tunnels to local exports."""
 
 import asyncio
-from collections.abc import Coroutine
-from functools import partial
+from collections import Counter
+from collections.abc import Callable
 from time import monotonic
 from typing import Final
 
-from agent.network.config import NetworkConfig
+from agent.core.network.limits import GatewayLimits
+from agent.network.client_streams import ApplicationStream, RedirectedStream
+from agent.network.config import NetworkConfig, NetworkTunnel
+from agent.network.listeners import TunnelListeners
 from agent.network.messages import Accept, Open, Packet, Reset
 from agent.network.router import Route, Router
-from agent.network.stream import OPEN_TIMEOUT_S, RedirectedStream, Stream
+from agent.network.stream import OPEN_TIMEOUT_S, Stream
+from agent.network.stream_table import StreamTable
 from agent.runtime import outbound
 from agent.runtime.discovery import parse_place
 from agent.runtime.log import Logger
 from agent.runtime.task_set import TaskSet
 
 PROBE_INTERVAL_S: Final = 0.25
-STREAMS_MAX: Final = 4096
+PATHLESS_TICKS_MAX: Final = 2
+"""A tunnel stays open for this many ticks without a path, which covers a reconnection or a stall of this process."""
 
 
 class Gateway:
-    def __init__(self, config: NetworkConfig, router: Router, log: Logger) -> None:
+    def __init__(self, config: NetworkConfig, router: Router, limits: Callable[[], GatewayLimits], log: Logger) -> None:
         self.config = config
         self.router = router
-        self.streams: dict[int, Stream] = {}
-        self.failures = 0
-        self.last_failure: tuple[float, str] | None = None
-        self.listen_errors: dict[str, str] = {}
-        """By tunnel."""
+        self.streams = StreamTable(router, limits, log)
+        self.listeners = TunnelListeners(self._enter, log)
+        self.closed_tunnels: dict[str, str] = {}
+        """The tunnels that cannot deliver a new connection, each with the reason. Their ports refuse, so that callers go elsewhere."""
+        self.export_errors: dict[str, str] = {}
+        """The exports whose last connection failed."""
         self._log = log
         self._agreed_relays: dict[str, frozenset[str]] = {}
-        self._accepted: dict[tuple[str, int], Stream] = {}
-        self._replica_streams: set[int] = set()
-        self._servers: dict[tuple[str, str], asyncio.Server] = {}
+        self._pathless_ticks: Counter[str] = Counter()
+        self._reached: set[str] = set()
+        """The tunnels that have had a path."""
+        self._started_at = monotonic()
         self._tasks = TaskSet()
-        self._draining = False
         router.on_packet = self._receive
+        router.exports_for = self._exports_for
 
     async def start(self) -> None:
         """Raises OSError."""
@@ -43,40 +50,50 @@ class Gateway:
             await self.router.transport.start(parse_place(self.config.bind, 0))
         except OSError as error:
             raise OSError(f"network.bind: {error}") from None
-        await self._update_listeners()
-        for name, problem in self.listen_errors.items():
+        await self.listeners.open(self._open_ports())
+        for name, problem in self.listeners.errors.items():
             await self.stop()
             raise OSError(f"network.tunnels.{name}.listen: {problem}")
-        self._spawn(self._maintain())
-        self._spawn(self._maintain_listeners())
+        self._tasks.start(self._maintain())
+        self._tasks.start(self._maintain_listeners())
 
     def reconfigure(self, config: NetworkConfig) -> None:
         """Open connections continue, unless the new settings forbid them."""
-        self.config = config
-        for stream in list(self.streams.values()):
-            if not self._permitted(stream):
-                stream.abort("a configuration change removed or restricted the connection's tunnel or export")
+        before, self.config = self.config.exports, config
+        self.export_errors = {name: error for name, error in self.export_errors.items() if config.exports.get(name) == before.get(name)}
+        for stream in self.streams.all():
+            self._apply_restrictions(stream)
         self.router.reconfigure(config)
         self._agreed_relays.clear()
 
     async def drain(self, deadline: float) -> None:
-        """Refuse new connections and wait for requests in flight. Replicas never go quiet, and resume by themselves."""
-        self._draining = True
-        while asyncio.get_running_loop().time() < deadline:
-            if not any(stream.busy(monotonic()) for stream in self.streams.values() if stream.id not in self._replica_streams):
-                return
+        """Refuse new connections, and wait for the open ones. The clients' gateways close those that are provably idle."""
+        self.router.is_draining = True
+        self._close_tunnels(monotonic())
+        loop = asyncio.get_running_loop()
+        while loop.time() < deadline and not all(stream.is_replica for stream in self.streams.by_id.values()):  # noqa: ASYNC110
             await asyncio.sleep(0.05)
 
     async def stop(self) -> None:
-        for server in self._servers.values():
-            server.close()
-        for stream in list(self.streams.values()):
-            stream.abort("")
         await self._tasks.stop()
+        self.listeners.keep_only({})
+        for stream in self.streams.all():
+            stream.abort("")
         await asyncio.sleep(0.02)  # lets the sockets reset; process exit would close them as if their data were complete
         await self.router.transport.stop()
         for link in self.router.links.values():
             link.clear()
+
+    def not_ready(self) -> str:
+        """Why callers should use another gateway: this one is of no use to any region.
+
+        One that has never had a path is ready, because the other regions may not be installed yet.
+        """
+        tunnels, router = self.config.tunnels, self.router
+        if self._reached.isdisjoint(tunnels) or not self.closed_tunnels.keys() >= tunnels.keys():
+            return ""
+        callers = [name for name, link in router.links.items() if link.quality is not None and not router.is_region_draining(name)]
+        return "" if any(map(self._exports_for, callers)) else "no tunnel has a path to its region"
 
     def routes(self) -> dict[str, Route]:
         """By tunnel, with the restrictions that applied to its latest connection."""
@@ -85,70 +102,98 @@ class Gateway:
             for name, one in self.config.tunnels.items()
         }
 
-    def _permitted(self, stream: Stream) -> bool:
-        config, route = self.config, stream.route
+    def full_tunnels(self) -> list[str]:
+        return [name for name in self.config.tunnels if not self.streams.has_room(self.streams.by_tunnel[name])]
+
+    # -- restrictions
+
+    def _apply_restrictions(self, stream: Stream) -> None:
+        relays = self._permitted_relays(stream)
+        if relays is not None and stream.route.via <= relays:
+            return
+        if relays is not None and stream.peer_reads_ack_via:
+            stream.narrow(relays)
+        else:
+            stream.abort("a configuration change removed or restricted the connection's tunnel or export")
+
+    def _permitted_relays(self, stream: Stream) -> frozenset[str] | None:
+        """None if the connection itself is no longer permitted."""
+        config, region = self.config, stream.route.region
         if stream.tunnel:
             tunnel = config.tunnels.get(stream.tunnel)
-            return tunnel is not None and tunnel.region == route.region and route.via <= {*tunnel.via}
+            return frozenset(tunnel.via) if tunnel is not None and tunnel.region == region else None
         export = config.exports.get(stream.export)
-        return export is not None and {route.region, *route.via} <= {*(export.regions or config.gateways)}
+        regions = frozenset(export.regions or config.gateways) if export is not None else frozenset()
+        return regions if region in regions else None
 
-    def _spawn(self, work: Coroutine[object, object, None]) -> None:
-        self._tasks.start(work)
+    def _exports_for(self, region: str) -> dict[str, str]:
+        names = [name for name, export in self.config.exports.items() if not export.regions or region in export.regions]
+        return {name: self.export_errors.get(name, "") for name in names}
 
-    def _forget(self, stream: Stream, reason: str) -> None:
-        del self.streams[stream.id]
-        self._replica_streams.discard(stream.id)
-        self._accepted.pop((stream.route.region, stream.remote_id), None)
-        if reason:
-            self.failures += 1
-            self.last_failure = monotonic(), f"{stream.tunnel or stream.export} ({stream.route.region}): {reason}"
-            self._log.warning("network_connection_failed", region=stream.route.region, export=stream.export, text=reason)
+    # -- upkeep
 
     async def _maintain(self) -> None:
         while True:
             now = monotonic()
             self.router.tick(now)
-            for stream in list(self.streams.values()):
-                stream.tick(now)
+            self._close_tunnels(now)
+            self.streams.tick(now)
             await asyncio.sleep(PROBE_INTERVAL_S)
 
     async def _maintain_listeners(self) -> None:
+        """Apart from `_maintain`, because a port's name may be slow to resolve."""
         while True:
             await asyncio.sleep(PROBE_INTERVAL_S)
-            await self._update_listeners()
+            await self.listeners.open(self._open_ports())
 
-    async def _update_listeners(self) -> None:
-        wanted = {(name, tunnel.listen) for name, tunnel in self.config.tunnels.items() if not self._draining}
-        for key in self._servers.keys() - wanted:
-            self._servers.pop(key).close()
-        loop, errors = asyncio.get_running_loop(), {}
-        for name, address in wanted - self._servers.keys():
-            try:
-                self._servers[name, address] = await loop.create_server(partial(self._enter, name), *parse_place(address, 0), backlog=1024)
-            except OSError as error:
-                errors[name] = str(error)
-                if name not in self.listen_errors:
-                    self._log.error("network_listen_failed", tunnel=name, text=str(error))
-        self.listen_errors = errors
+    def _open_ports(self) -> dict[str, str]:
+        refusing = {*self.closed_tunnels, *self.full_tunnels()}
+        return {name: tunnel.listen for name, tunnel in self.config.tunnels.items() if name not in refusing}
+
+    def _close_tunnels(self, now: float) -> None:
+        reasons = {name: self._reason_to_close(name, tunnel, now) for name, tunnel in self.config.tunnels.items()}
+        self.closed_tunnels.clear()
+        self.closed_tunnels.update({name: reason for name, reason in reasons.items() if reason})
+        self.listeners.keep_only(self._open_ports())
+        for name, reason in self.closed_tunnels.items():
+            for stream in list(self.streams.by_tunnel[name]):
+                stream.wind_down(now, reason)
+
+    def _reason_to_close(self, name: str, tunnel: NetworkTunnel, now: float) -> str:
+        if self.router.is_draining:
+            return "this gateway is shutting down"
+        if self.router.next_hop(self._route_of(tunnel)) is not None:
+            self._reached.add(name)
+            self._pathless_ticks[name] = 0
+            return "the remote gateway is shutting down" if self.router.is_region_draining(tunnel.region) else ""
+        self._pathless_ticks[name] += 1
+        is_starting = name not in self._reached and now - self._started_at < OPEN_TIMEOUT_S
+        is_brief = self._pathless_ticks[name] <= PATHLESS_TICKS_MAX and name not in self.closed_tunnels
+        return "" if is_starting or is_brief else "no permitted path to the region"
+
+    # -- connections
+
+    def _route_of(self, tunnel: NetworkTunnel) -> Route:
+        return self.router.route(tunnel.region, tunnel.traffic_class, frozenset(tunnel.via))
 
     def _enter(self, name: str) -> asyncio.BaseProtocol:
         if (tunnel := self.config.tunnels.get(name)) is None:
             return _Closed()
-        route = self.router.route(tunnel.region, tunnel.traffic_class, frozenset(tunnel.via))
-        stream = (RedirectedStream if tunnel.redirected else Stream)(self.router, route, self._forget, tunnel.export or name, tunnel=name)
-        self._register(stream, tunnel.redirected)
-        if len(self.streams) > STREAMS_MAX:
-            stream.abort(f"this gateway has {STREAMS_MAX} connections")
+        streams, route, export = self.streams, self._route_of(tunnel), tunnel.export or name
+        stream: Stream
+        if tunnel.redirected:
+            stream = RedirectedStream(streams, route, export, tunnel=name)
+            stream.is_replica = True
+        else:
+            stream = ApplicationStream(streams, route, export, name, self.closed_tunnels)
+        has_room = streams.has_room(streams.by_tunnel[name])
+        streams.add(stream)
+        if not has_room:
+            stream.abort(f"this gateway has {len(streams)} connections, and no room for more in this tunnel")
         return stream
 
-    def _register(self, stream: Stream, redirected: bool) -> None:
-        self.streams[stream.id] = stream
-        if redirected:
-            self._replica_streams.add(stream.id)
-
     def _receive(self, hop: str, packet: Packet) -> None:
-        stream = self.streams.get(packet.destination_id)
+        stream = self.streams.by_id.get(packet.destination_id)
         if isinstance(packet.body, Open):
             self._reply(hop, packet, *self._open(packet, packet.body))
         elif stream is not None and stream.route.region == packet.source and stream.remote_id in (0, packet.source_id):
@@ -162,28 +207,33 @@ class Gateway:
         self.router.send(hop, Packet(self.router.region, packet.source, stream_id, packet.source_id, packet.traffic_class, body))
 
     def _open(self, packet: Packet, request: Open) -> tuple[int, Accept | Reset]:
-        stream = self._accepted.get((packet.source, packet.source_id))
+        streams = self.streams
+        stream = streams.accepted.get((packet.source, packet.source_id))
         if stream is None:
             export = self.config.exports.get(request.export)
             if export is None or packet.source not in (export.regions or self.router.links):
                 return 0, Reset(f"{request.export!r} is not exported to region {packet.source!r}")
-            if self._draining:
+            if self.router.is_draining:
                 return 0, Reset("the remote gateway is shutting down")
-            if len(self.streams) >= STREAMS_MAX:
-                return 0, Reset(f"the remote gateway has {STREAMS_MAX} connections")
+            if not streams.has_room(streams.by_export[request.export]):
+                return 0, Reset(f"the remote gateway has {len(streams)} connections, and no room for more to this export")
             route = self.router.route(packet.source, packet.traffic_class, request.via.intersection(export.regions or request.via))
-            stream = Stream(self.router, route, self._forget, request.export, remote_id=packet.source_id)
-            self._accepted[packet.source, packet.source_id] = stream
-            self._register(stream, request.redirected)
-            self._spawn(self._connect(stream, export.address))
-        return stream.id, Accept(stream.route.via)
+            stream = Stream(streams, route, request.export, remote_id=packet.source_id)
+            stream.is_replica = request.redirected
+            stream.peer_reads_ack_via = request.reads_ack_via
+            streams.add(stream)
+            self._tasks.start(self._connect(stream, export.address))
+        return stream.id, Accept(stream.route.via, reads_ack_via=True)
 
     async def _connect(self, stream: Stream, address: str) -> None:
         try:
             async with asyncio.timeout(OPEN_TIMEOUT_S):
                 await asyncio.get_running_loop().create_connection(lambda: stream, *await outbound.address(*parse_place(address, 0)))
         except OSError as error:
-            stream.abort(f"cannot connect to the export at {address}: {str(error) or 'timed out'}")
+            problem = self.export_errors[stream.export] = f"cannot connect to the export at {address}: {str(error) or 'timed out'}"
+            stream.abort(problem)
+        else:
+            self.export_errors.pop(stream.export, None)
 
 
 class _Closed(asyncio.Protocol):

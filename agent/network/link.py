@@ -6,14 +6,15 @@ import struct
 import sys
 from collections.abc import Mapping
 from contextlib import suppress
+from math import inf
 from time import monotonic
 from typing import Final
 
-from agent.core.network.paths import ASSUMED_THROUGHPUT, LinkEstimator, LinkQuality, TcpSample
+from agent.core.network.paths import ASSUMED_THROUGHPUT, LinkEstimator, LinkQuality, LossWatch, TcpSample
 from agent.core.network.queuing import ClassQueue, FairQueue, Pacer
 from agent.core.network.windows import SEGMENT_BYTES
 from agent.network.config import DEFAULT_CLASS, TrafficClass
-from agent.network.messages import PROTOCOL, Message, Probe, encode
+from agent.network.messages import PROTOCOL, Message, Probe, ProbeReply, encode
 from agent.runtime.peers.transport import PeerTransport
 from agent.runtime.peers.wire import SERVICE, Frame
 
@@ -22,6 +23,8 @@ UNSENT_BYTES_MAX: Final = 128 * 1024
 """Bytes handed to the socket can no longer be reordered, so it holds only `UNSENT_S` of traffic, and at most this much."""
 POLL_S: Final = 0.001
 REDIAL_AFTER_S: Final = 10.0
+DUPLICATE_S: Final = 30.0
+"""Two gateways are reported as duplicates for this long after their probes last alternated."""
 _TCP_INFO: Final = struct.Struct("=100xI16xQ16xI8xI")
 """tcpi_total_retrans, tcpi_bytes_acked, tcpi_notsent_bytes and tcpi_data_segs_out of Linux's `struct tcp_info`."""
 
@@ -30,9 +33,16 @@ class RegionLink:
     def __init__(self, region: str, transport: PeerTransport) -> None:
         self.estimator = LinkEstimator(0)
         self.quality: LinkQuality | None = None
-        self.onward: dict[str, LinkQuality] = {}
+        self.report = ProbeReply(0.0, {})
+        """The other gateway's last report."""
         self.queue = FairQueue({}, 0)
         self._paced = False
+        self._loss = LossWatch()
+        self._host_algorithm = b""
+        """The host's default congestion control."""
+        self._probers = ("", "")
+        """The last two gateways that have probed in the region's name."""
+        self._alternated_at = -inf
         self._responsive_at = monotonic()
         self._region = region
         self._transport = transport
@@ -57,14 +67,28 @@ class RegionLink:
             self._responsive_at = now
         return overdue
 
-    def probe(self, now: float) -> None:
-        if self._paced:
-            self._use_cubic()  # repeated because the transport replaces connections
-        self.estimator.observe_tcp(self._sample(), now)
+    def note_prober(self, agent_id: str, now: float) -> None:
+        """A gateway that is replaced never probes again, so probes that alternate come from two."""
+        earlier, latest = self._probers
+        if agent_id != latest:
+            if agent_id == earlier and agent_id:
+                self._alternated_at = now
+            self._probers = (latest, agent_id)
+
+    def duplicates(self, now: float) -> list[str]:
+        """The agent IDs of two gateways that both claim the region, if there are any."""
+        return sorted(self._probers) if now - self._alternated_at < DUPLICATE_S else []
+
+    def probe(self, now: float, agent_id: str) -> None:
+        sample = self._sample()
+        if sample is not None:
+            self._loss.observe(sample)
+            self._set_congestion_control()  # repeated because the transport replaces connections
+        self.estimator.observe_tcp(sample, now)
         self.quality = self.estimator.quality(now) if self._transport.connected(self._region) else None
         if self.quality is None:
             self.clear()
-        self.send_control(Probe(now))
+        self.send_control(Probe(now, agent_id))
 
     def clear(self) -> None:
         for queue in self.queue.classes.values():
@@ -109,11 +133,19 @@ class RegionLink:
         limit = min(UNSENT_BYTES_MAX, SEGMENT_BYTES + (self.quality.throughput * UNSENT_S if self.quality else 0))
         return limit - self._transport.waiting_bytes(self._region) - (sample.unsent if sample else 0)
 
-    def _use_cubic(self) -> None:
-        """BBR nearly stops for 200 ms every 10 s to measure the round trip, which would stall every class."""
-        if sys.platform == "linux" and (sock := self._transport.socket_to(self._region)) is not None:
+    def _set_congestion_control(self) -> None:
+        """Use CUBIC on a paced link, until it loses a packet.
+
+        BBR nearly stops for 200 ms every 10 s to measure the round trip, which stalls every class. But CUBIC slows down for each loss.
+        """
+        sock = self._transport.socket_to(self._region)
+        if sys.platform == "linux" and sock is not None:
             with suppress(OSError):
-                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_CONGESTION, b"cubic")
+                current = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_CONGESTION, 16).rstrip(b"\0")
+                self._host_algorithm = self._host_algorithm or current
+                wanted = b"cubic" if self._paced and not self._loss.is_lossy else self._host_algorithm
+                if wanted != current:
+                    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_CONGESTION, wanted)
 
     def _sample(self) -> TcpSample | None:
         if sys.platform == "linux" and (sock := self._transport.socket_to(self._region)) is not None:

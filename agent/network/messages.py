@@ -1,4 +1,4 @@
-"""Messages between gateways."""
+"""Messages between gateways. A new field goes last and has a default, because earlier releases ignore and omit it."""
 
 from typing import Annotated, Final
 
@@ -18,23 +18,32 @@ class Message(Struct, frozen=True, array_like=True, tag=True):
 
 class Probe(Message, frozen=True):
     sent_at: float
+    agent_id: str = ""
 
 
 class ProbeReply(Message, frozen=True):
     sent_at: float
     links: dict[str, LinkQuality]
     """The sender's working links, by region."""
+    draining: frozenset[str] = frozenset()
+    """The regions whose gateway is stopping, as far as the sender knows. That includes its own."""
+    exports: dict[str, str] | None = None
+    """The exports that the prober may call, each with the error of its last connection, if that failed."""
+    agent_id: str = ""
+    """That of the probe."""
 
 
 class Open(Message, frozen=True):
     export: str
     via: frozenset[str]
     redirected: bool = False
+    reads_ack_via: bool = False
 
 
 class Accept(Message, frozen=True):
     via: frozenset[str]
     """The relays that both ends allow."""
+    reads_ack_via: bool = False
 
 
 class Segment(Message, frozen=True):
@@ -47,10 +56,14 @@ class Ack(Message, frozen=True):
     received: int
     delivered: int
     """Segments written to the local socket. This opens the sender's window."""
+    via: frozenset[str] | None = None
+    """The relays that remain, if a reload has removed one."""
 
 
 class Reset(Message, frozen=True):
     reason: str = ""
+    is_undelivered: bool = False
+    """The sender has written none of the connection's bytes to its socket, and never will."""
 
 
 Body = Open | Accept | Segment | Ack | Reset

@@ -23,8 +23,12 @@ class Route(NamedTuple):
 
 
 class Router:
-    def __init__(self, config: NetworkConfig, region: str, log: Logger, credentials: Credentials) -> None:
+    def __init__(self, config: NetworkConfig, region: str, log: Logger, credentials: Credentials, agent_id: str = "") -> None:
         self.region = region
+        self.agent_id = agent_id
+        self.is_draining = False
+        self.exports_for: Callable[[str], dict[str, str]] = lambda region: {}
+        """Returns `ProbeReply.exports` for a region."""
         self.on_packet: Callable[[str, Packet], None] = lambda hop, packet: None
         self.transport = GatewayTransport(region, self.receive, log, credentials)
         self.links: dict[str, RegionLink] = {}
@@ -61,11 +65,21 @@ class Router:
             self._selectors[route].update(self.costs(route), monotonic())
         return self._selectors[route].next_hop
 
+    def is_region_draining(self, region: str) -> bool:
+        """Whether the region's gateway is stopping, by its own report or else by a relay's."""
+        direct = self.links.get(region)
+        if direct is not None and direct.quality is not None:
+            return region in direct.report.draining
+        return any(link.quality is not None and region in link.report.draining for link in self.links.values())
+
+    def unread_segments(self) -> int:
+        return sum(receive_budget.segments for _, receive_budget in self.budgets.values())
+
     def tick(self, now: float) -> None:
         self.transport.recheck()
         self.transport.want({name: place for name, place in self._addresses.items() if not self.links[name].claim_redial(now)})
         for link in self.links.values():
-            link.probe(now)
+            link.probe(now, self.agent_id)
         for route, selector in self._selectors.items():
             previous = selector.next_hop
             selector.update(self.costs(route), now)
@@ -78,8 +92,8 @@ class Router:
         for hop, link in self.links.items():
             if link.quality is not None and hop == route.region:
                 costs[hop] = path_cost([link.quality], size)
-            elif link.quality is not None and hop in route.via and route.region in link.onward:
-                costs[hop] = path_cost([link.quality, link.onward[route.region]], size)
+            elif link.quality is not None and hop in route.via and route.region in link.report.links:
+                costs[hop] = path_cost([link.quality, link.report.links[route.region]], size)
         return costs
 
     def send(self, hop: str, packet: Packet) -> None:
@@ -102,11 +116,12 @@ class Router:
         for frame in frames:
             message = decode(frame)
             if isinstance(message, Probe):
-                link.send_control(ProbeReply(message.sent_at, {name: one.quality for name, one in self.links.items() if one.quality}))
+                self._answer_probe(peer, link, message)
             elif isinstance(message, ProbeReply):
-                now = monotonic()
-                link.estimator.observe_rtt(max(0.0, now - message.sent_at), now)
-                link.onward = message.links
+                if message.agent_id in ("", self.agent_id):  # a duplicate's probes are answered on this gateway's connection
+                    now = monotonic()
+                    link.estimator.observe_rtt(max(0.0, now - message.sent_at), now)
+                    link.report = message
             elif message.destination == self.region:
                 self.on_packet(peer, message)
             elif message.source == peer and message.destination in self.links:
@@ -115,3 +130,16 @@ class Router:
                 self.send(message.destination, message)
             else:
                 self.drops["unroutable"] += 1
+
+    def _answer_probe(self, peer: str, link: RegionLink, probe: Probe) -> None:
+        now = monotonic()
+        was_known = bool(link.duplicates(now))
+        link.note_prober(probe.agent_id, now)
+        if not was_known and (duplicates := link.duplicates(now)):
+            text = "two gateways claim this region; link each to a gateway of its own"
+            self._log.error("network_duplicate_gateway", region=peer, agents=duplicates, text=text)
+        working = {name: one.quality for name, one in self.links.items() if one.quality is not None}
+        draining = {name for name in working if name in self.links[name].report.draining}
+        if self.is_draining:
+            draining.add(self.region)
+        link.send_control(ProbeReply(probe.sent_at, working, frozenset(draining), self.exports_for(peer), probe.agent_id))

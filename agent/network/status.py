@@ -1,6 +1,5 @@
 """A gateway's state, as `/status`, `pilotfish network`, `doctor` and the console show it."""
 
-from collections import Counter
 from collections.abc import Iterator
 from time import monotonic
 from typing import TYPE_CHECKING, Final
@@ -89,11 +88,11 @@ def _links(gateway: "Gateway") -> Iterator[LinkStatus]:
 
 
 def _paths(gateway: "Gateway") -> Iterator[PathStatus]:
-    router, counts = gateway.router, Counter(stream.tunnel for stream in gateway.streams.values())
+    router = gateway.router
     for name, route in sorted(gateway.routes().items()):
         costs = {hop: round(cost * 1000, 1) for hop, cost in router.costs(route).items()}
-        listen = gateway.config.tunnels[name].listen
-        yield PathStatus(name, listen, route.region, route.traffic_class, sorted(route.via), router.next_hop(route), costs, counts[name])
+        listen, count = gateway.config.tunnels[name].listen, len(gateway.streams.by_tunnel[name])
+        yield PathStatus(name, listen, route.region, route.traffic_class, sorted(route.via), router.next_hop(route), costs, count)
 
 
 def _classes(gateway: "Gateway") -> Iterator[ClassStatus]:
@@ -104,7 +103,7 @@ def _classes(gateway: "Gateway") -> Iterator[ClassStatus]:
 
 
 def _problems(gateway: "Gateway", links: list[LinkStatus], paths: list[PathStatus]) -> Iterator[Problem]:
-    for name, error in gateway.listen_errors.items():
+    for name, error in gateway.listeners.errors.items():
         yield Problem(
             severe=True, text=f"tunnel {name} cannot listen: {error}", advice="free the port or change `listen`; the gateway keeps retrying"
         )
@@ -112,9 +111,20 @@ def _problems(gateway: "Gateway", links: list[LinkStatus], paths: list[PathStatu
         if path.next_hop is None:
             advice = "restore the link, or permit a relay in the tunnel's `via` and the export's `regions`"
             yield Problem(severe=True, text=f"tunnel {path.tunnel} has no permitted path to {path.region}", advice=advice)
+    yield from _export_problems(gateway)
+    for name in gateway.full_tunnels():
+        limit = gateway.streams.limits().connections_max
+        text = f"tunnel {name} refuses connections: this gateway has {len(gateway.streams)} of at most {limit}"
+        yield Problem(severe=True, text=text, advice="raise the gateway's memory limit or open file limit, or add gateways")
     for link in links:
+        if duplicates := gateway.router.links[link.region].duplicates(monotonic()):
+            text = f"two gateways claim the region {link.region}: {' and '.join(duplicates)}"
+            yield Problem(severe=True, text=text, advice="a gateway links to one in each region; give the second its own counterpart here")
         if link.loss is None:
-            advice = f"check that {link.address} is reachable and lists this region; `peer_refused` in either log explains a rejection"
+            advice = (
+                f"check that {link.address} is reachable, lists this region and has no other gateway of it; "
+                "`peer_refused` in either log explains a rejection"
+            )
             yield Problem(severe=False, text=f"the link to {link.region} is down", advice=advice)
         elif link.loss > LOSSY:
             advice = f"if the link is saturated, set network.gateways.{link.region}.bandwidth to about 85% of its capacity"
@@ -122,9 +132,26 @@ def _problems(gateway: "Gateway", links: list[LinkStatus], paths: list[PathStatu
         if link.up and not link.identity and link.region in gateway.router.transport.identities:
             advice = "upgrade that gateway, and give both ends an `identity` under one root; then remove the keys"
             yield Problem(severe=False, text=f"the link to {link.region} uses the shared keys instead of certificates", advice=advice)
-    if gateway.last_failure is not None and monotonic() - gateway.last_failure[0] < RECENT_S:
+    if gateway.streams.last_failure is not None and monotonic() - gateway.streams.last_failure[0] < RECENT_S:
         advice = "the log lists each one as `network_connection_failed`"
-        yield Problem(severe=False, text=f"a connection failed in the last minute: {gateway.last_failure[1]}", advice=advice)
+        yield Problem(severe=False, text=f"a connection failed in the last minute: {gateway.streams.last_failure[1]}", advice=advice)
+
+
+def _export_problems(gateway: "Gateway") -> Iterator[Problem]:
+    """A tunnel's export is known only from the direct link to its region."""
+    advice = "check the server and the export's `address`; this clears with the next connection that succeeds"
+    for name, error in gateway.export_errors.items():
+        yield Problem(severe=True, text=f"export {name} fails: {error}", advice=advice)
+    for name, tunnel in gateway.config.tunnels.items():
+        link, export = gateway.router.links[tunnel.region], tunnel.export or name
+        exports = link.report.exports
+        if link.quality is None or exports is None:
+            continue
+        if export not in exports:
+            text = f"tunnel {name} leads to {export!r}, which {tunnel.region} does not export to this region"
+            yield Problem(severe=True, text=text, advice=f"set the tunnel's `export` to one that it does: {', '.join(exports) or 'none'}")
+        elif exports[export]:
+            yield Problem(severe=True, text=f"tunnel {name} fails: the gateway of {tunnel.region} {exports[export]}", advice=advice)
 
 
 STATUS: Final = {"network": GatewayStatus | None}

@@ -1,4 +1,7 @@
-"""Three gateways in their own network namespaces: QoS beside plain TCP, and rerouting. Needs root; exits 1 if a target is missed."""
+"""Gateways under load: QoS beside plain TCP, rerouting, a lossy link and idle WebSockets. Exits 1 if a target is missed.
+
+All but `websockets` run three gateways in their own network namespaces, and need root.
+"""
 
 import argparse
 import socket
@@ -9,6 +12,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from time import monotonic, sleep
 
 from agent.runtime.discovery import parse_place
+from loadtest.network.websockets import websockets
 from tests.harness.agent import AgentProcess
 from tests.harness.cluster.mesh import KEY
 from tests.harness.net.namespace import own_network
@@ -20,6 +24,7 @@ HOSTS = {"us": "192.0.2.1", "ap": "192.0.2.2", "eu": "192.0.2.3"}
 TUNNELS = {"interactive": ("127.0.0.1", 7001), "bulk": ("127.0.0.1", 7002)}
 DELAY_S = 0.015
 BITS_PER_S = 10e6
+LOSSY_BANDWIDTH = 10_000_000
 REQUEST = bytes(200)
 
 
@@ -46,7 +51,7 @@ class Regions:
             # A wrapper bypasses the fork server, which would stay in the first namespace.
             agents[region] = stack.enter_context(AgentProcess({"agent": {"region": region}, "network": network}, wrapper=("env",)))
         self.direct = Wire(devices["eu", "us"], devices["us", "eu"], DELAY_S, BITS_PER_S)
-        for region in ("eu", "us"):
+        for region in ("eu", "us") if detour_rate else ():
             Wire(devices[region, "ap"], devices["ap", region], DELAY_S, detour_rate)
         self.eu = agents["eu"]
         sleep(5)
@@ -146,8 +151,23 @@ def reroute(stack: ExitStack) -> bool:
     return max(stalls) <= 5
 
 
+def lossy(stack: ExitStack) -> bool:
+    """The same link with and without `bandwidth`, which is 85% of its capacity. The result allows 15% for noise and framing."""
+    rates = []
+    for bandwidth in (0, LOSSY_BANDWIDTH):
+        with ExitStack() as run:
+            wire = Regions(run, bandwidth, 0).direct
+            run.callback(wire.close)
+            wire.delay_s, wire.loss, wire.bits_per_s = 0.04, 0.001, 8 * LOSSY_BANDWIDTH / 0.85
+            with bulk_transfer(TUNNELS["bulk"]) as chunks:
+                sleep(20)
+                rates.append(sum(chunks) / 20)
+        print(f"bandwidth {bandwidth or 'not set'}: {rates[-1] / 1e6:.2f} MB/s at 80 ms and 0.1% loss")
+    return rates[1] >= 0.85 * min(rates[0], LOSSY_BANDWIDTH)
+
+
 def main() -> int:
-    scenarios = {"qos": qos, "reroute": reroute}
+    scenarios = {"qos": qos, "reroute": reroute, "lossy": lossy, "websockets": websockets}
     parser = argparse.ArgumentParser(prog="python -m loadtest.network", description=__doc__)
     parser.add_argument("scenario", choices=scenarios)
     with ExitStack() as stack:

@@ -17,6 +17,8 @@ ASSUMED_THROUGHPUT: Final = 125e6
 RELAY_PENALTY_S: Final = 0.005
 SWITCH_RATIO: Final = 0.8
 SWITCH_AFTER_S: Final = 3.0
+CLEAN_SEGMENTS: Final = 200_000
+"""A link counts as lossy until this many segments in a row have arrived."""
 
 
 class LinkQuality(Struct, frozen=True):
@@ -92,3 +94,23 @@ class PathSelector:
             if now - self._adequate_at < SWITCH_AFTER_S:
                 return
         self.next_hop, self._adequate_at = best, now
+
+
+class LossWatch:
+    """Decides whether a link loses packets, and so needs a congestion control that does not take each loss for congestion."""
+
+    def __init__(self) -> None:
+        self.is_lossy = False
+        self._previous = TcpSample(0, 0, 0, 0)
+        self._clean_segments = 0
+
+    def observe(self, sample: TcpSample) -> None:
+        previous, self._previous = self._previous, sample
+        if sample.segments < previous.segments:  # a new connection
+            return
+        if sample.retransmits > previous.retransmits:
+            self.is_lossy = True
+            self._clean_segments = 0
+        else:
+            self._clean_segments += sample.segments - previous.segments
+            self.is_lossy = self.is_lossy and self._clean_segments < CLEAN_SEGMENTS

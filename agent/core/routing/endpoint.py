@@ -183,6 +183,8 @@ class Endpoint:
         self.setback_at = 0.0
         self.refuses_connections = False
         """Its latest result was a connection that failed quickly, as during a restart."""
+        self.redial_helps_until = 0.0
+        """It has recently accepted a request that it had refused, as a load balancer with a failed backend does."""
         self.window_requests = 0
         self.window_failures = 0
         self.window_latency_s = 0.0

@@ -8,6 +8,8 @@ from typing import Final
 ATTEMPTS_MAX: Final = 10
 DURATION_S: Final = 4.0
 """Below the default connect timeout, so that only quick failures earn further attempts."""
+REDIAL_HELPS_S: Final = 30.0
+"""An endpoint counts as several for this long after a second connection to it has succeeded where the first was refused."""
 
 
 def may_fail_over(attempts: int, elapsed_s: float) -> bool:

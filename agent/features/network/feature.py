@@ -2,6 +2,7 @@
 
 import msgspec
 
+from agent.core.network.limits import GatewayLimits
 from agent.core.security import StreamSecurity, key_bytes
 from agent.features.cluster.spec import CLUSTER
 from agent.features.control.spec import CONTROL
@@ -46,13 +47,21 @@ class NetworkFeature(Feature):
             workload=lambda: agent.path.connector.workload,
             has_own_keys=bool(keyring or config.keys),
         )
-        router = Router(config, agent.settings.agent.region, agent.log, credentials)
-        self._gateway = Gateway(config, router, agent.log)
+        router = Router(config, agent.settings.agent.region, agent.log, credentials, agent.agent_id)
+        self._gateway = Gateway(config, router, self._limits, agent.log)
         await self._gateway.start()
         if files := keyring or tls:
             agent.tasks.append(agent.loop.create_task(files.watch(agent.log)))
         if control := agent.get(CONTROL):
             control.report("network", lambda: self.status()["network"])
+
+    def _limits(self) -> GatewayLimits:
+        """The proxy's limit is half of the open files, because each of its connections may need two."""
+        path = self.agent.path
+        return GatewayLimits(2 * (path.limiter.clients_max - len(path.connections)), self.agent.memory.limit_bytes)
+
+    def not_ready(self) -> str:
+        return self._gateway.not_ready() if self._gateway is not None else ""
 
     def status(self) -> dict[str, object]:
         return {"network": msgspec.to_builtins(gateway_status(self._gateway)) if self._gateway is not None else None}

@@ -74,7 +74,9 @@ _GATEWAY.counter(
 )
 _GATEWAY.gauge("pilotfish_network_open_connections", "Tunnelled connections that start or end here", lambda gateway: len(gateway.streams))
 _GATEWAY.counter(
-    "pilotfish_network_failed_connections", "Tunnelled connections that were refused or lost every path", lambda gateway: gateway.failures
+    "pilotfish_network_failed_connections",
+    "Tunnelled connections that were refused or lost every path",
+    lambda gateway: gateway.streams.failures,
 )
 
 

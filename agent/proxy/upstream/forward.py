@@ -12,7 +12,7 @@ from agent.core.routing.admission import ADMITTED, BREAKER_OPEN, RULE, Refusal, 
 from agent.core.routing.breaker import STATE_NAMES, CircuitBreaker
 from agent.core.routing.cluster import Cluster
 from agent.core.routing.endpoint import Endpoint
-from agent.core.routing.failover import may_fail_over
+from agent.core.routing.failover import REDIAL_HELPS_S, may_fail_over
 from agent.core.routing.predictive.cluster import PredictiveCluster
 from agent.core.routing.predictive.estimator import Prediction
 from agent.proxy import flags
@@ -181,12 +181,13 @@ class Forward(AttemptOwner):
         return True
 
     def _is_refusable(self) -> bool:
-        """Whether to prepare for a request that comes back unprocessed: from an HTTP/2 server, or a sidecar whose application is down."""
+        """Whether to prepare for a request that comes back unprocessed: from an HTTP/2 server, a gateway or another sidecar."""
         attempt = self.attempt
         if attempt is not None and attempt.multiplexer is not None:
             return True
         buffers = self.path.buffers
-        return len(self.cluster.endpoints) > 1 and buffers.total < buffers.limit // 4
+        is_worth_keeping = len(self.cluster.endpoints) > 1 or self.body_bytes <= self.retries.body_bytes_max
+        return is_worth_keeping and buffers.total < buffers.limit // 4
 
     def _expire_copy(self) -> None:
         self.copy_timer = None
@@ -298,7 +299,9 @@ class Forward(AttemptOwner):
         )
 
     def _has_alternative(self, endpoint: Endpoint, now: float, code: int) -> bool:
-        """Whether a retry would go to a different endpoint."""
+        """Whether a retry would go to a different endpoint, or perhaps to another backend of this one."""
+        if code == outcome.CONNECT_FAILURE and now < endpoint.redial_helps_until:
+            return True
         if self.attempts_started >= len(self.cluster.endpoints):
             return False
         return self.cluster.has_other(endpoint, now, even_busy=code == outcome.CONNECT_FAILURE)
@@ -469,8 +472,12 @@ class Forward(AttemptOwner):
         if not attempt.sent and self.policy.retries_outcome(outcome.CONNECT_FAILURE):  # the endpoint's sidecar could not connect
             retriable = True
             code = outcome.CONNECT_FAILURE
-        if retriable and self._discard_for_retry(attempt, now, status, code):
+        # A gateway that refuses a request also closes its port, so a new connection to the same address may reach another.
+        may_redial = code == outcome.CONNECT_FAILURE and not head.keep_alive
+        if retriable and self._discard_for_retry(attempt, now, status, code, may_redial):
             return
+        if attempt.number > 1 and status < 500 and not self.maybe_processed and attempt.endpoint in self.failed_endpoints:
+            attempt.endpoint.redial_helps_until = now + REDIAL_HELPS_S
         self.winner = attempt
         attempt.answer(self.cluster, now, self.head.target)
         self.upstream = attempt.endpoint.address
@@ -495,12 +502,12 @@ class Forward(AttemptOwner):
         """Whether this is an UNAVAILABLE gRPC call that the route asks to resend."""
         return self.policy.retries_grpc and self.head.grpc and attempt.code == outcome.GATEWAY_ERROR
 
-    def _discard_for_retry(self, attempt: Attempt, now: float, status: int, code: int) -> bool:
+    def _discard_for_retry(self, attempt: Attempt, now: float, status: int, code: int, may_redial: bool) -> bool:
         """Discard a retryable response. Returns False if no other attempt is possible, so it must be forwarded."""
         other = self.hedge if attempt is self.attempt else self.attempt
         waits = other is not None and not other.over
         if not waits:
-            if self.policy.default_retries and not self._has_alternative(attempt.endpoint, now, code):
+            if self.policy.default_retries and not may_redial and not self._has_alternative(attempt.endpoint, now, code):
                 return False
             if attempt.retry_after_s > 0.0 and not self.cluster.has_other(attempt.endpoint, now):
                 return False  # the only available endpoint asked for a delay
@@ -579,7 +586,7 @@ class Forward(AttemptOwner):
         if (
             code == outcome.CONNECT_FAILURE
             and self.retries.budget_min > 0
-            and self.cluster.has_other(attempt.endpoint, now, even_busy=True)
+            and (now < attempt.endpoint.redial_helps_until or self.cluster.has_other(attempt.endpoint, now, even_busy=True))
         ):
             return True  # adds no load, and one failed dial of a shared connection fails more requests than any budget covers
         if attempt.sent and self.policy.default_retries and not self._may_repeat(now):

@@ -214,6 +214,8 @@ metadata:
   {{- end }}
 spec:
   type: {{ ($g.service).type | default "LoadBalancer" }}
+  # A gateway without a path is not ready, and only a link can give it one.
+  publishNotReadyAddresses: true
   {{- with ($g.service).loadBalancerSourceRanges }}
   loadBalancerSourceRanges: {{ toJson . }}
   {{- end }}

@@ -2,7 +2,7 @@
 
 import socket
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 
 from tests.harness.agent import AgentProcess
 from tests.harness.cluster.mesh import KEY
@@ -52,10 +52,28 @@ class Gateways(ExitStack):
                 link.accept()
 
     def connect(self, tunnel):
-        return socket.create_connection((self.hosts["eu"], TUNNELS[tunnel]), 60)
+        return connect((self.hosts["eu"], TUNNELS[tunnel]))
 
     def wait_for_hop(self, hop):
         wait_until(lambda: self.eu.metric("pilotfish_network_path", tunnel="echo", next_hop=hop), f"the path through {hop}")
+
+
+def connect(address):
+    """Connect to a tunnel, whose port is closed while it has no path, as after a stall."""
+    opened = []
+
+    def try_once():
+        with suppress(ConnectionRefusedError):
+            opened.append(socket.create_connection(address, 60))
+        return opened
+
+    wait_until(try_once, "the tunnel's port")
+    return opened[0]
+
+
+def refuses(address):
+    with socket.socket() as sock:
+        return sock.connect_ex(address) != 0
 
 
 def echo(sock, data):

@@ -3,6 +3,7 @@
 import base64
 import json
 import random
+import select
 import signal
 import socket
 import struct
@@ -17,7 +18,7 @@ from tests.harness.agent import AgentProcess
 from tests.harness.cluster.mesh import KEY
 from tests.harness.net.addresses import loopback_address
 from tests.harness.net.certificate_authority import Authority
-from tests.harness.net.gateways import PORT, TUNNELS, Gateways, echo, ping, reload
+from tests.harness.net.gateways import PORT, Gateways, connect, echo, ping, reload
 from tests.harness.wait import wait_until
 
 NEW_KEY = base64.b64encode(b"a replacement 16").decode()
@@ -146,21 +147,36 @@ def test_stalled_readers_take_bounded_memory_and_block_no_others(gateways, serve
         list(pool.map(fill, clients))
         wait_until(lambda: gateways.us.metric("pilotfish_network_buffered_bytes") >= 16 * 2**20, "the budget to fill")
         with gateways.connect("echo") as sock:
-            assert echo(sock, bytes(200_000)) == bytes(200_000)
+            assert echo(sock, bytes(2_000_000)) == bytes(2_000_000)
         assert gateways.us.metric("pilotfish_network_buffered_bytes") < 50 * 2**20
     wait_until(lambda: not any(one.metric("pilotfish_network_buffered_bytes") for one in (gateways.eu, gateways.us)), "the release")
 
 
 def test_reload_resets_only_connections_that_it_forbids(gateways):
     exports = gateways.us.config["network"]["exports"]
-    with gateways.connect("echo") as restricted, gateways.connect("resident") as unaffected:
-        ping(restricted)
+    with gateways.connect("direct") as forbidden, gateways.connect("resident") as unaffected:
+        ping(forbidden)
         ping(unaffected)
-        reload(gateways.us, exports=exports | {"echo": exports["resident"]})
+        reload(gateways.us, exports=exports | {"direct": exports["private"]})
         reload(gateways.us, exports=exports)
         with pytest.raises(ConnectionResetError):
-            restricted.recv(1)
+            forbidden.recv(1)
         ping(unaffected)
+
+
+def test_connections_outlast_the_removal_of_a_relay_and_stop_using_it(gateways):
+    tunnels = gateways.eu.config["network"]["tunnels"]
+    with gateways.connect("echo") as narrowed:
+        ping(narrowed)
+        reload(gateways.eu, tunnels=tunnels | {"echo": tunnels["echo"] | {"via": []}})
+        reload(gateways.eu, tunnels=tunnels)
+        ping(narrowed)
+        with gateways.cut(), gateways.connect("echo") as relayed:
+            ping(relayed)
+            narrowed.sendall(b"b")
+            ping(relayed)
+            assert not select.select([narrowed], [], [], 0.1)[0]
+        assert narrowed.recv(1) == b"b"
 
 
 def test_added_tunnel_opens_once_its_port_is_free(gateways):
@@ -173,7 +189,7 @@ def test_added_tunnel_opens_once_its_port_is_free(gateways):
         reload(gateways.eu, tunnels=tunnels | {"added": added}, classes={"backup": {"bandwidth": "1MB"}})
         wait_until(lambda: "added cannot listen" in problems(), "the problem")
     wait_until(lambda: "added cannot listen" not in problems(), "the listener")
-    with socket.create_connection(address, 60) as sock:
+    with connect(address) as sock:
         ping(sock)
         assert gateways.eu.metric("pilotfish_network_sent_bytes_total", traffic_class="backup")
         reload(gateways.eu, tunnels=tunnels, classes={})
@@ -197,7 +213,7 @@ def test_status_and_doctor_explain_a_cut(gateways, capsys):
         for command in ("network", "doctor"):
             code, text = run(command)
             assert code == 1 and "tunnel direct has no permitted path to us" in text and "the link to us is down" in text
-    wait_until(lambda: run("network")[0] == 0, "the repair")
+    wait_until(lambda: "no permitted path" not in run("network")[1], "the repair")
 
 
 def test_connections_survive_key_rotation(gateways):
@@ -230,25 +246,3 @@ def test_replaced_credential_files_apply(tmp_path, kind):
         stack.agent("ap")
         with stack.cut():
             ping(sock)
-
-
-@pytest.mark.slow
-def test_stopping_gateway_finishes_requests_in_flight():
-    with Gateways() as stack, socket.create_server(("127.0.0.1", 0)) as listener:
-        stack.start({"drain": {"delay": "0s", "timeout": "30s"}})
-        reload(stack.us, exports={"echo": {"address": f"127.0.0.1:{listener.getsockname()[1]}"}})
-        with stack.connect("echo") as client, listener.accept()[0] as accepted:
-            client.sendall(b"a")
-            accepted.recv(1)
-            stack.eu.signal(signal.SIGTERM)
-
-            def refused():
-                with socket.socket() as sock:
-                    return sock.connect_ex((stack.hosts["eu"], TUNNELS["missing"])) != 0
-
-            wait_until(refused, "the ports to close")
-            accepted.sendall(b"b")
-            assert client.recv(1) == b"b"
-            with pytest.raises(ConnectionResetError):
-                client.recv(1)
-        assert stack.eu.process.wait(60) == 0

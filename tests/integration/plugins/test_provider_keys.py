@@ -93,6 +93,7 @@ def test_an_agent_starts_without_its_provider_and_refuses_tokens_until_then():
             token = f"Authorization: {bearer('old')}"
             refusal = client.get("/", "web", token)
             assert refusal.status == 401 and b"keys have not arrived" in refusal.body
+            wait_until(lambda: agent.event("keys not fetched"), "the log line")
             assert "503" in agent.event("keys not fetched")["error"]
             replies.append(response(key_set("old")))
             wait_until(lambda: client.get("/", "web", token).status == 200, "the keys")

@@ -1,0 +1,1 @@
+"""Regional failures through Pilotfish and Envoy."""

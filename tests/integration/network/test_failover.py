@@ -1,0 +1,169 @@
+"""Callers learn that a gateway cannot deliver, and lose no request to it."""
+
+import signal
+import socket
+import subprocess
+from contextlib import ExitStack
+from http.client import HTTPConnection
+
+import pytest
+
+from agent.cli.main import main
+from tests.harness.agent import AgentProcess
+from tests.harness.cluster.mesh import KEY
+from tests.harness.net.addresses import closed_address, loopback_address
+from tests.harness.net.gateways import PORT, connect, ping, refuses, reload
+from tests.harness.net.tunnel_server import echo_server
+from tests.harness.proxy.upstream import Upstream, response
+from tests.harness.wait import wait_until
+
+PATIENT = {"drain": {"delay": "0s", "timeout": "60s"}}
+
+
+class Pair(ExitStack):
+    """A gateway in eu with tunnels to one in us."""
+
+    def start(self, server, wrapper=(), **sections):
+        self.hosts = {region: loopback_address() for region in ("eu", "us", "ap")}
+        self.tunnel, self.second_tunnel = ((self.hosts["eu"], PORT + number) for number in (1, 2))
+        self.address = "{}:{}".format(*self.tunnel)
+        self.exports = {"chat": {"address": server}}
+        self.far = self.gateway("us", sections, exports=self.exports)
+        second = {"listen": "{}:{}".format(*self.second_tunnel), "region": "us", "export": "chat"}
+        self.tunnels = {"chat": {"listen": self.address, "region": "us"}, "second": second}
+        self.near = self.gateway("eu", sections, wrapper, tunnels=self.tunnels)
+        wait_until(lambda: self.near.metric("pilotfish_network_link_up") == self.far.metric("pilotfish_network_link_up") == 1, "the link")
+        return self
+
+    def gateway(self, region, sections, wrapper=(), name="", **network):
+        gateways = {other: {"address": f"{host}:{PORT}"} for other, host in self.hosts.items()}
+        network = {"bind": f"{self.hosts[region]}:{PORT}", "keys": [KEY], "gateways": gateways, **network}
+        config = {"agent": {"id": name or region, "region": region}, "network": network, **sections}
+        return self.enter_context(AgentProcess(config, wrapper=wrapper))
+
+
+def is_ready(agent):
+    connection = HTTPConnection(*agent.admin, timeout=60)
+    connection.request("GET", "/readyz")
+    with connection.getresponse() as reply:
+        connection.close()
+        return reply.status == 200
+
+
+def problems(agent):
+    return " ".join(problem["text"] for problem in agent.get("/status")["network"]["problems"] if problem["severe"])
+
+
+def post(agent, body):
+    connection = HTTPConnection(*agent.egress, timeout=60)
+    connection.request("POST", "/", body, {"Host": "chat"})
+    with connection.getresponse() as reply:
+        connection.close()
+        return reply.status
+
+
+@pytest.mark.slow
+def test_a_tunnel_without_a_path_refuses_until_it_has_one():
+    with echo_server() as server, Pair() as pair:
+        pair.start(server).far.stop()
+        wait_until(lambda: refuses(pair.tunnel) and not is_ready(pair.near), "the gateway to withdraw")
+        pair.gateway("ap", {}, exports=pair.exports)
+        reload(pair.near, tunnels=pair.tunnels | {"second": pair.tunnels["second"] | {"region": "ap"}})
+        wait_until(lambda: is_ready(pair.near), "readiness for the other region")
+        assert refuses(pair.tunnel)
+        pair.gateway("us", {}, exports=pair.exports)
+        for tunnel in (pair.tunnel, pair.second_tunnel):
+            with connect(tunnel) as sock:
+                ping(sock)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("fault", ["stops", "hangs", "loses its server"])
+def test_posts_that_never_left_go_to_the_other_tunnel_once(fault):
+    with Upstream(response()) as server, Pair() as failing, Pair() as working:
+        addresses = [pair.start(server.address).address for pair in (failing, working)]
+        service = {"hosts": ["chat"], "endpoints": addresses, "balance": {"policy": "round_robin"}}
+        with AgentProcess({"services": {"chat": service}}) as sidecar:
+            if fault == "stops":
+                failing.far.signal(signal.SIGTERM)
+            elif fault == "hangs":
+                failing.far.signal(signal.SIGSTOP)
+                failing.callback(failing.far.signal, signal.SIGCONT)
+            else:
+                reload(failing.far, exports={"chat": {"address": closed_address()}})
+            bodies = [b"%d" % number for number in range(20)]
+            assert {post(sidecar, body) for body in bodies} == {200}
+        assert [seen.body for seen in server.requests] == bodies
+
+
+def test_a_request_that_may_have_arrived_is_not_sent_again():
+    with socket.create_server(("127.0.0.1", 0)) as listener, Pair() as pair:
+        pair.start(f"127.0.0.1:{listener.getsockname()[1]}")
+        with connect(pair.tunnel) as client, listener.accept()[0] as accepted:
+            client.sendall(b"POST / HTTP/1.1\r\nHost: chat\r\nVia: 1.1 pilotfish\r\nContent-Length: 0\r\n\r\n")
+            assert accepted.recv(4) == b"POST"
+            reload(pair.far, exports={})
+            with pytest.raises(ConnectionResetError):
+                client.recv(1)
+        wait_until(lambda: "does not export" in problems(pair.near), "the missing export")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("stopped", ["near", "far"])
+def test_a_stopping_gateway_waits_for_a_silent_reply_and_no_longer(stopped):
+    head, end = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n", b"1\r\na\r\n0\r\n\r\n"
+    with socket.create_server(("127.0.0.1", 0)) as listener, Pair() as pair:
+        gateway = getattr(pair.start(f"127.0.0.1:{listener.getsockname()[1]}", **PATIENT), stopped)
+        with connect(pair.tunnel) as client, listener.accept()[0] as accepted, client.makefile("rb") as reply:
+            client.sendall(b"GET / HTTP/1.1\r\nHost: chat\r\n\r\n")
+            accepted.recv(1000)
+            accepted.sendall(head)
+            assert reply.read(len(head)) == head
+            gateway.signal(signal.SIGTERM)
+            wait_until(lambda: not is_ready(pair.near), "the tunnels to close")
+            with pytest.raises(subprocess.TimeoutExpired):
+                gateway.process.wait(1.5)
+            accepted.sendall(end)
+            assert reply.read() == end
+            assert gateway.process.wait(30) == 0
+
+
+def test_a_misspelt_or_dead_export_fails_the_status():
+    def exit_code():
+        return main(["network", "--admin", pair.near.addresses["admin"]])
+
+    with echo_server() as server, Pair() as pair:
+        reload(pair.start(server).far, exports={"caht": {"address": server}})
+        wait_until(lambda: "tunnel chat leads to 'chat', which us does not export" in problems(pair.near), "the misspelling")
+        assert exit_code() == 1
+        reload(pair.far, exports={"chat": {"address": closed_address()}})
+        with pytest.raises(ConnectionResetError), connect(pair.tunnel) as sock:
+            sock.recv(1)
+        wait_until(lambda: "cannot connect to the export" in problems(pair.near), "the dead export")
+        assert "export chat fails" in problems(pair.far)
+        reload(pair.far, exports=pair.exports)
+        wait_until(lambda: exit_code() == 0, "the repair")
+
+
+@pytest.mark.slow
+def test_a_second_gateway_of_a_region_is_named():
+    with echo_server() as server, Pair() as pair:
+        pair.start(server).gateway("eu", {}, name="eu-too", bind=f"{loopback_address()}:{PORT}")
+        wait_until(lambda: pair.far.event("network_duplicate_gateway"), "the log line")
+        assert pair.far.event("network_duplicate_gateway")["agents"] == ["eu", "eu-too"]
+        assert "two gateways claim the region eu" in problems(pair.far)
+
+
+@pytest.mark.slow
+def test_the_file_limit_bounds_connections_and_one_tunnel_leaves_room_for_another():
+    with echo_server() as server, Pair() as pair, ExitStack() as held:
+        pair.start(server, ("prlimit", "--nofile=200:200"))
+        for _ in range(134):  # 8/9 of the 150 that 200 files allow
+            ping(held.enter_context(connect(pair.tunnel)))
+        wait_until(lambda: refuses(pair.tunnel), "the full tunnel to refuse")
+        assert "tunnel chat refuses connections" in problems(pair.near)
+        with connect(pair.second_tunnel) as sock:
+            ping(sock)
+        held.close()
+        with connect(pair.tunnel) as sock:
+            ping(sock)

@@ -1,0 +1,96 @@
+"""What a gateway concludes about its connections: where HTTP exchanges end, their windows and their limits."""
+
+import random
+
+import pytest
+
+from agent.core.network.http_tracker import HttpTracker, Phase
+from agent.core.network.limits import GatewayLimits
+from agent.core.network.paths import CLEAN_SEGMENTS, LossWatch, TcpSample
+from agent.core.network.windows import BUDGET_SEGMENTS, WINDOW_MAX, WINDOW_START, BufferBudget, ReceiveWindow
+
+GET = b"GET / HTTP/1.1\r\nHost: a\r\n\r\n"
+POST = b"POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n0\r\n\r\n"
+SIZED = b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\n"
+EXCHANGES = [
+    (GET, SIZED + b"hello"),
+    (GET.replace(b"GET", b"HEAD"), SIZED),
+    (GET, b"HTTP/1.1 304 Not Modified\r\nContent-Length: 5\r\n\r\n"),
+    (POST, b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\n0\r\n\r\n\r\n0\r\n\r\n"),
+]
+
+
+@pytest.mark.parametrize("size", [1, 7, 1000])
+def test_a_connection_is_idle_only_after_the_last_byte_of_a_response(size):
+    tracker = HttpTracker()
+    for request, reply in EXCHANGES:
+        for feed, data in ((tracker.on_client_data, request), (tracker.on_server_data, reply)):
+            for start in range(0, len(data), size):
+                assert tracker.phase is not Phase.IDLE or (data is request and start == 0)
+                feed(data[start : start + size])
+        assert tracker.phase is Phase.IDLE
+
+
+@pytest.mark.parametrize(
+    ("sent", "reply"),
+    [
+        (GET, b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\n\r\n"),
+        (GET, b"HTTP/1.1 200 OK\r\n\r\n"),
+        (GET + GET, SIZED + b"hello"),
+        (GET, SIZED + b"hello, and more"),
+        (b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", bytes(9)),
+        (b"\x16\x03\x01", b"\x16"),
+        (b"PING\r\n", b"+PONG\r\n"),
+    ],
+)
+def test_anything_else_stays_opaque(sent, reply):
+    tracker = HttpTracker()
+    for request, response in ((sent, reply), EXCHANGES[0]):
+        tracker.on_client_data(request)
+        tracker.on_server_data(response)
+        assert tracker.phase is Phase.OPAQUE
+
+
+def test_corrupt_bytes_raise_nothing():
+    rng, phases = random.Random(1), set()
+    for _ in range(3000):
+        tracker = HttpTracker()
+        for feed, data in zip((tracker.on_client_data, tracker.on_server_data), rng.choice(EXCHANGES), strict=True):
+            corrupt = bytearray(data)
+            corrupt[rng.randrange(len(data))] = rng.randrange(256)
+            feed(bytes(corrupt))
+        phases.add(tracker.phase)
+    assert {Phase.IDLE, Phase.OPAQUE} <= phases
+
+
+def test_a_reader_earns_the_full_window_beside_paused_ones():
+    budget = BufferBudget()
+    window = ReceiveWindow(budget)
+    assert window.size() == WINDOW_MAX
+    budget.segments = BUDGET_SEGMENTS
+    assert window.size() == WINDOW_START
+    for _ in range(WINDOW_MAX):
+        window.on_read()
+        window.on_resume(0.001)
+    assert window.size() == WINDOW_MAX
+    window.on_resume(5.0)
+    assert window.size() == WINDOW_MAX // 2
+
+
+def test_limits_follow_files_and_memory():
+    assert GatewayLimits(20_000, 0).admits(15_000, 15_000)
+    assert GatewayLimits(1_000_000, 2**30).connections_max == 43_690
+    limits, counts = GatewayLimits(20_000, 0), []
+    for _ in range(3):
+        counts.append(0)
+        while limits.admits(counts[-1], sum(counts)):
+            counts[-1] += 1
+    assert min(counts) > 100 and sum(counts) < limits.connections_max
+
+
+def test_a_link_is_lossy_from_its_first_retransmission_until_a_long_clean_run():
+    watch, seen = LossWatch(), []
+    for retransmits, segments in ((0, 1000), (1, 2000), (1, CLEAN_SEGMENTS), (1, 2 * CLEAN_SEGMENTS)):
+        watch.observe(TcpSample(retransmits, 0, 0, segments))
+        seen.append(watch.is_lossy)
+    assert seen == [False, True, True, False]
