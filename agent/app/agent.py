@@ -75,6 +75,7 @@ class Agent(AgentContext):
         self.features.load(settings)
         self.install(settings)
         self.plugins.sender = partial(send_for_plugin, self.path, None)
+        self.plugins.downloader = _download
         self.plugins.has_ingress = settings.listen.ingress is not None
         self.plugins.start(self.agent_id)
         own: set[tuple[str, int]] = set()
@@ -362,3 +363,9 @@ class Agent(AgentContext):
 
 def _catch_all(service: Service) -> Service:
     return service if service.hosts else replace(service, hosts=("*",))
+
+
+async def _download(url: str, bytes_max: int) -> bytes:
+    from agent.proxy.plugins.download import download  # few plugins need an HTTP client
+
+    return await download(url, bytes_max)

@@ -71,6 +71,7 @@ class PluginHost:
         self.copied = 0
         """Total bytes of in-flight request bodies buffered for plugins."""
         self.sender: Sender | None = None
+        self.downloader: Callable[[str, int], Awaitable[bytes]] | None = None
         self.services: Mapping[str, object] = {}
         """The configured services, replaced on reload."""
         self._log = log
@@ -422,9 +423,9 @@ class PluginContext:
         return False
 
     async def download(self, url: str, bytes_max: int) -> bytes:
-        from agent.proxy.plugins.download import download  # few plugins need an HTTP client
-
-        return await download(url, bytes_max)
+        if self._host.downloader is None:
+            raise OSError("downloads are not available")
+        return await self._host.downloader(url, bytes_max)
 
     def count(self, event: str, amount: int = 1) -> None:
         self._entry.count(event, amount)
