@@ -38,6 +38,7 @@ from agent.proxy.telemetry.counters import ListenerCounters, ServiceCounters
 from agent.proxy.telemetry.request_record import RequestRecord
 from agent.proxy.telemetry.tracer import Tracer
 from agent.proxy.upstream.dialer import Connector, Destination
+from agent.proxy.upstream.held_requests import HeldRequests
 from agent.proxy.upstream.pool import Pool, PoolLimits
 from agent.runtime.paused_sockets import PausedSockets
 from agent.runtime.timer_wheel import TimerWheel
@@ -156,6 +157,10 @@ class DataPath:
         self.mirror_bytes = 0
         self.shard_uses: dict[str, ShardUse] = {}
         """Shard set roles by service name."""
+        self.waking: dict[str, HeldRequests] = {}
+        """The services that have no replica yet, by name without a port."""
+        self.shifted_to: dict[str, str] = {}
+        """The new version of each service that is in a rollout."""
         self.counters: dict[str, ServiceCounters] = {}
         self.none = ServiceCounters("")
         """Counters for requests without a service, such as malformed or unrouted ones."""

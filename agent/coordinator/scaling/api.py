@@ -11,6 +11,7 @@ from agent.coordinator.api.body import check_etag, read_body
 from agent.coordinator.part import Context, Route
 from agent.coordinator.scaling.autoscaler import Autoscaler, Hour
 from agent.coordinator.scaling.evaluator import ScalingPart
+from agent.coordinator.scaling.observations import Observations
 from agent.coordinator.scaling.policy import ScalingDecision, ScalingPolicy, ScalingStatus, contradictions
 from agent.core.schema import (
     ANYTHING,
@@ -24,7 +25,7 @@ from agent.core.units import PLAIN_NAME
 from agent.runtime.api.errors import ApiError
 
 SERVICES_MAX: Final = 256
-_PATH: Final = {"service": "name of the service, as agents report it"}
+_PATH: Final = {"service": "name of the service, as agents report it, or SERVICE.NAMESPACE"}
 
 
 class Scaling(ScalingStatus, frozen=True, kw_only=True):
@@ -98,8 +99,16 @@ class ScalingRoutes:
         async with self._part.policy_lock:
             known = autoscalers.get(name)
             check_etag(request, known.policy if known is not None else None)
+            if known is None and policy.kubernetes is None:
+                self._refuse_if_ambiguous(name)
             await self._part.set_policy(name, policy, caller(request).name)
         return web.json_response(_describe(autoscalers[name]))
+
+    def _refuse_if_ambiguous(self, name: str) -> None:
+        namespaces = Observations(self._part.context.fleet.agents.values(), policies=self._autoscalers()).namespaces(name)
+        if len(namespaces) > 1:
+            choices = " or ".join(f"{name}.{namespace}" for namespace in namespaces)
+            raise ApiError(400, "bad_request", f"found replicas of {name} in several namespaces, expected a policy named {choices}")
 
     async def remove(self, request: web.Request) -> web.Response:
         name = self._find(request).name

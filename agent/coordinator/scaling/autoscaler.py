@@ -5,20 +5,23 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from agent.coordinator.scaling.observations import Observations
+from agent.coordinator.scaling.observations import Observations, Scope
 from agent.coordinator.scaling.policy import ScalingDecision, ScalingPolicy, ScalingStatus
 from agent.coordinator.scaling.rollouts import ReplicaFloor
+from agent.coordinator.scaling.workload import Workload
 from agent.core.models.lifecycle import Lifecycle
 from agent.core.scaling.daily_forecast import DailyForecaster
 from agent.core.scaling.engine import Decision, Engine, Observation, horizon
 from agent.core.scaling.forecast import Forecaster, Seasonal
 from agent.core.scaling.learned_forecast import LearnedForecast, forecast_model
 from agent.core.scaling.pools import mix
-from agent.core.scaling.targets import round_up
+from agent.core.scaling.targets import Reading, round_up
 
 HISTORY_MAX: Final = 50
 UNKNOWN: Final = -1
 NO_FLOOR: Final = ReplicaFloor(0, "")
+WAKE_MARGIN_S: Final = 30.0
+"""Callers hold requests for `start_up` and this long, which covers reporting, deciding and scheduling."""
 HOURS_MAX: Final = 48
 """Maximum hours of load history per commit."""
 
@@ -80,8 +83,15 @@ class Autoscaler:
         """The error from the last decision, if any."""
         self.woken = False
         """Whether a wake request arrived while the service had no replicas."""
+        self.workload: Workload | None = None
+        """As of the last decision."""
+        self._namespaces = status.namespaces
         self._active_at = now
         self._count: int | None = None
+        self._grew_at = float("-inf")
+        self._woke_at = float("-inf")
+        self._has_seen_replicas = bool(status.namespaces)
+        self._has_acted = bool(status.at)
 
     def build_engine(self, policy: ScalingPolicy) -> Engine:
         """Build an engine whose forecaster also records its samples in this autoscaler."""
@@ -123,34 +133,85 @@ class Autoscaler:
             engine.forecaster = self.engine.forecaster
         if (policy.apply, policy.webhook) != (self.policy.apply, self.policy.webhook):
             self.told = None
+        self._has_acted = self._has_acted and self.policy.apply
         self.engine, self.policy, self.learnt = engine, policy, same
         return not same
 
+    def scope(self, selectors: tuple[str, ...] = ()) -> Scope:
+        scaled = self.policy.kubernetes
+        if scaled is None:
+            return Scope(self.name, self._namespaces)
+        return Scope(self.name, (scaled.namespace,), scaled.name, selectors)
+
     def decide(
-        self, now: float, wall: float, observations: Observations, current: int | None, each: float = 1.0, floor: ReplicaFloor = NO_FLOOR
+        self,
+        now: float,
+        wall: float,
+        observations: Observations,
+        current: int | None,
+        each: float = 1.0,
+        floor: ReplicaFloor = NO_FLOOR,
+        selectors: tuple[str, ...] = (),
     ) -> Decision:
         """Compute the next decision.
 
         `current` is the platform's desired replica count; if None, reporting replicas are counted. `each` is how many replicas one reporter
-        represents. `floor` is the minimum that a rollout requires.
+        represents. `floor` is the minimum that a rollout requires, and `selectors` select the scaled resource's pods.
         """
-        silent = observations.silent(self.name, self.status.replicas if current is None else round_up(current / each))
+        self._namespaces = self.scope().namespaces or observations.namespaces(self.name)
+        workload = self.workload = observations.workload(self.scope(selectors))
+        self._has_seen_replicas = self._has_seen_replicas or bool(workload.members)
+        silent = workload.silent(self.status.replicas if current is None else round_up(current / each))
         if current is None:
-            count = observations.count(self.name) + silent
-            current = count or (self.status.replicas if self.status.at else self.policy.min_replicas)
-        load, requests = (observations.load(self.name, metric) for metric in (self.policy.forecast.metric, "requests"))
-        if current:
-            self.woken = False
-        if load != 0 or requests != 0 or silent:  # a silent replica may be receiving requests
-            self._active_at = now
-        if self._count is not None:
-            self.engine.pace.changed(now, current - self._count)
-        self._count = current
-        readings, has_demand = observations.readings(self.name, self.policy), self.woken or bool(requests)
+            recommended = self.status.replicas if self.status.at else None
+            current = workload.count(recommended) + silent or (self.policy.min_replicas if recommended is None else recommended)
+            unseen = 0
+        else:
+            unseen = 0 if workload.has_pods else max(round_up(current / each) - len(workload.members) - silent, 0)
+        self._track_count(now, current)
+        load = workload.load(self.policy.forecast.metric)
+        has_demand = self.woken or workload.has_demand()
+        self._track_use(now, current, has_demand or load != 0 or bool(silent) or workload.may_be_in_use(self.policy))
+        readings = workload.readings(self.policy, wall)
+        if now - self._grew_at > 2 * self.policy.start_up:  # replicas that would have started by now run without an agent
+            readings += (Reading(ready=True, metrics={}),) * unseen
         minimum = current if floor.least is None else floor.least
         seen = Observation(current, readings, load, now - self._active_at, silent, each, has_demand, minimum, floor.why)
         decision = self.engine.decide(now, wall, seen)
-        return replace(decision, reasons=(*decision.reasons, *observations.caveats(self.name, self.policy)))
+        return replace(decision, reasons=(*decision.reasons, *workload.caveats(self.policy), *self._namespace_notes(workload)))
+
+    def _track_count(self, now: float, current: int) -> None:
+        if self.policy.apply and not self._has_acted:  # as the HPA does, begin with a whole stabilization window
+            self._has_acted = True
+            self.engine.pace.remember(now, current)
+        if self._count is not None:
+            self.engine.pace.changed(now, current - self._count)
+            if current > self._count:
+                self._grew_at = now
+            if current and not self._count:
+                self._woke_at = now
+        self._count = current
+
+    def _track_use(self, now: float, current: int, is_in_use: bool) -> None:
+        if self.woken:  # its idle time begins once it can have started
+            self._active_at = now + self.policy.start_up
+        elif is_in_use:
+            self._active_at = max(self._active_at, now)
+        if current:
+            self.woken = False
+
+    def _namespace_notes(self, workload: Workload) -> list[str]:
+        notes = [f"the replicas span the namespaces {', '.join(self._namespaces)}"] if len(self._namespaces) > 1 else []
+        return notes + [f"replicas in {other} do not count: their policy would be {self.name}.{other}" for other in workload.outside]
+
+    def hold_s(self, now: float) -> float:
+        """Return how long callers should hold requests, or 0 unless the service is known to be asleep or waking."""
+        workload, hold_s = self.workload, self.policy.start_up + WAKE_MARGIN_S
+        if self.policy.min_replicas or workload is None or workload.serving or self.trouble:
+            return 0.0
+        if self.policy.kubernetes is None and not self._has_seen_replicas:
+            return 0.0  # it may be running without agents
+        return hold_s if self._count == 0 or now - self._woke_at < hold_s else 0.0
 
     def should_notify(self, decision: Decision, changed: bool | None) -> bool:
         """Whether to call the webhook.
@@ -183,6 +244,7 @@ class Autoscaler:
             lost_hour=chosen.lost_hour if chosen is not None else 0.0,
             told=self.told,
             history=history,
+            namespaces=self.scope().namespaces,
         )
         return self.status
 

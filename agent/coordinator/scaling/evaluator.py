@@ -11,7 +11,8 @@ from agent.coordinator.audit import AuditEvent
 from agent.coordinator.part import Context, Part
 from agent.coordinator.rollouts.model import ROLLOUTS, Rollout
 from agent.coordinator.scaling.autoscaler import NO_FLOOR, Autoscaler
-from agent.coordinator.scaling.observations import Observations
+from agent.coordinator.scaling.kubernetes import selector_of
+from agent.coordinator.scaling.observations import Observations, Scope, without_port
 from agent.coordinator.scaling.outputs import Actuator, ScalerServers
 from agent.coordinator.scaling.pod_metrics import PodMetrics
 from agent.coordinator.scaling.policy import ScalingDecision, ScalingPolicy, ScalingStatus
@@ -21,6 +22,7 @@ from agent.coordinator.scaling.stored_statuses import StoredStatuses
 from agent.coordinator.scaling.webhook import WebhookError
 from agent.coordinator.store import lenient
 from agent.coordinator.store.interfaces import StoreError, StoreUnavailable, Term, TermOver
+from agent.core.control import topics
 from agent.core.control.health import Finding
 from agent.core.models.lifecycle import Lifecycle
 from agent.core.scaling.engine import Decision
@@ -34,6 +36,7 @@ AT_ONCE: Final = 16
 """Maximum concurrent reads from Kubernetes."""
 GATHER_S: Final = 8.0
 """How long a new leader waits for agent reports before deciding."""
+PODS_WAIT_S: Final = 2.0
 STORE_MINUTES: Final = 5
 """How often load history is stored. Each hour has one key."""
 KEPT_HOURS: Final = 8 * 24
@@ -61,6 +64,8 @@ class ScalingPart(Part):
         """Decision counts by service."""
         self.failures: dict[str, int] = {}
         self._stored = StoredStatuses()
+        self._waking: dict[str, float] | None = None
+        """As last published."""
         self._rollouts: list[Rollout] = []
         self._read_slots = asyncio.Semaphore(AT_ONCE)
         self._learning: asyncio.Task[None] | None = None
@@ -91,14 +96,14 @@ class ScalingPart(Part):
         work = self._work = {}
         self._stored = StoredStatuses()
         heartbeat = asyncio.create_task(self._stored.send_heartbeats(context.store, term))
-        pod_metrics, observations = PodMetrics(context.config.scaling.kubernetes, context.log), Observations(())
-        measuring = asyncio.create_task(
-            pod_metrics.run(lambda: (one for name in autoscalers for one in observations.replicas.get(name, ())))
-        )
+        pod_metrics = PodMetrics(context.config.scaling.kubernetes, context.log)
+        measuring = asyncio.create_task(pod_metrics.run(self._measured_namespaces))
+        self._waking = None
         try:
             await asyncio.sleep(GATHER_S)
             while True:
-                observations = Observations(context.fleet.agents.values() if autoscalers else (), pod_metrics)
+                observations = Observations(context.fleet.agents.values() if autoscalers else (), pod_metrics, context.pods, autoscalers)
+                self._publish_waking()
                 minimums = await self._floors(autoscalers, observations) if autoscalers else {}
                 for name, autoscaler in autoscalers.items():
                     # One task per service, so a slow Kubernetes call or webhook delays no other service.
@@ -178,7 +183,28 @@ class ScalingPart(Part):
         with suppress(StoreError):
             entries, _ = await self.context.store.list(ROLLOUTS)
             self._rollouts = [msgspec.json.decode(entry.value, type=Rollout) for entry in entries]
-        return floors(self._rollouts, lambda name: autoscalers[name].status.current if name in autoscalers else observations.count(name))
+        policies = {alias: name for name, autoscaler in autoscalers.items() for alias in autoscaler.scope().called_as()}
+        policies |= {name: name for name in autoscalers}
+
+        def count(service: str) -> int:
+            name = without_port(service)
+            return autoscalers[policies[name]].status.current if name in policies else len(observations.workload(Scope(name)).members)
+
+        by_service = {without_port(service): floor for service, floor in floors(self._rollouts, count).items()}
+        return {policies[name]: floor for name, floor in by_service.items() if name in policies}
+
+    def _measured_namespaces(self) -> set[str]:
+        workloads = (autoscaler.workload for autoscaler in (self.autoscalers or {}).values())
+        return {namespace for workload in workloads if workload is not None for namespace in workload.measured_namespaces()}
+
+    def _publish_waking(self) -> None:
+        """Tell callers' agents which services have no replica yet, so that they hold requests."""
+        now = self.context.now()
+        holds = ((autoscaler.scope(), autoscaler.hold_s(now)) for autoscaler in (self.autoscalers or {}).values())
+        waking = {name: hold_s for scope, hold_s in holds if hold_s for name in sorted(scope.called_as())}
+        if waking != self._waking:
+            self._waking = waking
+            self.context.fleet.publish(topics.WAKING, msgspec.json.encode(waking))
 
     async def _evaluate(self, autoscaler: Autoscaler, observations: Observations, actuator: Actuator, floor: ReplicaFloor) -> None:
         """Evaluate one service. Raises TermOver; other errors are recorded against the service."""
@@ -186,8 +212,11 @@ class ScalingPart(Part):
             async with self._read_slots:
                 found = await actuator.current(autoscaler)
             current, each, scales = found if found is not None else (None, 1.0, {})
-            decision = autoscaler.decide(self.context.now(), self.context.wall(), observations, current, each, floor)
+            await self._load_pods(autoscaler)
+            selectors = tuple(map(selector_of, scales.values()))
+            decision = autoscaler.decide(self.context.now(), self.context.wall(), observations, current, each, floor, selectors)
             autoscaler.trouble = ""
+            self._publish_waking()
             await self._store_status(autoscaler, decision, await self._act(autoscaler, decision, actuator, scales))
         except TermOver:
             raise
@@ -195,6 +224,15 @@ class ScalingPart(Part):
             self._record_failure(autoscaler, str(error))
         except Exception as error:
             self._record_failure(autoscaler, f"{type(error).__name__}: {error}")
+
+    async def _load_pods(self, autoscaler: Autoscaler) -> None:
+        """Wait briefly for the first list of the policy's pods."""
+        pods = self.context.pods
+        with suppress(TimeoutError):
+            async with asyncio.timeout(PODS_WAIT_S):
+                for namespace in autoscaler.scope().namespaces:
+                    while pods.in_namespace(namespace) is None and pods.is_loading(namespace):  # noqa: ASYNC110
+                        await asyncio.sleep(0.05)
 
     async def _act(
         self, autoscaler: Autoscaler, decision: Decision, actuator: Actuator, scales: dict[str, dict[str, Any]]

@@ -13,7 +13,7 @@ from aiohttp import web
 from agent.coordinator.scaling.client_names import allowed_names
 from agent.coordinator.scaling.config import ExternalMetrics
 from agent.coordinator.scaling.policy import ScalingStatus
-from agent.coordinator.scaling.status_cache import StatusCache
+from agent.coordinator.scaling.status_cache import StatusCache, in_namespace
 from agent.coordinator.store.interfaces import StoreError
 
 GROUP: Final = "external.metrics.k8s.io"
@@ -80,10 +80,14 @@ class _Metrics:
             statuses = await self._status_cache.standings()
         except StoreError as error:
             return _status(503, "ServiceUnavailable", str(error))
+        if LABEL in wanted:
+            statuses = in_namespace(statuses, request.match_info["namespace"])
         found = {name: status for name, status in sorted(statuses.items()) if wanted.get(LABEL, name) == name}
         items = [item for name, status in found.items() if (item := _item(metric, name, status)) is not None]
         if not items:
-            return _status(404, "NotFound", f"no fresh decision of the coordinator for {wanted.get(LABEL, 'any service')}")
+            return _status(
+                404, "NotFound", f"no fresh decision of the coordinator for {wanted.get(LABEL, 'any service')} in this namespace"
+            )
         if len(items) > 1:  # an HPA would sum them
             text = f"labelSelector: found none, expected a selector such as {LABEL}={next(iter(found))}: there are {len(items)} services"
             return _status(400, "BadRequest", text)

@@ -14,7 +14,7 @@ from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 
 from agent.coordinator.scaling.config import KedaScaler, ScalingTls
 from agent.coordinator.scaling.policy import ScalingStatus
-from agent.coordinator.scaling.status_cache import StatusCache
+from agent.coordinator.scaling.status_cache import StatusCache, in_namespace
 from agent.coordinator.store.interfaces import StoreError
 
 PACKAGE: Final = "externalscaler"
@@ -112,11 +112,11 @@ class Scaler:
         await self._authorize(context)
         service = request.scalerMetadata.get("service") or request.name
         try:
-            found = (await self._status_cache.standings()).get(service)
+            found = in_namespace(await self._status_cache.standings(), request.namespace).get(service)
         except StoreError as error:
             await context.abort(grpc.StatusCode.UNAVAILABLE, str(error))
         if found is None:
-            await context.abort(grpc.StatusCode.NOT_FOUND, f"no fresh decision of the coordinator for {service!r}")
+            await context.abort(grpc.StatusCode.NOT_FOUND, f"no fresh decision of the coordinator for {service!r} in this namespace")
         assert found is not None
         return found
 

@@ -1,116 +1,123 @@
-"""Aggregates agent reports into each service's replica count and load."""
+"""Finds each policy's replicas and demand among the agents' reports and the pods."""
 
-from collections.abc import Iterable, Mapping
-from typing import Any, Protocol
+from collections.abc import Container, Iterable
+from typing import NamedTuple
 
 from agent.coordinator.record import AgentRecord
-from agent.core.scaling.policy import Policy
-from agent.core.scaling.targets import Reading
+from agent.coordinator.scaling.workload import Demand, PodUsage, Workload
+from agent.coordinator.workloads.pods import PodDirectory, selects
+from agent.coordinator.workloads.replica import Replica, pod_key, replica_in, replica_of, service_of
+from agent.runtime.reflector import Key
 
-SECTION = "replica"
-"""The report section about the agent's application (`agent.core.control.sections.ReplicaReport`)."""
+
+class Scope(NamedTuple):
+    """What a policy covers."""
+
+    name: str
+    """The policy's: SERVICE, or SERVICE.NAMESPACE."""
+    namespaces: tuple[str, ...] = ()
+    """Empty until a replica in Kubernetes has been seen."""
+    resource: str = ""
+    """The name of the resource that it scales, if any."""
+    selectors: tuple[str, ...] = ()
+    """Those of that resource and its further pools."""
+
+    def called_as(self) -> set[str]:
+        """Return the names under which callers may know the service. A discovered Service's name also has a port."""
+        names = {self.name, self.resource or self.name}
+        return {self.name, *(f"{name}.{namespace}" for name in names for namespace in self.namespaces)}
 
 
-class PodUsage(Protocol):
-    """Measures the application in an injected pod, whose agent can see only itself."""
-
-    def share(self, record: AgentRecord, metric: str) -> float | None: ...
-
-    def is_absent(self, record: AgentRecord) -> bool:
-        """Whether the source is not installed or not permitted, as opposed to down."""
+class _Calls(NamedTuple):
+    namespace: str
+    """The caller's."""
+    demand: Demand
 
 
 class Observations:
-    """A snapshot of the fleet, built in one pass over the agents."""
+    """A snapshot of the fleet, built in one pass over the agents. `policies` holds the names of all policies."""
 
-    def __init__(self, agents: Iterable[AgentRecord], pods: PodUsage | None = None) -> None:
+    def __init__(
+        self, agents: Iterable[AgentRecord], usage: PodUsage | None = None, pods: PodDirectory | None = None, policies: Container[str] = ()
+    ) -> None:
+        self._usage = usage
         self._pods = pods
-        self.replicas: dict[str, list[AgentRecord]] = {}
-        self._silent: dict[str, int] = {}
+        self._by_name: dict[str, list[AgentRecord]] = {}
+        self._by_pod: dict[Key, AgentRecord] = {}
+        self._calls: dict[str, list[_Calls]] = {}
         self._unknown = 0
         """Agents known only from the store. Each could be a replica of any service."""
-        self._demand: dict[str, float] = {}
         for record in agents:
             if record.state == "left":
                 continue
             if not record.sections:
                 self._unknown += not record.draining
                 continue
-            replica = record.sections.get(SECTION)
-            service = replica.get("service") if isinstance(replica, dict) else None
-            if record.state == "dead":
-                if isinstance(service, str) and not record.draining:
-                    self._silent[service] = self._silent.get(service, 0) + 1
-                continue
-            if isinstance(service, str) and service:
-                self.replicas.setdefault(service, []).append(record)
-            services = record.sections.get("services")
-            for name, stats in services.items() if isinstance(services, dict) else ():
-                if isinstance(stats, dict):
-                    hit_ratio = _number(stats.get("hit_ratio")) or 0.0
-                    self._demand[name] = self._demand.get(name, 0.0) + (_number(stats.get("requests_per_s")) or 0.0) * (1 - hit_ratio)
+            key = pod_key(record)
+            self._by_pod[key] = record
+            self._add_replica(record, key[0], policies)
+            if record.state != "dead":
+                self._add_calls(record, key[0])
 
-    def _measured(self, record: AgentRecord, metric: str) -> float | None:
-        # During an outage the metric is missing, which holds the count. The idle sidecar's value would lower it.
-        if self._pods is not None and _is_sidecars(record, metric) and not self._pods.is_absent(record):
-            return self._pods.share(record, metric)
-        return measured(record.sections, metric)
+    def _add_replica(self, record: AgentRecord, namespace: str, policies: Container[str]) -> None:
+        service = service_of(record)
+        qualified = f"{service}.{namespace}"
+        if service and namespace:
+            self._by_name.setdefault(qualified, []).append(record)
+        if service and qualified not in policies:
+            self._by_name.setdefault(service, []).append(record)
 
-    def caveats(self, service: str, policy: Policy) -> tuple[str, ...]:
-        """Name the policy's metrics that describe the sidecar instead of the application."""
-        unmeasured = [record for record in self.replicas.get(service, ()) if self._pods is not None and self._pods.is_absent(record)]
-        return tuple(
-            f"{metric} is the sidecar's, not the application's: metrics-server is not installed, or the coordinator may not read it"
-            for metric in dict.fromkeys(target.metric for target in policy.metrics)
-            if any(_is_sidecars(record, metric) for record in unmeasured)
-        )
+    def _add_calls(self, record: AgentRecord, namespace: str) -> None:
+        for name, stats in record.sections.get("services", {}).items():
+            uncached_per_s = stats.get("requests_per_s", 0.0) * (1 - (stats.get("hit_ratio") or 0.0))
+            demand = Demand(max(uncached_per_s, 0.0), max(stats.get("in_flight", 0), 0))
+            self._calls.setdefault(without_port(name), []).append(_Calls(namespace, demand))
 
-    def count(self, service: str) -> int:
-        """Count the live replicas that are not draining."""
-        return sum(not record.draining for record in self.replicas.get(service, ()))
+    def namespaces(self, name: str) -> tuple[str, ...]:
+        """Return the namespaces in which live agents report the service."""
+        found = {pod_key(record)[0] for record in self._by_name.get(name, ()) if record.state != "dead"}
+        return tuple(sorted(found - {""}))
 
-    def silent(self, service: str, wanted: int) -> int:
-        """Count replicas that stopped reporting, up to the shortfall between live replicas and `wanted`."""
-        return min(self._silent.get(service, 0) + self._unknown, max(wanted - self.count(service), 0))
+    def workload(self, scope: Scope) -> Workload:
+        members = [record for record in self._by_name.get(scope.name, ()) if _is_within(record, scope)]
+        named = [replica_of(record, self._pods) for record in members]
+        selected = self._selected(scope, named)
+        replicas = named if selected is None else selected
+        outside = [namespace for namespace in self.namespaces(scope.name) if scope.namespaces and namespace not in scope.namespaces]
+        unknown = self._unknown if selected is None else 0
+        return Workload(replicas, selected is not None, unknown, self._demand(scope, outside), outside, self._usage)
 
-    def readings(self, service: str, policy: Policy) -> tuple[Reading, ...]:
-        """Return one reading per replica. A suspect replica counts as present, with missing metrics."""
-        names = [target.metric for target in policy.metrics]
-        found = []
-        for record in self.replicas.get(service, ()):
-            if record.draining:
-                continue
-            state = record.sections.get("state")
-            ready = isinstance(state, dict) and state.get("ready") is True
-            values = {name: self._measured(record, name) for name in names} if record.state == "alive" else {}
-            found.append(Reading(ready, {name: value for name, value in values.items() if value is not None}))
-        return tuple(found)
+    def _selected(self, scope: Scope, named: list[Replica]) -> list[Replica] | None:
+        """Return a replica for each pod of the scaled resource. None if the pods are unknown, or cannot be matched with the agents."""
+        if self._pods is None or not scope.selectors or not all(scope.selectors):
+            return None
+        pods = self._pods.in_namespace(scope.namespaces[0])
+        if pods is None:
+            return None
+        own = [pod for pod in pods.values() if any(selects(selector, pod.metadata.labels) for selector in scope.selectors)]
+        names = {pod.metadata.name for pod in own}
+        if any(
+            not replica.namespace and replica.is_reporting and not replica.is_leaving and replica.name not in names for replica in named
+        ):
+            return None
+        return [replica_in(pod, self._by_pod.get(pod.key) or self._by_pod.get(("", pod.metadata.name)), scope.name) for pod in own]
 
-    def load(self, service: str, metric: str) -> float | None:
-        """Sum a metric over the replicas. `requests` is at least the callers' uncached request rate, which works with zero replicas."""
-        values = [self._measured(record, metric) for record in self.replicas.get(service, ()) if record.state == "alive"]
-        known = [value for value in values if value is not None]
-        demand = self._demand.get(service)
-        if metric != "requests":
-            return sum(known) if known else None
-        return max(sum(known), demand or 0.0) if known or demand is not None else None
-
-
-def measured(sections: Mapping[str, Any], metric: str) -> float | None:
-    """Look up a replica metric by name, or any report field by path, such as `vitals.loop_lag_ms`."""
-    section, _, member = metric.rpartition(".")
-    if section:
-        found = sections.get(section)
-        return _number(found.get(member)) if isinstance(found, dict) else None
-    replica = sections.get(SECTION)
-    metrics = replica.get("metrics") if isinstance(replica, dict) else None
-    return _number(metrics.get(metric)) if isinstance(metrics, dict) else None
+    def _demand(self, scope: Scope, outside: Container[str]) -> Demand | None:
+        """Sum the callers' demand. One in a namespace with replicas of its own means those by the plain name."""
+        found = [
+            calls.demand
+            for name in scope.called_as()
+            for calls in self._calls.get(name, ())
+            if name != scope.name or calls.namespace not in outside
+        ]
+        return Demand(sum(one.requests_per_s for one in found), sum(one.in_flight for one in found)) if found else None
 
 
-def _is_sidecars(record: AgentRecord, metric: str) -> bool:
-    """An injected agent marks its own `cpu` and `memory` by adding the application's capacity."""
-    return metric in ("cpu", "memory") and bool(measured(record.sections, f"{metric}_capacity"))
+def without_port(name: str) -> str:
+    """Turn a discovered Service's name, NAME.NAMESPACE:PORT, into NAME.NAMESPACE."""
+    return name.partition(":")[0]
 
 
-def _number(value: object) -> float | None:
-    return float(value) if isinstance(value, int | float) and not isinstance(value, bool) and 0 <= value < float("inf") else None
+def _is_within(record: AgentRecord, scope: Scope) -> bool:
+    namespace = pod_key(record)[0]
+    return not namespace or not scope.namespaces or namespace in scope.namespaces

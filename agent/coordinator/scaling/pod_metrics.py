@@ -13,9 +13,10 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
-from agent.coordinator.record import AgentRecord
 from agent.coordinator.scaling.config import KubernetesApi
-from agent.coordinator.scaling.observations import measured
+from agent.coordinator.scaling.workload import UsageSample
+from agent.coordinator.workloads.pods import NAMESPACE
+from agent.coordinator.workloads.replica import Replica
 from agent.core.quantities import amount
 from agent.runtime.kubernetes import Kubernetes, KubernetesError, own_cluster
 from agent.runtime.log import Logger
@@ -24,7 +25,8 @@ from agent.runtime.reflector import Metadata
 INTERVAL_S: Final = 10.0
 STALE_S: Final = 60.0
 SIDECAR: Final = "pilotfish"
-_NAMESPACE: Final = re.compile("[a-z0-9-]+")
+_DURATION_PART: Final = re.compile(r"(\d+(?:\.\d+)?)(ms|h|m|s)")
+_SECONDS: Final = {"ms": 0.001, "s": 1, "m": 60, "h": 3600}
 
 
 class _Container(Struct):
@@ -38,6 +40,8 @@ class MeasuredPod(Struct):
     metadata: Metadata
     containers: list[_Container]
     timestamp: datetime | None = None
+    window: str = ""
+    """A Go duration such as `1m0.5s`, which ends at `timestamp`."""
 
 
 class _Pods(Struct):
@@ -55,30 +59,26 @@ class PodMetrics:
         self._server = config.server or own_cluster(os.environ)
         self._api = Kubernetes(self._server, config.token_file, config.authorities)
         self._log = log
-        self._namespaces: dict[str, tuple[float, dict[str, dict[str, float]]]] = {}
+        self._namespaces: dict[str, tuple[float, dict[str, UsageSample]]] = {}
         """When each was read, and its pods' usage."""
         self._failing: dict[str, bool] = {}
         """By namespace: whether the API is absent or forbidden, as opposed to down."""
         self._has_token = Path(config.token_file).exists()
 
-    def is_absent(self, record: AgentRecord) -> bool:
-        namespace = record.id.rpartition(".")[2]
-        return not self._server or not _NAMESPACE.fullmatch(namespace) or self._failing.get(namespace, False)
+    def is_absent(self, namespace: str) -> bool:
+        return not self._server or not NAMESPACE.fullmatch(namespace) or self._failing.get(namespace, False)
 
-    def share(self, record: AgentRecord, metric: str) -> float | None:
-        """The application's use of `cpu` or `memory`, as a share of the capacity that its agent reports."""
-        pod, _, namespace = record.id.rpartition(".")
-        read_at, pods = self._namespaces.get(namespace, (0.0, {}))
-        used, capacity = pods.get(pod, {}).get(metric), measured(record.sections, f"{metric}_capacity")
-        return used / capacity if used is not None and capacity and monotonic() - read_at < STALE_S else None
+    def sample(self, replica: Replica) -> UsageSample | None:
+        read_at, pods = self._namespaces.get(replica.namespace, (0.0, {}))
+        return pods.get(replica.name) if monotonic() - read_at < STALE_S else None
 
-    async def run(self, replicas: Callable[[], Iterable[AgentRecord]]) -> None:
+    async def run(self, namespaces: Callable[[], Iterable[str]]) -> None:
         """Follow the namespaces of the scaled replicas until cancelled."""
         try:
             while self._server:
-                injected = {record.id.rpartition(".")[2] for record in replicas() if _reports_capacity(record)}
-                await asyncio.gather(*(self._read(name) for name in injected if _NAMESPACE.fullmatch(name)))
-                await asyncio.sleep(INTERVAL_S if injected else 1.0)
+                followed = set(filter(NAMESPACE.fullmatch, namespaces()))
+                await asyncio.gather(*map(self._read, followed))
+                await asyncio.sleep(INTERVAL_S if followed else 1.0)
         finally:
             await self._api.close()
 
@@ -93,13 +93,13 @@ class PodMetrics:
                 self._log.warning("pod_metrics_unavailable", namespace=namespace, error=str(error), text=text)
             return
         self._failing.pop(namespace, None)
-        self._namespaces[namespace] = monotonic(), {pod.metadata.name: _application_usage(pod) for pod in pods}
+        self._namespaces[namespace] = monotonic(), {pod.metadata.name: sample for pod in pods if (sample := application_usage(pod))}
 
 
-def _reports_capacity(record: AgentRecord) -> bool:
-    return any(measured(record.sections, f"{name}_capacity") for name in ("cpu", "memory"))
-
-
-def _application_usage(pod: MeasuredPod) -> dict[str, float]:
+def application_usage(pod: MeasuredPod) -> UsageSample | None:
     usages = [container.usage for container in pod.containers if container.name != SIDECAR]
-    return {name: float(sum(amount(usage.get(name)) or Decimal(0) for usage in usages)) for name in ("cpu", "memory")} if usages else {}
+    if not usages:
+        return None
+    amounts = {name: float(sum(amount(usage.get(name)) or Decimal(0) for usage in usages)) for name in ("cpu", "memory")}
+    window_s = sum(float(number) * _SECONDS[unit] for number, unit in _DURATION_PART.findall(pod.window))
+    return UsageSample(amounts, pod.timestamp.timestamp() - window_s if pod.timestamp is not None else None)

@@ -1,7 +1,7 @@
 """Stored scaling policies and decisions."""
 
 import re
-from typing import Final, Literal
+from typing import Final
 
 from msgspec import Struct
 
@@ -9,6 +9,10 @@ from agent.core.scaling.policy import Policy, problems
 
 NAME: Final = re.compile(r"[0-9a-z]([0-9a-z.-]{0,251}[0-9a-z])?")
 """A Kubernetes object name (DNS subdomain)."""
+KIND: Final = re.compile(r"[a-z][0-9a-z-]{0,62}\.[0-9a-z]([0-9a-z.-]{0,251}[0-9a-z])?")
+"""A resource's plural name and its API group."""
+SHORT_KINDS: Final = {"deployments": "apps", "statefulsets": "apps", "replicasets": "apps", "rollouts": "argoproj.io"}
+"""Resources whose API group need not be given."""
 URL: Final = re.compile(r"https?://[^\s/]+(/\S*)?")
 
 
@@ -18,7 +22,8 @@ class Scaled(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     namespace: str
     name: str
     """The resource's name. With several pools, that of the first."""
-    kind: Literal["deployments", "statefulsets", "replicasets"] = "deployments"
+    kind: str = "deployments"
+    """One of `SHORT_KINDS`, or PLURAL.GROUP such as `leaderworkersets.leaderworkerset.x-k8s.io`."""
     pools: dict[str, str] = {}
     """Maps each further pool to its resource's name."""
 
@@ -66,6 +71,8 @@ class ScalingStatus(Struct, frozen=True, kw_only=True):
     """The persisted value of `Autoscaler.told`."""
     history: tuple[ScalingDecision, ...] = ()
     version: int = 1
+    namespaces: tuple[str, ...] = ()
+    """The Kubernetes namespaces whose pods count as replicas. Empty until one has been seen."""
 
 
 def contradictions(policy: ScalingPolicy) -> list[tuple[str, str]]:
@@ -79,6 +86,8 @@ def contradictions(policy: ScalingPolicy) -> list[tuple[str, str]]:
             for path, name in names.items()
             if NAME.fullmatch(name) is None
         ]
+        if scaled.kind not in SHORT_KINDS and KIND.fullmatch(scaled.kind) is None:
+            found.append(("kubernetes.kind", f"found {scaled.kind[:80]!r}, expected {', '.join(SHORT_KINDS)} or PLURAL.GROUP"))
         others = {pool.name for pool in policy.pools[1:]}
         if set(scaled.pools) != others:
             found.append(("kubernetes.pools", f"found {sorted(scaled.pools)}, expected those after the first: {sorted(others)}"))

@@ -36,3 +36,10 @@ class StatusCache:
             self._found = {name: msgspec.structs.replace(one, at=max(one.at, confirmed.get(name, 0))) for name, one in stored.items()}
             self._read_at = self._now()
         return {name: one for name, one in self._found.items() if self._wall() - one.at <= OLD_S}
+
+
+def in_namespace(statuses: dict[str, ScalingStatus], namespace: str) -> dict[str, ScalingStatus]:
+    """Return the statuses that an autoscaler in this namespace may follow. There, SERVICE also stands for SERVICE.NAMESPACE."""
+    found = {name: one for name, one in statuses.items() if not namespace or not one.namespaces or namespace in one.namespaces}
+    suffix = f".{namespace}"
+    return found | {name.removesuffix(suffix): one for name, one in found.items() if name.endswith(suffix)}

@@ -10,7 +10,8 @@ from typing import Final
 from msgspec import Struct
 
 from agent.core.scaling.forecast import Forecaster, Seasonal
-from agent.core.scaling.policy import Policy
+from agent.core.scaling.latency_steps import LatencySteps
+from agent.core.scaling.policy import LATENCIES, Policy, Target
 from agent.core.scaling.pools import Mix, mix
 from agent.core.scaling.stabilization import Stabilizer
 from agent.core.scaling.targets import MetricRecommendation, Reading, round_up, tolerated, want
@@ -32,7 +33,7 @@ class Observation(Struct, frozen=True):
     - `replicas`: the current desired count.
     - `readings`: one per reporting replica.
     - `load`: total demand in the forecast's metric, or None if unreported.
-    - `stalled_s`: time since the last request.
+    - `stalled_s`: time since the service was last in use.
     - `silent`: replicas that stopped reporting without leaving, and may still be serving.
     - `each`: mean capacity of a reporting replica, which exceeds 1 with larger pools.
     - `asked`: whether the service has any demand, regardless of the forecast's metric.
@@ -80,6 +81,7 @@ class Engine:
         self.carried = 0.0
         """The learned load per replica at its targets, or 0 if unknown."""
         self.pace = Stabilizer()
+        self._latency_steps = {target.metric: LatencySteps() for target in policy.metrics if target.metric in LATENCIES}
         self._minute = -1
         self._loads: list[float] = []
 
@@ -88,7 +90,7 @@ class Engine:
         policy, current = self.policy, seen.replicas
         if seen.load is not None:
             self._learn(wall, seen.load)
-        wants = tuple(want(target, current, seen.readings, policy.behavior, seen.each) for target in policy.metrics)
+        wants = tuple(self._want(now, target, seen) for target in policy.metrics)
         reasons = [one.why for one in wants]
         if current == 0 and policy.min_replicas:
             return Decision(0, 0, 0, wants, seen.load, None, ("disabled: scaled to 0 replicas externally, below min_replicas",))
@@ -126,6 +128,14 @@ class Engine:
             reasons.append(f"limited to {limited} by the behavior policies")
         return self._bounded(seen, limited, recommended, wants, ahead[1] if ahead is not None else None, reasons)
 
+    def _want(self, now: float, target: Target, seen: Observation) -> MetricRecommendation:
+        wanted = want(target, seen.replicas, seen.readings, self.policy.behavior, seen.each)
+        steps = self._latency_steps.get(target.metric)
+        if steps is None:
+            return wanted
+        ready = round_up(seen.each * sum(reading.ready for reading in seen.readings))
+        return steps.review(now, wanted, seen.replicas, ready, seen.load or 0.0)
+
     def _bounded(
         self,
         seen: Observation,
@@ -149,7 +159,7 @@ class Engine:
             return Decision(seen.replicas, 0, 0, wants, seen.load, None, (reason,), none)
         recommended = max(round_up((seen.load or 0.0) / self.carried) if self.carried else 1, 1, seen.least)
         counted = seen.load and self.policy.forecast.metric == "requests"
-        reason = f"{seen.load:.3g} requests per second" if counted else seen.because or "a wake-up request"
+        reason = f"{seen.load:.3g} requests per second" if counted else seen.because or "a waiting request or a wake-up call"
         return self._bounded(seen, recommended, recommended, wants, None, [f"woken: {reason} and no replica"])
 
     def _learn(self, wall: float, load: float) -> None:

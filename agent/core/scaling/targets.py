@@ -6,17 +6,21 @@ behaviour of `replica_calculator.go`. A latency has a rule of its own, as it doe
 
 from collections.abc import Mapping
 from math import ceil
-from statistics import median
-from typing import Final
+from statistics import fmean, median
+from typing import Final, NamedTuple
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from agent.core.scaling.policy import LATENCIES, Behavior, Target
+from agent.core.text import plural
 
 ROUNDING: Final = 1e-9
 """Tolerance for floating-point error: 0.6 / 0.2 is 2.9999999999999996, and should count as 3."""
 CALM: Final = 0.5
 """A latency below this fraction of its objective allows a scale-down."""
+UTILIZATIONS: Final = ("cpu", "memory")
+"""A replica that does not report one of these counts as fully used when scaling down. For other metrics it counts as on target."""
 LATENCY_STEP_MAX: Final = 2.0
 """Maximum scale-up factor for a latency target, since the cause may be a dependency that more replicas cannot fix."""
 
@@ -25,7 +29,15 @@ class Reading(Struct, frozen=True):
     """One replica's latest report. Metrics absent from `metrics` count as missing."""
 
     ready: bool
+    """False while it is starting."""
     metrics: Mapping[str, float]
+    is_failing: bool = False
+    """It fails requests or health checks, so low values do not show spare capacity."""
+    is_cpu_from_start_up: bool = False
+    """It is ready, but its CPU sample covers some of its start-up."""
+
+    def is_ready_for(self, metric: str) -> bool:
+        return self.ready and not (metric == "cpu" and self.is_cpu_from_start_up)
 
 
 class MetricRecommendation(Struct, frozen=True):
@@ -54,28 +66,60 @@ def want(target: Target, current: int, readings: tuple[Reading, ...], behavior: 
     `current` is the desired count; replicas without a ready reading count as starting. `each` is the mean capacity of a reporting replica.
     """
     name = target.metric
-    values = [reading.metrics[name] for reading in readings if reading.ready and name in reading.metrics]
-    ready, known = each * sum(reading.ready for reading in readings), each * len(values)
-    if name in LATENCIES and ready:
-        return latency(target, current, median(values) if values else 0.0, behavior)
+    serving = [reading for reading in readings if reading.is_ready_for(name)]
+    reporting = [reading for reading in serving if name in reading.metrics]
+    values = [reading.metrics[name] for reading in reporting]
+    if name in LATENCIES and serving:
+        return _median_latency(target, current, serving, behavior)
     if not values:
         return MetricRecommendation(name, target.value, None, None, f"{name}: no ready replica reports it")
-    mean = sum(values) / len(values)
-    replicas, reason = _in_proportion(mean / target.value, known, ready - known, current, max(round(current - ready, 6), 0), behavior)
-    explanation = f"{name}: {mean:.3g} on average, target {target.value:g}: {reason}"
-    return MetricRecommendation(name, target.value, mean, replicas, explanation, mean / target.value * ready)
+    ready, known = each * len(serving), each * len(values)
+    mean = fmean(values)
+    ratio, note = mean / target.value, ""
+    if ratio < 1 and (failing := sum(reading.is_failing for reading in reporting)):
+        ratio = min(fmean(_at_least_on_target(reading, target) for reading in reporting) / target.value, 1.0)
+        note = f", counting {plural(failing, 'failing replica')} as on target"
+    starting = max(round(current - ready, 6), each * (len(readings) - len(serving)))
+    assumed = max(1 / target.value, 1.0) if name in UTILIZATIONS else 1.0
+    replicas, reason = _in_proportion(ratio, _Counts(known, ready - known, starting), assumed, current, behavior)
+    explanation = f"{name}: {mean:.3g} on average, target {target.value:g}: {reason}{note}"
+    return MetricRecommendation(name, target.value, mean, replicas, explanation, mean / target.value * known)
 
 
-def _in_proportion(ratio: float, known: float, missing: float, current: int, starting: float, behavior: Behavior) -> tuple[int, str]:
-    """Apply the HPA formula. `ratio` is mean / target, `missing` counts ready replicas without the metric, `starting` unready ones."""
+def _at_least_on_target(reading: Reading, target: Target) -> float:
+    value = reading.metrics.get(target.metric, 0.0)
+    return max(value, target.value) if reading.is_failing else value
+
+
+def _median_latency(target: Target, current: int, serving: list[Reading], behavior: Behavior) -> MetricRecommendation:
+    """Apply the latency rule. A replica that fails fast, or answers nothing, has not met the target."""
+    measured = [reading.metrics[target.metric] for reading in serving if target.metric in reading.metrics]
+    found = latency(target, current, median(measured) if measured else 0.0, behavior)
+    judged = [_at_least_on_target(reading, target) for reading in serving if reading.is_failing or target.metric in reading.metrics]
+    if found.replicas is not None and found.replicas < current and judged and median(judged) >= CALM * target.value:
+        return replace(found, replicas=current, why=f"{target.metric}: no scale-down with failing replicas")
+    return found
+
+
+class _Counts(NamedTuple):
+    """Replicas: ready ones with the metric and without it, and the others."""
+
+    known: float
+    missing: float
+    starting: float
+
+
+def _in_proportion(ratio: float, counts: _Counts, assumed: float, current: int, behavior: Behavior) -> tuple[int, str]:
+    """Apply the HPA formula. `ratio` is mean / target, and `assumed` the ratio of a silent replica when scaling down."""
+    known, missing, starting = counts
     up = ratio > 1
     if not missing and not (starting and up):
         return (current, "within the tolerance") if tolerated(ratio, behavior) else (round_up(ratio * known), f"{known:g} × {ratio:.2f}")
-    # Dampen the change: missing metrics count as on target when scaling down. Scaling up, they and unready replicas count as 0.
+    # Dampen the change. Scaling up, silent and starting replicas count as 0.
     if up:
         counted, settled = known + missing + starting, ratio * known / (known + missing + starting)
     else:
-        counted, settled = known + missing, (ratio * known + missing) / (known + missing)
+        counted, settled = known + missing, (ratio * known + assumed * missing) / (known + missing)
     silent = f"{missing:g} silent, {starting:g} starting"
     if tolerated(settled, behavior) or up != (settled > 1):
         return current, f"no change with {silent}"

@@ -19,6 +19,7 @@ from agent.features.control.metrics import control_metrics
 from agent.features.control.reports import Reports
 from agent.features.control.spec import CONTROL
 from agent.features.control.traffic_shifts import TrafficShifts
+from agent.features.control.waking import WakingServices
 from agent.framework.config import Settings
 from agent.framework.context import AgentContext, LoadReport
 from agent.framework.feature import Feature
@@ -37,6 +38,7 @@ class ControlFeature(Feature):
         agent = self.agent
         self.control = agent.provide(CONTROL, make_control(agent, settings.control))
         agent.build_routes = TrafficShifts(agent, self.control.follow).table
+        self._waking = WakingServices(agent, self.control)
         agent.load_listeners.append(self._on_load)
 
     def _on_load(self, load: LoadReport) -> None:
@@ -63,6 +65,7 @@ class ControlFeature(Feature):
         return 0.0
 
     async def stop(self) -> None:
+        self._waking.tasks.cancel()
         await self.control.stop("drained")
 
 

@@ -23,6 +23,7 @@ from agent.proxy.telemetry.request_record import RequestRecord, note_admission, 
 from agent.proxy.upstream import timeouts
 from agent.proxy.upstream.attempt import Attempt, AttemptOwner
 from agent.proxy.upstream.connection import CLOSED, TUNNEL, UpstreamConnection
+from agent.proxy.upstream.held_requests import HELD_MAX, HeldRequests
 from agent.proxy.upstream.pinned_pool import PinnedPool
 from agent.proxy.upstream.pool import Pool
 from agent.proxy.upstream.private_pools import PrivatePools
@@ -83,6 +84,7 @@ class Forward(AttemptOwner):
         self.private: PrivatePools | None = None
         self.pinned: Endpoint | None = None
         """Replaces the balancer's choice, except in a retry."""
+        self.held_in: HeldRequests | None = None
 
     # -- called by the sink
 
@@ -95,6 +97,34 @@ class Forward(AttemptOwner):
             if self.deadline == 0.0 or limit < self.deadline:
                 self.deadline = limit
                 self.clients_deadline = False
+        held = self.path.waking.get(self.cluster.name.partition(":")[0]) if self.path.waking else None
+        if held is not None and len(held.requests) < HELD_MAX and self.cluster.name != "application":
+            self._hold_until_awake(held, now)
+        else:
+            self._seek_admission(now)
+
+    def _hold_until_awake(self, held: HeldRequests, now: float) -> None:
+        wait_s = held.hold_s
+        if self.deadline > 0.0:
+            wait_s = min(wait_s, self.deadline - now)
+        if self.policy.first_byte_s > 0.0:
+            wait_s = min(wait_s, self.policy.first_byte_s)
+        self.held_in = held
+        self.timer = self.path.loop.call_later(wait_s, self._end_hold)
+        held.add(self, self._end_hold, self.cluster)
+
+    def _end_hold(self) -> None:
+        """The service is awake, or the wait is over."""
+        self._leave_hold()
+        self.stop_timer()
+        self._seek_admission(self.path.clock())
+
+    def _leave_hold(self) -> None:
+        if self.held_in is not None:
+            self.held_in.requests.pop(self, None)
+            self.held_in = None
+
+    def _seek_admission(self, now: float) -> None:
         if self.cluster.should_queue(self.priority, self.head.target):
             self._enqueue(now)
         else:
@@ -642,6 +672,7 @@ class Forward(AttemptOwner):
 
     def _conclude(self, now: float, code: int) -> None:
         self.over = True
+        self._leave_hold()
         self.stop_timer()
         if self.limit_timer is not None:
             self.limit_timer.cancel()

@@ -50,6 +50,8 @@ class KubeScale:
             return self._refuse(401, "Unauthorized")
         if path == "/apis/metrics.k8s.io/v1beta1/namespaces/shop/pods":
             return 200, {"kind": "PodMetricsList", "items": self.pod_metrics}
+        if path == "/apis/argoproj.io":
+            return 200, {"kind": "APIGroup", "preferredVersion": {"groupVersion": "argoproj.io/v1alpha1", "version": "v1alpha1"}}
         if not path.endswith("/scale") or resource not in self.replicas:
             return self._refuse(404, f"{path} not found")
         if method == "PUT":

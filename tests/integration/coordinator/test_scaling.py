@@ -23,12 +23,14 @@ from tests.harness.coordinator.processes import CoordinatorProcess, ask
 from tests.harness.coordinator.shards import Owner
 from tests.harness.kubernetes.scale_api import TOKEN, KubeScale
 from tests.harness.net import host_certificate
+from tests.harness.net.addresses import loopback_address
 from tests.harness.proxy.client import RawClient
 from tests.harness.wait import wait_until
 from tests.unit.injector.test_pod import agent_of, injected, pod
 
 WEB = "/apis/apps/v1/namespaces/shop/deployments/web"
 SPOT = "/apis/apps/v1/namespaces/shop/deployments/web-spot"
+ROLLOUT = "/apis/argoproj.io/v1alpha1/namespaces/shop/rollouts/web"
 BATCH = "/apis/apps/v1/namespaces/shop/deployments/batch"
 SECRET = "a secret of some length"
 WAIT_S = 60.0
@@ -197,7 +199,7 @@ def test_kubernetes_is_scaled_through_the_scale_subresource(stage: Stage) -> Non
     assert found["pools"] == {"fixed": 4, "spot": 4} and found["price_hour"] == pytest.approx(0.52) and found["spot"] == 0.5
     assert ask(stage.head, "PUT", "/v1/scaling/web", {**policy, "apply": True})[0] == 200
     wait_until(lambda: (stage.kube.replicas[WEB], stage.kube.replicas[SPOT]) == (4, 4), "the deployments to be scaled", WAIT_S)
-    assert not [refusal for refusal in stage.kube.wrong if "metrics.k8s.io" not in refusal]  # an earlier test causes that one
+    assert not [refusal for refusal in stage.kube.wrong if "/pods" not in refusal]  # the coordinator does without those
     stage.kube.versions[WEB] += 1  # an external change, which the next read picks up
     stage.kube.replicas[WEB] = 3
     wait_until(lambda: stage.kube.replicas[WEB] == 4, "it to be set again", WAIT_S)
@@ -212,6 +214,14 @@ def test_busy_large_replicas_scale_out(stage: Stage) -> None:
     stage.kube.replicas.update({WEB: 0, SPOT: 2})
     found = wait_until(lambda: (row := stage.recommended("web", 8))["current"] == 4 and row, "the large ones to be seen", WAIT_S)
     assert found["pools"] == {"fixed": 0, "large": 4}
+
+
+def test_a_custom_resource_is_scaled_in_its_groups_preferred_version(stage: Stage) -> None:
+    stage.kube.replicas[ROLLOUT], stage.kube.versions[ROLLOUT] = 2, 1
+    kubernetes = {"namespace": "shop", "name": "web", "kind": "rollouts.argoproj.io"}
+    policy = {"max_replicas": 10, "metrics": [{"metric": "in_flight", "value": 1}], "kubernetes": kubernetes, "apply": True}
+    assert ask(stage.head, "PUT", "/v1/scaling/web", policy)[0] == 200
+    wait_until(lambda: stage.kube.replicas[ROLLOUT] == 8, "the Rollout to be scaled", WAIT_S)
 
 
 def test_a_policy_is_put_together_from_the_command_line(stage: Stage) -> None:
@@ -236,18 +246,26 @@ def test_unreadable_replicas_are_reported_and_unchanged(stage: Stage) -> None:
 @pytest.mark.slow
 def test_idle_service_scales_to_zero_and_wakes(stage: Stage) -> None:
     control = {"coordinators": [stage.head.addresses["agents"][0]], "interval": "1s", "security": {"plaintext": True}}
-    batch = {"hosts": ["batch"], "endpoints": ["127.0.0.1:1"]}  # unreachable, since no replica runs
+    host = loopback_address()
+    batch = {"hosts": ["batch"], "endpoints": [f"{host}:8080"]}  # unreachable, since no replica runs
     with AgentProcess({"agent": {"id": "caller"}, "control": control, "services": {"batch": batch}}) as caller:
-
-        def ask_once() -> int:
-            with RawClient(caller.egress) as client:
-                return client.get("/", "batch").status
-
-        assert ask_once() >= 502
         policy = {"min_replicas": 0, "max_replicas": 5, "idle": "2s", "apply": True, "kubernetes": {"namespace": "shop", "name": "batch"}}
         assert ask(stage.head, "PUT", "/v1/scaling/batch", policy)[0] == 200
         wait_until(lambda: stage.kube.replicas[BATCH] == 0, "it to be scaled to none", WAIT_S)
-        wait_until(lambda: ask_once() and stage.kube.replicas[BATCH] == 1, "a request to wake it", WAIT_S)
+
+        def is_held() -> bool:
+            with RawClient(caller.egress) as impatient:
+                began = time.monotonic()
+                return impatient.get("/", "batch", "X-Request-Timeout-Ms: 200").status >= 503 and time.monotonic() - began >= 0.19
+
+        wait_until(is_held, "the caller to hold requests until their deadline", WAIT_S)
+        with RawClient(caller.egress) as client:
+            client.send(b"POST / HTTP/1.1\r\nHost: batch\r\nContent-Length: 2\r\n\r\nhi")
+            wait_until(lambda: stage.kube.replicas[BATCH] == 1, "a request to wake it", WAIT_S)
+            application = {"endpoints": [stage.owners[0].address]}
+            replica = {"agent": {"id": "batch-0"}, "control": {**control, "service": "batch"}, "listen": {"ingress": f"{host}:8080"}}
+            with AgentProcess({**replica, "application": application}):
+                assert json.loads(client.reply("POST").body)["body"] == 2
         told = wait_until(lambda: ask(stage.head, "GET", "/v1/scaling/batch")[1]["history"][1:], "both to be remembered", WAIT_S)
         assert told[0]["reasons"][0].startswith("woken: ")
         wait_until(lambda: stage.head.metric("pilotfish_scaling_decisions_total", service="batch") >= 2, "both to be counted", WAIT_S)

@@ -59,7 +59,8 @@ def test_silent_replicas_do_not_cause_scale_down(wished: int | None) -> None:
     assert decided(300.0, 0.5, "dead") == (4, 4)
     assert decided(600.0, 0.1, "dead") == (4, 4)
     assert decided(900.0, 0.0, "dead") == (4, 4), "those that are silent may have all requests"
-    assert decided(1200.0, 0.1, "left")[1] < 4, "they said that they go"
+    after_leaving = decided(1200.0, 0.1, "left")[1]
+    assert after_leaving == (4 if wished else 2), "pods that Kubernetes still wants may run without an agent"
 
 
 def test_agents_known_only_by_name_do_not_cause_scale_down() -> None:

@@ -21,7 +21,8 @@ CASES = {
     "within the tolerance": (0.5, 4, cpu(0.55, 0.55, 0.55, 0.55), 4),
     "over the tolerance": (0.5, 4, cpu(0.56, 0.56, 0.56, 0.56), 5),
     # "assuming those pods were consuming 100% of the desired value in case of a scale down, and 0% in case of a scale up"
-    "a missing metric dampens a scale down": (0.5, 4, cpu(0.1, 0.1, 0.1, None), 2),
+    # For a utilization, the controller assumes 100% of the pod's capacity instead.
+    "a missing metric dampens a scale down": (0.5, 4, cpu(0.1, 0.1, 0.1, None), 3),
     "a missing metric dampens a scale up": (0.5, 4, cpu(1.0, 1.0, 1.0, None), 6),
     "and never turns it round": (0.5, 4, cpu(0.6, None, None, None), 4),
     # "if any not-yet-ready pods were present, … further dampening the magnitude of a scale up"

@@ -1,0 +1,155 @@
+"""One policy's replicas at one moment, as readings and loads for the scaling rules."""
+
+from typing import Final, NamedTuple, Protocol
+
+from agent.coordinator.workloads.replica import Replica
+from agent.core.scaling.policy import Policy
+from agent.core.scaling.targets import UTILIZATIONS, Reading, round_up
+
+CPU_START_UP_S: Final = 300.0
+"""For this long after a pod's start, CPU samples count only if it was Ready throughout. The HPA has the same period."""
+SURGE: Final = 0.25
+"""The default `maxSurge` of a Deployment."""
+BUSY_METRICS: Final = ("cpu", "ai", "queue", "in_flight")
+BUSY_SHARE: Final = 0.25
+"""A replica with this fraction of its target is in use, even if no request passes through its agent."""
+
+
+class Demand(NamedTuple):
+    """What callers' agents send to a service."""
+
+    requests_per_s: float
+    in_flight: int
+
+
+class UsageSample(NamedTuple):
+    """`amounts` has `cpu` in cores and `memory` in bytes. `began_at` is the Unix time at which its window began, if known."""
+
+    amounts: dict[str, float]
+    began_at: float | None
+
+
+class PodUsage(Protocol):
+    """Measures the application in an injected pod, whose agent can see only itself."""
+
+    def sample(self, replica: Replica) -> UsageSample | None: ...
+
+    def is_absent(self, namespace: str) -> bool:
+        """Whether the source is not installed or not permitted, as opposed to down."""
+
+
+class Workload:
+    """With `has_pods`, the replicas are all pods of the scaled resource. Otherwise they are the agents that name the service.
+
+    `unknown` counts agents that could be replicas of any service, and `outside` lists other namespaces with replicas of the same name.
+    """
+
+    def __init__(
+        self, replicas: list[Replica], has_pods: bool, unknown: int, demand: Demand | None, outside: list[str], usage: PodUsage | None
+    ) -> None:
+        self.has_pods = has_pods
+        self.outside = outside
+        self._all = replicas
+        self._unknown = unknown
+        self._demand = demand
+        self._usage = usage
+        self.members = [replica for replica in replicas if not replica.is_leaving and (has_pods or not replica.is_lost)]
+        self.serving = sum(replica.is_serving for replica in self.members)
+        self._capacity = {name: next(filter(None, (one.metric(f"{name}_capacity") for one in self.members)), None) for name in UTILIZATIONS}
+        """Of the application in one pod. It also stands for the pods without an agent."""
+
+    # -- counts
+
+    def silent(self, wanted: int) -> int:
+        """Count replicas that stopped reporting. Without pods, count at most the shortfall between live replicas and `wanted`."""
+        lost = sum(replica.is_lost for replica in self._all)
+        return lost if self.has_pods else min(lost + self._unknown, max(wanted - len(self.members), 0))
+
+    def count(self, recommended: int | None) -> int:
+        """Estimate the desired count where no platform tells it. The extra pods of a rolling update are not part of it."""
+        count = len(self.members)
+        is_updating = any(replica.phase in ("starting", "terminating") for replica in self._all)
+        if not is_updating:
+            return count
+        if recommended is None:
+            return self.serving or count
+        return min(count, max(recommended, self.serving - round_up(SURGE * recommended)))
+
+    # -- metrics
+
+    def readings(self, policy: Policy, wall: float) -> tuple[Reading, ...]:
+        """Return one reading per replica. One whose agent is suspect or absent has only the metrics that Kubernetes knows."""
+        found = []
+        for replica in self.members:
+            values = {target.metric: self._measured(replica, target.metric) for target in policy.metrics}
+            known = {name: value for name, value in values.items() if value is not None}
+            found.append(
+                Reading(replica.is_serving, known, replica.is_failing, "cpu" in known and self._is_cpu_from_start_up(replica, wall))
+            )
+        return tuple(found)
+
+    def load(self, metric: str) -> float | None:
+        """Sum a metric over the replicas. `requests` is at least the callers' uncached request rate, which works with zero replicas."""
+        values = [self._measured(replica, metric) for replica in self._all if replica.phase not in ("starting", "gone")]
+        known = [value for value in values if value is not None]
+        if metric != "requests" or self._demand is None:
+            return sum(known) if known else None
+        return max(sum(known), self._demand.requests_per_s)
+
+    def has_demand(self) -> bool:
+        """Whether requests arrive, or any request or stream is open."""
+        has_open_calls = self._demand is not None and self._demand.in_flight > 0
+        return bool(self.load("requests")) or has_open_calls or any(replica.metric("in_flight") for replica in self._reporting())
+
+    def may_be_in_use(self, policy: Policy) -> bool:
+        """Whether a replica is busy, or may get requests that no agent sees."""
+        if any(replica.is_serving and not replica.is_reporting for replica in self.members):
+            return True
+        targets = [target for target in policy.metrics if target.metric in BUSY_METRICS]
+        serving = [replica for replica in self.members if replica.is_serving]
+        return any((self._measured(replica, one.metric) or 0.0) >= BUSY_SHARE * one.value for replica in serving for one in targets)
+
+    def caveats(self, policy: Policy) -> tuple[str, ...]:
+        """Name the policy's metrics that describe the sidecar instead of the application."""
+        unmeasured = [replica for replica in self.members if self._usage is not None and self._usage.is_absent(replica.namespace)]
+        return tuple(
+            f"{metric} is the sidecar's, not the application's: metrics-server is not installed, or the coordinator may not read it"
+            for metric in dict.fromkeys(target.metric for target in policy.metrics)
+            if any(_is_sidecars(replica, metric) for replica in unmeasured)
+        )
+
+    def measured_namespaces(self) -> set[str]:
+        """Return the namespaces whose pod metrics are needed."""
+        return {replica.namespace for replica in self.members if any(_is_sidecars(replica, metric) for metric in UTILIZATIONS)}
+
+    def _reporting(self) -> list[Replica]:
+        return [replica for replica in self._all if replica.is_reporting]
+
+    def _measured(self, replica: Replica, metric: str) -> float | None:
+        if not self._is_measured_by_kubernetes(replica, metric):
+            return replica.metric(metric) if replica.is_reporting else None
+        # During an outage the metric is missing, which holds the count. The idle sidecar's value would lower it.
+        sample = self._sample(replica)
+        capacity = replica.metric(f"{metric}_capacity") or self._capacity[metric]
+        return sample.amounts[metric] / capacity if sample is not None and capacity else None
+
+    def _is_measured_by_kubernetes(self, replica: Replica, metric: str) -> bool:
+        if self._usage is None or metric not in UTILIZATIONS or self._usage.is_absent(replica.namespace):
+            return False
+        return replica.agent is None or _is_sidecars(replica, metric)
+
+    def _sample(self, replica: Replica) -> UsageSample | None:
+        return self._usage.sample(replica) if self._usage is not None else None
+
+    def _is_cpu_from_start_up(self, replica: Replica, wall: float) -> bool:
+        pod = replica.pod
+        if pod is None or pod.started_at is None or wall >= pod.started_at + CPU_START_UP_S:
+            return False
+        sample = self._sample(replica) if self._is_measured_by_kubernetes(replica, "cpu") else None
+        began_at = sample.began_at if sample is not None and sample.began_at is not None else wall
+        return not pod.is_ready or began_at < (pod.readiness_changed_at or 0.0)
+
+
+def _is_sidecars(replica: Replica, metric: str) -> bool:
+    """An injected agent marks its own `cpu` and `memory` by adding the application's capacity."""
+    return metric in UTILIZATIONS and bool(replica.metric(f"{metric}_capacity"))
