@@ -13,6 +13,7 @@ from agent.core.routing.cluster import Cluster
 from agent.core.routing.endpoint import hash_of
 from agent.core.routing.keys import hash_source
 from agent.core.routing.ratelimit import Limiter
+from agent.core.routing.shift import BY_SHARD
 from agent.core.routing.table import Answer, RouteTarget
 from agent.proxy import flags
 from agent.proxy.datapath import DataPath, RoutePolicy
@@ -166,7 +167,12 @@ class Destination:
         value: bytes | None = None
         if split_on:
             head = self.decision.unstripped(self.decision.head)
-            value = hash_source(split_on, head, origin.caller)
+            shards = self.policy.shards
+            if split_on == BY_SHARD and shards is not None:
+                slot = shards.slot(head, origin.caller)
+                value = b"%d" % slot if slot >= 0 else None
+            else:
+                value = hash_source(split_on, head, origin.caller)
         drawn = hash_of(value) if value else origin.pinned_draw
         # Ring hashing uses the high bits. Sharing them would put a share's callers on few endpoints.
         return drawn & 0xFFFFFFFF if drawn >= 0 else origin.path.random_u32()

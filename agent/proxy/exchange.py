@@ -90,6 +90,8 @@ class Exchange(Reply):
         """Set while a token limit has yet to admit the request. These run once it has decided."""
         self.next_waiter: ExchangeWaiter | None = None
         """Notified when this exchange ends or, with `at_head`, when its response starts."""
+        self.try_other_version: Callable[[list[bytes]], None] | None = None
+        """During a rollout, sends the request and its body so far to the other version, if this one does not know its session."""
         self.counted = False
         self.upstream = ""
         self.rewritten: tuple[bytes, bytes] | None = None
@@ -554,6 +556,7 @@ class Exchange(Reply):
         if self.record is not None:
             self.describe_record(self.record, elapsed, keep)
         self.forward = None
+        self.try_other_version = None
         source = self.source
         if source is not None:
             self.source = None

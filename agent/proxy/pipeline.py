@@ -15,6 +15,7 @@ from agent.core.http.head import KEEP_ALIVE_ONLY, RequestHead, read_port
 from agent.core.routing.deadline import deadline_of
 from agent.core.routing.endpoint import hash_of
 from agent.core.routing.keys import hash_source
+from agent.core.routing.state_ids import query_session_of
 from agent.core.routing.table import RouteTarget
 from agent.hooks import RequestView
 from agent.proxy import flags
@@ -34,6 +35,7 @@ from agent.proxy.telemetry import counters
 from agent.proxy.telemetry.request_record import RequestRecord, note_lookup
 from agent.proxy.tunnel_ports import is_other_port
 from agent.proxy.upstream.private_pools import authenticates_connection
+from agent.proxy.upstream.sticky import state_id_of
 
 LOOP_MAX: Final = 8
 """A request whose Via header has this agent's pseudonym this many times is looping."""
@@ -205,7 +207,7 @@ def _move(exchange: Exchange, policy: RoutePolicy, decision: Decision | None) ->
         first.origin.decision = first.decision
     destination = first
     if first.refusal is None:
-        destination = first.move_to(chosen, inherits=True) if chosen else first.follow_split()
+        destination = first.move_to(chosen, inherits=True) if chosen else _follow_split(exchange, first)
     exchange.count_for(destination.policy)
     target = destination.policy.target
     if target.redirect is not None or target.direct is not None:
@@ -218,6 +220,38 @@ def _move(exchange: Exchange, policy: RoutePolicy, decision: Decision | None) ->
     if first.decision.wants or policy.target.mirrors:
         copy_request(exchange, first, destination, policy.target.mirrors)
     return destination.policy
+
+
+def _follow_split(exchange: Exchange, first: Destination) -> Destination:
+    """During a rollout, a request for a session goes to the version that has the session."""
+    path, target = exchange.path, first.policy.target
+    old, new = target.service, path.shifted_to.get(target.service, "")
+    if not new or target.destinations != [old, new]:
+        return first.follow_split()
+    head: RequestHead = first.decision.head
+    session = state_id_of(head, first.policy.cluster) or query_session_of(head)
+    if not session:
+        return first.follow_split()
+    for name in (old, new):
+        if path.clusters[name].state_owners().address_of(session):
+            return first.move_to(name, inherits=True)
+    destination = first.follow_split()
+    other = new if destination.policy.cluster.name == old else old
+    exchange.try_other_version = partial(_try_version, exchange, first, other)
+    return destination
+
+
+def _try_version(exchange: Exchange, first: Destination, name: str, body: list[bytes]) -> None:
+    """Send a request that no endpoint has processed to another service."""
+    exchange.try_other_version = None
+    exchange.forward = None
+    exchange.held_body = body
+    destination = first.move_to(name, inherits=True)
+    refusal = exchange.go_to(destination)
+    if refusal is not None:
+        exchange.on_failed(refusal)
+    else:
+        dispatch(exchange, destination.policy.target, destination.policy)
 
 
 def _answer_from_route(exchange: Exchange, first: Destination, target: RouteTarget) -> None:

@@ -13,15 +13,18 @@ class Fleet:
     def __init__(self):
         self.analyzer, self.random, self.steps = Analyzer(), Random(1), 0
         self.durations = dict.fromkeys((("edge", "web"), ("web", "api"), ("api", "db"), ("cron", "mail")), 0.0)
+        self.errors = dict.fromkeys(self.durations, 0)
         self.run(60)
 
-    def run(self, steps, *slow):
+    def run(self, steps, *slow, failing=()):
         for _ in range(steps):
             self.steps += 1
             observations = []
             for caller, callee in self.durations:
                 self.durations[caller, callee] += self.random.uniform(2, 2.4) + 30 * (callee in slow)
-                report = ServiceReport(requests_per_s=10, requests=100 * self.steps, duration_s=self.durations[caller, callee])
+                self.errors[caller, callee] += 20 * (callee in failing)
+                totals = {"duration_s": self.durations[caller, callee], "errors": self.errors[caller, callee]}
+                report = ServiceReport(requests_per_s=10, requests=100 * self.steps, **totals)
                 observations.append(Observation(f"{caller}-1", 1, caller, {callee: report}, InsightsReport()))
             self.analyzer.step(10.0 * self.steps, observations)
         return [(one.causes[0].service, sorted(symptom.service for symptom in one.symptoms)) for one in self.analyzer.open]

@@ -179,7 +179,7 @@ class RolloutRoutes:
             "step": rollout.step + 1 if rollout.share else 0,
             "steps": len(rollout.plan.shares()),
             "now": reason if active and rollout.phase == "running" else rollout.history[-1].why,
-            "requests": observation.new.requests if observation is not None else 0,
+            "requests": observation.new.answered if observation is not None else 0,
             "evidence": {
                 "errors": round(observation.errors, 2) if observation is not None else 0.0,
                 "slow": round(observation.slow, 2) if observation is not None else 0.0,

@@ -41,6 +41,14 @@ class Rollout(Struct, frozen=True, kw_only=True):
     """The old version's rates while it had traffic. They are the baseline once the new version has it all."""
     history: tuple[RolloutEvent, ...] = ()
     version: int = 1
+    late_s: float = 0.0
+    """The time to the first byte that counts as slow, or 0 while it is unknown."""
+    old_rates: dict[str, float] = {}
+    """The old version's rate of each signal. Coordinators up to 0.7 know only `old_errors` and `old_slow`."""
+
+    @property
+    def baseline(self) -> dict[str, float]:
+        return {**self.old_rates, "errors": self.old_errors, "slow": self.old_slow}
 
     @property
     def share(self) -> float:

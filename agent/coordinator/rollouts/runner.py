@@ -12,10 +12,13 @@ from agent.coordinator.part import Context, Part
 from agent.coordinator.record import AgentState
 from agent.coordinator.rollouts.analysis import CanaryAnalysis, blocking_reason
 from agent.coordinator.rollouts.model import HISTORY_MAX, ROLLOUTS, Phase, Restart, RestartPlan, Rollout, RolloutEvent
+from agent.coordinator.rollouts.preflight import obstacles
 from agent.coordinator.rollouts.restarts import Watch, advance, chosen
 from agent.coordinator.store.interfaces import Term
+from agent.coordinator.workloads.traffic import services_of
+from agent.core.control import topics
 from agent.core.rollout.steps import Move, RolloutPlan, StepObservation, judge, problems
-from agent.core.routing.shift import Shift
+from agent.core.routing.shift import Shift, is_discovered
 from agent.runtime.api.errors import NO, ApiError
 from agent.runtime.task_set import TaskSet
 
@@ -43,6 +46,10 @@ class RolloutsPart(Part):
         self._analyses: dict[str, CanaryAnalysis] = {}
         self._evaluated_at: dict[str, float] = {}
         self._versions: dict[str, int] = {}
+        self._discovered: dict[str, Shift] | None = None
+        """As last published."""
+        self._discovered_versions: dict[str, int] = {}
+        """The version of that document in which each service last changed."""
         self._watch = Watch()
         self._drain_tasks = TaskSet()
 
@@ -55,8 +62,10 @@ class RolloutsPart(Part):
         self.restart = msgspec.json.decode(restart.value, type=Restart) if restart is not None else None
         self._watch = Watch()
         self.rollouts, self._analyses, self.observations = {}, {}, {}
+        self._discovered, self._discovered_versions = None, {}
         for rollout in found:
             self._install(rollout)
+        self._publish_discovered()
         self.term = term
         try:
             while True:
@@ -78,6 +87,20 @@ class RolloutsPart(Part):
         if before is None or before.share != rollout.share or before.plan != rollout.plan:
             shift = Shift(rollout.plan.to, rollout.share, rollout.plan.sticky)
             self._versions[rollout.service] = self.context.fleet.publish(f"shifts/{rollout.service}", msgspec.json.encode(shift))
+
+    def _publish_discovered(self) -> None:
+        """Publish the shifts of discovered Services. One at 0% makes agents look up its new version ahead of the first step."""
+        shifts = {
+            name: Shift(rollout.plan.to, rollout.share, rollout.plan.sticky)
+            for name, rollout in sorted(self.rollouts.items())
+            if is_discovered(name) and (rollout.share or rollout.phase in ("running", "paused"))
+        }
+        if shifts != self._discovered:
+            version = self.context.fleet.publish(topics.DISCOVERED_SHIFTS, msgspec.json.encode(shifts))
+            before, self._discovered = self._discovered or {}, shifts
+            for name in filter(is_discovered, self.rollouts):
+                if name not in self._discovered_versions or shifts.get(name) != before.get(name):
+                    self._discovered_versions[name] = version
 
     # -- traffic shifts
 
@@ -112,14 +135,14 @@ class RolloutsPart(Part):
 
     def missing(self, name: str, *states: AgentState) -> list[str]:
         """Return agents with this service that have not applied its latest shift. `states` defaults to alive."""
-        acked = self.context.fleet.acked(f"shifts/{name}")
-        return [
-            agent
-            for agent, record in self.context.fleet.agents.items()
-            if record.state in (states or ("alive",))
-            and name in (record.sections.get("services") or {})
-            and acked.get(agent, 0) < self._versions[name]
-        ]
+        fleet = self.context.fleet
+        applied = {agent for agent, version in fleet.acked(f"shifts/{name}").items() if version >= self._versions[name]}
+        if name in self._discovered_versions:
+            applied |= {
+                agent for agent, version in fleet.acked(topics.DISCOVERED_SHIFTS).items() if version >= self._discovered_versions[name]
+            }
+        callers = (record for record in fleet.agents.values() if record.state in (states or ("alive",)) and name in services_of(record))
+        return [record.id for record in callers if record.id not in applied]
 
     async def step(self, rollout: Rollout, why: str, actor: str) -> None:
         """Advance to the next share, or finish. This method and those below require the `decision_lock` lock."""
@@ -128,9 +151,7 @@ class RolloutsPart(Part):
         if following >= len(shares):
             await self.change(rollout, "done", 1.0, "done", why, actor)
             return
-        analysis = self._analyses[rollout.service]
-        errors, slow = analysis.rates(rollout)
-        rollout = replace(rollout, step=following, slow_from=analysis.slow_from, old_errors=errors, old_slow=slow)
+        rollout = replace(self._analyses[rollout.service].with_baseline(rollout), step=following)
         await self.change(rollout, "running", shares[following], f"step {following + 1} of {len(shares)}", why, actor)
 
     async def change(self, rollout: Rollout, phase: Phase, share: float, what: str, why: str, actor: str) -> Rollout:
@@ -148,6 +169,7 @@ class RolloutsPart(Part):
         if phase in ("done", "back"):
             self._analyses.pop(rollout.service, None)
         self._install(changed)
+        self._publish_discovered()
         return changed
 
     async def start(self, service: str, plan: RolloutPlan, actor: str) -> Rollout:
@@ -168,11 +190,7 @@ class RolloutsPart(Part):
         full = known is None and len(self.rollouts) >= ROLLOUTS_MAX
         if full and not finished:
             raise ApiError(409, "conflict", f"the limit of {ROLLOUTS_MAX} rollouts is reached: end the finished ones", NO)
-        services = {name for record in self.context.fleet.agents.values() for name in (record.sections.get("services") or {})}
-        errors = [f"{name}: no agent reports a service of this name" for name in (service, plan.to) if name not in services]
-        errors += problems(plan)
-        if service == plan.to:
-            errors.append("to: found the service itself, expected another one")
+        errors = problems(plan) or await obstacles(service, plan.to, self.rollouts.values(), self.context.fleet)
         if errors:
             raise ApiError(400, "bad_request", "; ".join(errors), NO)
         if full:
@@ -187,6 +205,7 @@ class RolloutsPart(Part):
         name = rollout.service
         await self.context.store.commit({}, [ROLLOUTS + name], term=self.fence())
         del self.rollouts[name]
+        self._discovered_versions.pop(name, None)
         self.observations.pop(name, None)
 
     # -- rolling restarts

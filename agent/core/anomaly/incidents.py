@@ -23,6 +23,8 @@ CHANGES_MAX: Final = 1_000
 CHANGES_S: Final = 900.0
 TOGETHER: Final = 12
 """Symptoms that begin within this many intervals may have a common cause."""
+LATE: Final = 3
+"""A symptom that begins more intervals than this after an incident's first adds to its causes, and replaces none."""
 RANKINGS: Final = 30
 """Causes are ranked for this many intervals after an incident opens, while the history still shows its onset."""
 
@@ -59,6 +61,8 @@ class Analyzer:
         self._meter = TrafficMeter()
         self._monitors: dict[tuple[str, str], Monitor] = {}
         self._rankings_left: dict[int, int] = {}
+        self._established: dict[int, list[Cause]] = {}
+        """The causes that each open incident had when its first late symptom appeared."""
         self._own_latency: dict[str, deque[tuple[float, float]]] = {}
         self._steps: deque[float] = deque(maxlen=TOGETHER + 1)
         self.last_id = 0
@@ -102,6 +106,7 @@ class Analyzer:
             elif incident.id in self._rankings_left:
                 self._explain(incident, graph, observations)
         self._rankings_left = {key: left - 1 for key, left in self._rankings_left.items() if left}
+        self._established = {one.id: self._established[one.id] for one in self.open if one.id in self._established}
         for resolved in [incident for incident in self.incidents if incident.ended_at is not None][:-RESOLVED_MAX]:
             self.incidents.remove(resolved)
         return [incident for incident in self.incidents if incident.id > known]
@@ -173,10 +178,19 @@ class Analyzer:
                 self.incidents.remove(other)
             self._rankings_left[fresh[0].id] = RANKINGS
 
+    def _established_causes(self, incident: Incident, lead: Symptom) -> list[Cause]:
+        """Return the causes that a late symptom must not replace. By then, the first fault is part of the baseline that it is ranked by."""
+        onset = min((symptom.started_at for symptom in incident.symptoms if symptom.metric != TRAFFIC), default=lead.started_at)
+        interval_s = (self._steps[-1] - self._steps[0]) / max(len(self._steps) - 1, 1)
+        if lead.started_at - onset <= LATE * interval_s:
+            return []
+        return self._established.setdefault(incident.id, incident.causes)
+
     def _explain(self, incident: Incident, graph: Graph, observations: Sequence[Observation]) -> None:
         """Rank from the most severe kind of symptom, at the service nearest to the users."""
         active = [symptom for symptom in incident.symptoms if symptom.ended_at is None]
         lead = max(active, key=lambda one: ((TRAFFIC, "latency", "errors").index(one.metric), len(graph.dependencies(one.service))))
+        kept = self._established_causes(incident, lead)
         involved = graph.dependencies(lead.service) | {symptom.service for symptom in incident.symptoms}
         series = {key: list(monitor.recent) for key, monitor in self._monitors.items() if key[0] in involved}
         baseline = {key: [point for point in points if point[0] < lead.started_at] for key, points in series.items()}
@@ -192,6 +206,7 @@ class Analyzer:
                     )
                     for cause in incident.causes
                 ]
+        incident.causes = [*kept, *(cause for cause in incident.causes if cause.service not in {one.service for one in kept})][:5]
         if independent_groups(incident.symptoms, graph) >= SHARED_MIN:
             incident.causes = [shared_cause(incident.symptoms, observations), *(one for one in incident.causes if one.kind != "shared")][:5]
         involved |= {caller for caller, callee in self.edges if callee in involved}

@@ -1,9 +1,14 @@
 """Derives windowed request and failure counts for two services from the agents' cumulative counters."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Hashable, Mapping, Sequence
+from operator import add, sub
 from typing import Any, Final
 
 from msgspec import Struct
+from msgspec.structs import astuple, replace
+
+from agent.core.control.latency import Latencies, count_above, quantile_s
+from agent.core.control.sections import ServiceReport
 
 USUAL: Final = 0.95
 LONGER: Final = 1.5
@@ -11,48 +16,84 @@ LONGER: Final = 1.5
 
 
 class Window(Struct, frozen=True):
-    """Counts of requests that reached a service's upstream. `slow` counts those in bucket `slow_from` or above."""
+    """Counts of requests that reached a service's upstream.
+
+    `requests` have finished, and `slow` of them took long. `responded` have got a first byte or finished, and `late` of them waited long.
+    `ServiceReport` describes the other outcomes.
+    """
 
     requests: int = 0
     errors: int = 0
     slow: int = 0
+    responded: int = 0
+    late: int = 0
+    rejected: int = 0
+    abandoned: int = 0
+    dropped: int = 0
+    started: int = 0
 
     def __add__(self, other: "Window") -> "Window":
-        return Window(self.requests + other.requests, self.errors + other.errors, self.slow + other.slow)
+        return Window(*map(add, astuple(self), astuple(other)))
+
+    def __sub__(self, other: "Window") -> "Window":
+        return Window(*map(sub, astuple(self), astuple(other)))
+
+    @property
+    def answered(self) -> int:
+        """Requests that show how the version responds. A stream counts from its first byte."""
+        return max(self.responded, self.requests)
+
+    @property
+    def exposed(self) -> int:
+        """Requests that could have failed.
+
+        Failed and stopped streams end sooner than complete ones. Just after a step, they would be most of the new version's `requests`.
+        """
+        return max(self.started, self.requests)
 
 
-def totals(stats: Mapping[str, Any], slow_from: int) -> Window:
-    """Extract the cumulative counts from one agent's `ServiceReport`."""
-    latency: Sequence[int] = stats.get("latency") or ()
-    return Window(int(stats.get("requests", 0)) - not_sent(stats), int(stats.get("errors", 0)), sum(latency[slow_from:]))
+def totals(report: ServiceReport, first_bytes: Latencies, slow_from: int, late_s: float) -> Window:
+    """Extract one agent's cumulative counts. A request is slow from the duration bucket `slow_from`, and late after `late_s` unless 0."""
+    finished = report.requests - not_sent(report)
+    return Window(
+        requests=finished,
+        errors=report.errors,
+        slow=sum(report.latency[slow_from:]),
+        responded=max(sum(first_bytes.values()) - not_sent(report), 0),
+        late=count_above(first_bytes, late_s) if late_s else 0,
+        rejected=report.rejected,
+        abandoned=report.abandoned,
+        dropped=report.dropped,
+        started=finished + report.in_flight,
+    )
 
 
-def not_sent(stats: Mapping[str, Any]) -> int:
+def not_sent(report: ServiceReport) -> int:
     """Count the requests that never reached an upstream, which would bias the comparison.
 
     The new version starts with an empty cache, and the agent's own redirects and rejections precede version selection, so they count under
     the old one.
     """
-    return int(stats.get("answered", 0)) + int(stats.get("own", 0))
+    return report.answered + report.own
 
 
 class Meter:
     """Computes deltas between each agent's reports. A new or restarted agent's first report only sets the baseline."""
 
     def __init__(self) -> None:
-        self._before: dict[str, tuple[int, Window]] = {}
+        self._before: dict[str, tuple[Hashable, Window]] = {}
 
-    def take(self, agent: str, instance: int, now: Window) -> Window:
+    def take(self, agent: str, instance: Hashable, now: Window) -> Window:
         """Return the counts since the agent's last report. A changed `instance` indicates a restart."""
         known = self._before.get(agent)
         self._before[agent] = (instance, now)
         if known is None or known[0] != instance:
             return Window()
-        before = known[1]
-        reset = now.requests < before.requests or now.errors < before.errors or now.slow < before.slow
-        if reset:  # a reload removed and recreated the service
-            return Window()
-        return Window(now.requests - before.requests, now.errors - before.errors, now.slow - before.slow)
+        increase = now - known[1]
+        # A request that waits may yet be answered by the cache, or move to another service.
+        increase = replace(increase, started=max(increase.started, 0), responded=max(increase.responded, 0))
+        is_reset = min(astuple(increase)) < 0  # a reload removed and recreated the service
+        return Window() if is_reset else increase
 
     def keep(self, agents: Mapping[str, Any]) -> None:
         """Drop the baselines of all other agents."""
@@ -74,3 +115,10 @@ def slow_bucket(latency: Sequence[int], bounds_s: Sequence[float], answered: int
         before -= count
         low_s = high_s
     return len(latency)
+
+
+def late_after_s(first_bytes: Latencies, answered: int = 0) -> float:
+    """Return `LONGER` times the upstream's `USUAL` time to the first byte. The `answered` cache hits are assumed to be the fastest."""
+    total = sum(first_bytes.values())
+    share = (answered + USUAL * (total - answered)) / total if total else 0.0
+    return LONGER * (quantile_s(first_bytes, min(share, 1.0)) or 0.0)

@@ -1,11 +1,13 @@
 """Decides whether a rollout holds, advances or rolls back."""
 
+from collections.abc import Mapping
 from math import log
 from typing import Final, Literal
 
 from msgspec import Struct
 
 from agent.core.rollout.counts import Window
+from agent.core.rollout.signals import ERRORS, SLOW, Signal
 from agent.core.units import Duration, Positive, Share
 
 Move = Literal["stay", "next", "back", "pause"]
@@ -42,13 +44,17 @@ class RolloutPlan(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True)
     tolerance: float = 1.2
     """Allowed ratio of the new version's error and slow-request rates to the old version's."""
     slow: Duration = 0.0
-    """Slow-request threshold. 0 means 1.5 times the old version's p95 at the start of the rollout, and at least 10 ms."""
+    """Slow-request threshold, for the first byte and for the whole response. 0 means 1.5 times the old version's p95 of each at the
+    start of the rollout, and at least 10 ms.
+    """
     wrong_at_most: Share = 0.01
     """Maximum probability of rolling back an equally good version."""
     on_failure: Literal["back", "pause"] = "back"
     """What happens when the new version is worse."""
     sticky: str = ""
-    """Keeps clients on one version by ``header:NAME``, ``cookie:NAME`` or ``client``. If empty, each request is assigned at random."""
+    """Keeps clients on one version by ``header:NAME``, ``cookie:NAME`` or ``client``. If empty, the service's own hash or shard key does,
+    and requests without one are assigned at random.
+    """
 
     def shares(self) -> tuple[float, ...]:
         """Return the traffic share of each step."""
@@ -66,9 +72,10 @@ class RolloutPlan(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True)
 class StepObservation(Struct, frozen=True):
     """Observations of the current step.
 
-    `errors` and `slow` are `Evidence.log_value`. `new` and `old` count requests since the warm-up ended; `new_all` and `old_all`, used for
-    errors, since the step began. `old_rates` bounds the old version's error and slow rates while it had traffic. `slow_s` is the slow
-    threshold, `since_s` the time since agents applied the step, and `hindrance` why it cannot be evaluated yet.
+    `errors` and `slow` are the log evidence of failures and of delays, and `failure` and `delay` the strongest signal of each. `new` and
+    `old` count requests since the warm-up ended; `new_all` and `old_all`, used for failures, since the step began. `old_rates` bounds the
+    old version's rates while it had traffic. `slow_s` is the threshold of `delay`, `since_s` the time since agents applied the step, and
+    `hindrance` why it cannot be evaluated yet. The old version needs `old_needed` requests for a comparison.
     """
 
     errors: float = 0.0
@@ -77,10 +84,13 @@ class StepObservation(Struct, frozen=True):
     old: Window = Window()
     new_all: Window = Window()
     old_all: Window = Window()
-    old_rates: tuple[float, float] = (0.0, 0.0)
+    old_rates: Mapping[str, float] = {}
     slow_s: float = 0.0
     since_s: float = 0.0
     hindrance: str = ""
+    failure: Signal = ERRORS
+    delay: Signal = SLOW
+    old_needed: int = 0
 
 
 def problems(plan: RolloutPlan) -> list[str]:
@@ -106,7 +116,7 @@ def problems(plan: RolloutPlan) -> list[str]:
 
 
 def bar(plan: RolloutPlan) -> float:
-    """Return the evidence threshold. The false positive budget is split over two tests per step: errors and latency."""
+    """Return the evidence threshold. The false positive budget is split over two groups of tests per step: failures and delays."""
     return log(2.0 * len(plan.shares()) / plan.wrong_at_most)
 
 
@@ -118,7 +128,7 @@ def judge(plan: RolloutPlan, look: StepObservation) -> tuple[Move, str]:
         return ("back" if plan.on_failure == "back" else "pause"), reason
     wait_reason = _wait_reason(plan, look, worst)
     if not wait_reason:
-        return "next", f"{look.new.requests} requests in {look.since_s:.0f} s show that the new version is no worse"
+        return "next", f"{look.new.answered} requests in {look.since_s:.0f} s show that the new version is no worse"
     if look.since_s >= plan.longest_s():
         return "pause", f"no decision after {plan.longest_s():g} s: {wait_reason}"
     return "stay", wait_reason
@@ -127,16 +137,17 @@ def judge(plan: RolloutPlan, look: StepObservation) -> tuple[Move, str]:
 def _worse(observation: StepObservation) -> str:
     """Describe how the new version is worse, with both versions' rates."""
     if observation.errors >= observation.slow:
-        new, old = observation.new_all, observation.old_all
-        return f"fails more often ({_share(new.errors, new)}; the old one {_share(old.errors, old, observation.old_rates[0])})"
-    new, old = observation.new, observation.old
-    before = _share(old.slow, old, observation.old_rates[1])
-    return f"is slow more often ({_share(new.slow, new)} took over {observation.slow_s * 1000:g} ms; the old one {before})"
+        signal, new, old, threshold = observation.failure, observation.new_all, observation.old_all, ""
+    else:
+        signal, new, old, threshold = observation.delay, observation.new, observation.old, f" took over {observation.slow_s * 1000:.4g} ms"
+    before = _share(signal, old, observation.old_rates.get(signal.name, 0.0))
+    return f"{signal.symptom} ({_share(signal, new)}{threshold}; the old one {before})"
 
 
-def _share(bad: int, of: Window, before: float = 0.0) -> str:
+def _share(signal: Signal, window: Window, before: float = 0.0) -> str:
     """Format a rate, falling back to the earlier bound `before` if there were no requests."""
-    return f"{bad / of.requests:.2%}" if of.requests else f"{before:.2%} at most"
+    among = signal.among(window)
+    return f"{signal.bad(window) / among:.2%}" if among else f"{before:.2%} at most"
 
 
 def _wait_reason(plan: RolloutPlan, step: StepObservation, worst: float) -> str:
@@ -144,8 +155,10 @@ def _wait_reason(plan: RolloutPlan, step: StepObservation, worst: float) -> str:
         return step.hindrance
     if step.since_s < plan.step_for:
         return f"the step lasts {plan.step_for:g} s at least"
-    if step.new.requests < plan.requests_min:
-        return f"the new version had {step.new.requests} requests, {plan.requests_min} are required"
+    if step.new.answered < plan.requests_min:
+        return f"the new version had {step.new.answered} requests, {plan.requests_min} are required"
+    if step.old.answered < step.old_needed:
+        return f"nothing to compare with: the old version had {step.old.answered} requests, {step.old_needed} are required"
     if worst >= HOLD_EVIDENCE:
         return f"more requests are needed to decide whether the new version {_worse(step)}: evidence {worst:.1f} of {bar(plan):.1f}"
     return ""

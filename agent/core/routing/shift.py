@@ -5,9 +5,15 @@ from collections.abc import Mapping
 from msgspec import Struct
 from msgspec.structs import replace
 
-from agent.core.routing.config import Route, Service, Split
+from agent.core.routing.config import Match, Route, Service, Split
 
 PARTS = 1_000_000
+CHECK_COMMAND = "check_shift"
+"""Asks an agent whether a shift of `service` `to` another could move a request. It refuses with the reason."""
+LOOKING_UP = "is being looked up"
+"""Ends a refusal that is not final."""
+BY_SHARD = "shard"
+"""A `split_on` that only shifts use: the request's shard key."""
 
 
 class Shift(Struct, frozen=True):
@@ -16,6 +22,31 @@ class Shift(Struct, frozen=True):
     to: str
     share: float
     sticky: str = ""
+
+
+def is_discovered(name: str) -> bool:
+    """Return whether the name is that of a Kubernetes Service's port: NAME.NAMESPACE:PORT."""
+    host, _, port = name.rpartition(":")
+    return "." in host and port.isdecimal()
+
+
+def why_immovable(service: Service) -> str:
+    """Return why a shift would move none of the service's requests, or an empty string."""
+    if service.protocol == "tcp":
+        return "it carries TCP connections, and not requests"
+    for route in service.routes:
+        if _is_shiftable(route):
+            return ""
+        if route.match == Match():
+            break
+    else:
+        if takes_requests(service):
+            return ""
+    return "each of its routes has its own split, redirect or response"
+
+
+def _is_shiftable(route: Route) -> bool:
+    return not (route.split or route.redirect or route.respond)
 
 
 def shift_error(services: Mapping[str, Service], name: str, shift: Shift) -> str:
@@ -48,10 +79,15 @@ def _with_shift(name: str, service: Service, shift: Shift) -> Service:
     shifted_weight = round(shift.share * PARTS)
     # Keep the original service first, so that callers shifted at 5% stay shifted at 10%.
     split = (Split(service=name, weight=PARTS - shifted_weight), Split(service=shift.to, weight=shifted_weight))
-    routes = [
-        route if route.split or route.redirect or route.respond else replace(route, split=split, split_on=shift.sticky)
-        for route in service.routes
-    ]
+    split_on = shift.sticky or _balancing_key(service)
+    routes = [replace(route, split=split, split_on=split_on) if _is_shiftable(route) else route for route in service.routes]
     if takes_requests(service):
-        routes.append(Route(name=name, split=split, split_on=shift.sticky))
+        routes.append(Route(name=name, split=split, split_on=split_on))
     return replace(service, routes=tuple(routes))
+
+
+def _balancing_key(service: Service) -> str:
+    """Return the key by which the service keeps requests on one endpoint, and which must then keep them on one version."""
+    if service.shards is not None:
+        return BY_SHARD
+    return service.balance.hash_on if service.balance.policy in ("ring_hash", "maglev", "ml_optimized") else ""

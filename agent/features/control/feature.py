@@ -1,16 +1,18 @@
 """Runs the control stream to the coordinator."""
 
 import os
+from math import inf
 from pathlib import Path
 from random import shuffle
 from time import monotonic
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from agent import __version__
 from agent.consensus.gossip_directory import GossipDirectory
 from agent.control.client import ControlClient, Identity
 from agent.control.document_cache import DocumentCache
 from agent.core.control.sections import ApplicationMetrics, ReplicaReport
+from agent.core.routing.shift import CHECK_COMMAND
 from agent.core.swim.messages import Place
 from agent.features.cluster.spec import CLUSTER, MESH
 from agent.features.control.application_health import ApplicationHealth
@@ -31,13 +33,19 @@ from agent.runtime.resource_usage import ResourceUsage
 if TYPE_CHECKING:
     from agent.control.config import ControlConfig
 
+FIRST_DOCUMENTS_S: Final = 3.0
+"""How long a new agent reports not ready while it waits for its first documents."""
+
 
 class ControlFeature(Feature):
     def setup(self, settings: Settings) -> None:
         assert settings.control is not None
         agent = self.agent
         self.control = agent.provide(CONTROL, make_control(agent, settings.control))
-        agent.build_routes = TrafficShifts(agent, self.control.follow).table
+        self._shifts = TrafficShifts(agent, self.control.follow)
+        agent.build_routes = self._shifts.table
+        self.control.orders[CHECK_COMMAND] = self._shifts.check
+        self._ready_by = inf
         self._waking = WakingServices(agent, self.control)
         agent.load_listeners.append(self._on_load)
 
@@ -48,11 +56,24 @@ class ControlFeature(Feature):
 
     def started(self) -> None:
         agent = self.agent
+        self._ready_by = agent.loop.time() + FIRST_DOCUMENTS_S
         health = ApplicationHealth(agent)
         self.control.application_state = lambda: health.state
         agent.tasks.append(agent.loop.create_task(health.run(self.control.report_now)))
         self.control.orders["drain"] = lambda arguments: agent.shutdown.set()
         self.control.start({**{kind: bound[0] for kind, bound in agent.addresses.items() if bound}, "admin": agent.admin_address})
+
+    def tick(self, now: float) -> None:
+        self._shifts.tick(now)
+
+    def not_ready(self) -> str:
+        """A new caller waits for the rollouts' splits, which precede its first lease. It does not wait for a coordinator that is down."""
+        agent, control = self.agent, self.control
+        is_unreachable = bool(control.last_error) and control.silent_s == inf
+        is_caller = bool(agent.settings.services) or agent.path.discover is not None
+        if control.lease_until > 0.0 or is_unreachable or not is_caller or agent.loop.time() >= self._ready_by:
+            return ""
+        return "waiting for the coordinator's traffic splits"
 
     def collect(self, families: Families) -> None:
         control_metrics(families, self.control)

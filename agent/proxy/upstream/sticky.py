@@ -26,6 +26,7 @@ from agent.core.routing.state_ids import (
 )
 from agent.proxy import flags
 from agent.proxy.datapath import DataPath, RoutePolicy
+from agent.proxy.exchange import Exchange
 from agent.proxy.sink import Failure, ResponseSink
 from agent.proxy.upstream.attempt import Attempt
 from agent.proxy.upstream.forward import Forward
@@ -73,7 +74,9 @@ class StickyForward(Forward):
         self._confirmed = state_id != b"" and not (self._is_session and head.has_body)
         """Whether the id may refer to state. For a session, the body must show a JSON-RPC message."""
         self._body_tail = b""
-        self._state_id = (state_id or query_session_of(head)) if len(self.cluster.endpoints) > 1 else b""
+        self._try_other_version = sink.try_other_version if isinstance(sink, Exchange) else None
+        has_choice = len(self.cluster.endpoints) > 1 or self._try_other_version is not None
+        self._state_id = (state_id or query_session_of(head)) if has_choice else b""
         self._owner: Endpoint | None = None
         self._asked: list[Endpoint] = []
         self._current: Refusal | None = None
@@ -196,13 +199,23 @@ class StickyForward(Forward):
         return is_bare(text) and (head.has_body or opens_stream)
 
     def _continue_search(self, refusal: Refusal) -> bool:
-        """Ask the next endpoint, or fail if the owner may be one that could not be asked. Returns False if all have refused."""
+        """Ask the next endpoint or the other version, or fail if the owner may be one that could not be asked.
+
+        Returns False if all have refused.
+        """
         if self._ask_another(refusal):
             return True
         unasked = sum(1 for endpoint in self.cluster.endpoints if endpoint not in self._asked)
+        now = self.path.clock()
+        try_other_version = self._try_other_version
+        if try_other_version is not None and self.body_kept and not unasked:
+            body = self.body
+            self._discard_unprocessed(refusal, now)
+            self._conclude(now, outcome.CANCELLED)
+            try_other_version(body)
+            return True
         if not unasked or len(self._asked) >= ASKED_MAX:
             return False
-        now = self.path.clock()
         self._discard_unprocessed(refusal, now)
         state = "session" if self._is_session else "stored response"
         detail = f"{self.cluster.name}: {unasked} endpoint(s) could not be asked for the {state}, and the others do not have it"

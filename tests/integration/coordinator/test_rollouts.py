@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from agent.core.control.sections import ServiceReport
 from agent.core.rollout.counts import totals
 from tests.harness.agent import ROOT, AgentProcess
 from tests.harness.command import pilotfish
@@ -247,7 +248,7 @@ def test_local_responses_count_for_neither_version() -> None:
                 return found["sections"]["services"]["web"] if status == 200 and "services" in found["sections"] else {"requests": 0}
 
             found = wait_until(lambda: (one := stats())["requests"] == 40 and one, "the requests to be reported")
-            assert totals(found, 0).requests == 20 == len(old.requests)
+            assert totals(ServiceReport(**found), {}, 0, 0.0).requests == 20 == len(old.requests)
 
 
 def test_service_missing_on_an_agent_stops_the_rollout() -> None:

@@ -4,7 +4,9 @@
 """
 
 import sys
+from bisect import bisect_left
 from collections import Counter
+from collections.abc import Callable
 from functools import cache
 from math import erf, log, sqrt
 from random import Random
@@ -17,6 +19,7 @@ from agent.coordinator.fleet import Fleet
 from agent.coordinator.record import AgentRecord
 from agent.coordinator.rollouts.analysis import CanaryAnalysis
 from agent.coordinator.rollouts.model import Rollout, RolloutEvent
+from agent.core.control.latency import BOUNDS_S, BUCKETS, value_s
 from agent.core.control.lease import Timings
 from agent.core.rollout.steps import RolloutPlan, judge
 from agent.proxy.telemetry.counters import LATENCY_BOUNDS_S
@@ -24,7 +27,7 @@ from agent.proxy.telemetry.counters import LATENCY_BOUNDS_S
 MEDIAN_S: Final = 0.004
 SIGMA: Final = 0.6
 """Log-normal sigma: p95 is under 11 ms on a quiet machine."""
-PLACES: Final = range(len(LATENCY_BOUNDS_S) + 1)
+PLACES: Final = range(BUCKETS)
 STALL: Final = 8.0
 """Latency multiplier during a process stall."""
 
@@ -69,8 +72,8 @@ WORSE: Final = {
 
 @cache
 def weights(factor: float) -> tuple[float, ...]:
-    """Cumulative latency bucket weights, with latency multiplied by `factor`."""
-    until = [0.5 * (1.0 + erf(log(bound / (MEDIAN_S * factor)) / (SIGMA * sqrt(2.0)))) for bound in LATENCY_BOUNDS_S]
+    """Cumulative weights of the buckets of the time to the first byte, with latency multiplied by `factor`."""
+    until = [0.5 * (1.0 + erf(log(bound / (MEDIAN_S * factor)) / (SIGMA * sqrt(2.0)))) for bound in BOUNDS_S]
     return (*until, 1.0)
 
 
@@ -80,14 +83,16 @@ class Version:
     def __init__(self, random: Random) -> None:
         self._random = random
         self.requests = self.errors = 0
-        self.latency = [0] * len(PLACES)
+        self.latency = [0] * (len(LATENCY_BOUNDS_S) + 1)
+        self.first_bytes = Counter[str]()
 
     def serve(self, count: int, factor: float, stalls: float, failing: float) -> None:
         """Requests of one window."""
         held = count // 3 if self._random.random() < stalls else 0
         for some, slower in ((count - held, factor), (held, factor * STALL)):
             for place, found in Counter(self._random.choices(PLACES, cum_weights=weights(slower), k=some)).items():
-                self.latency[place] += found
+                self.first_bytes[str(place)] += found
+                self.latency[bisect_left(LATENCY_BOUNDS_S, value_s(place))] += found
         self.requests += count
         self.errors += sum(self._random.random() < failing for _ in range(count))
 
@@ -99,25 +104,33 @@ def play(seed: int, world: World, plan: RolloutPlan) -> tuple[str, float, str]:
     """How the rollout ended, after how many seconds, and why."""
     random = Random(seed)
     old, new = Version(random), Version(random)
+    busy = False
+
+    def serve(share: float, rollout_s: float, step_s: float) -> dict[str, Any]:
+        nonlocal busy
+        if random.random() < plan.window / 30.0:
+            busy = random.random() < world.busy
+        count = round(plan.window * world.requests_per_s)
+        over = sum(random.random() < share for _ in range(count))
+        bad = share > 0.0 and rollout_s >= world.bad_after_s
+        factor = (4.0 if busy else 1.0) * (3.0 if step_s < world.cold_s else 1.0) * (world.slower if bad else 1.0)
+        old.serve(count - over, 4.0 if busy else 1.0, world.stalls, world.errors)
+        new.serve(over, factor * (world.full if share == 1.0 else 1.0), world.stalls, world.errors + (world.failing if bad else 0.0))
+        return {"services": {"web": old.stats(), "web-2": new.stats()}, "first_bytes": {"web": old.first_bytes, "web-2": new.first_bytes}}
+
+    return run_rollout(plan, serve)
+
+
+def run_rollout(plan: RolloutPlan, serve: Callable[[float, float, float], dict[str, Any]]) -> tuple[str, float, str]:
+    """`serve` plays one window, given the share and the seconds since the first and the last step. It returns the caller's report."""
     fleet = Fleet(timings=Timings(), now=lambda: 0.0, name="head")
     record = fleet.agents["a"] = AgentRecord("a", instance=1)
     rollout = Rollout(service="web", plan=plan, history=(RolloutEvent(0.0, 0.0, "begun", ""),))
     watcher = CanaryAnalysis(rollout, LATENCY_BOUNDS_S)
     now = began_at = stepped_at = 0.0
-    busy = False
     while True:
         now += plan.window
-        if random.random() < plan.window / 30.0:
-            busy = random.random() < world.busy
-        count = round(plan.window * world.requests_per_s)
-        over = sum(random.random() < rollout.share for _ in range(count))
-        bad = rollout.share > 0.0 and now - began_at >= world.bad_after_s
-        factor = (4.0 if busy else 1.0) * (3.0 if now - stepped_at < world.cold_s else 1.0) * (world.slower if bad else 1.0)
-        old.serve(count - over, 4.0 if busy else 1.0, world.stalls, world.errors)
-        new.serve(
-            over, factor * (world.full if rollout.share == 1.0 else 1.0), world.stalls, world.errors + (world.failing if bad else 0.0)
-        )
-        record.sections["services"] = {"web": old.stats(), "web-2": new.stats()}
+        record.sections = serve(rollout.share, now - began_at, now - stepped_at)
         if watcher.since is None:
             watcher.begin(rollout, now)
         look = watcher.evaluate(rollout, fleet, now)
@@ -129,11 +142,10 @@ def play(seed: int, world: World, plan: RolloutPlan) -> tuple[str, float, str]:
             following = rollout.step + 1 if rollout.share else 0
             if following == len(shares):
                 return "done", now - began_at, why
-            errors, slow = watcher.rates(rollout)
             began_at = began_at if rollout.share else now
             stepped_at = now
             history = (*rollout.history, RolloutEvent(now, shares[following], "step", why))
-            rollout = replace(rollout, step=following, slow_from=watcher.slow_from, old_errors=errors, old_slow=slow, history=history)
+            rollout = replace(watcher.with_baseline(rollout), step=following, history=history)
             watcher.begin(rollout, None)
 
 

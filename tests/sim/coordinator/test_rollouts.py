@@ -1,10 +1,13 @@
 """Good versions are promoted and worse ones rolled back. `python -m tests.sim.coordinator.rollouts` runs hundreds of seeds."""
 
+from random import Random
+
 import pytest
 
 from agent.core.rollout.steps import RolloutPlan
 from tests.harness.budget import sampled
-from tests.sim.coordinator.rollouts import GOOD, WORSE, World, play
+from tests.sim.coordinator import streaming_rollouts
+from tests.sim.coordinator.rollouts import GOOD, WORSE, Version, World, play, run_rollout
 
 PLAN = RolloutPlan(to="web-2", steps=(0.05, 0.25, 0.5, 1.0))
 SEEDS = 12
@@ -29,3 +32,25 @@ def test_equal_version_is_not_judged_against_a_lucky_baseline(errors: float) -> 
     plan = RolloutPlan(to="web-2", strategy="blue-green")
     assert sum(play(seed, World(errors=errors), plan)[0] == "back" for seed in range(100)) <= 1
     assert all(play(seed, World(errors=errors, failing=0.1), plan)[0] == "back" for seed in range(20))
+
+
+@pytest.mark.parametrize("replies", streaming_rollouts.GOOD)
+def test_stopped_replies_do_not_count_against_a_version(replies):
+    assert [streaming_rollouts.play(seed, *streaming_rollouts.GOOD[replies])[0] for seed in range(3)] == ["done"] * 3
+
+
+@pytest.mark.parametrize("replies", streaming_rollouts.WORSE)
+def test_a_version_that_fails_without_a_5xx_is_rolled_back(replies):
+    assert streaming_rollouts.play(0, *streaming_rollouts.WORSE[replies])[0] == "back"
+
+
+@pytest.mark.parametrize(("errors", "end"), [(0, "pause"), (1, "back")])
+def test_a_step_without_a_comparison_does_not_advance(errors, end):
+    """One sticky client sends all requests."""
+    old, new = Version(Random(1)), Version(Random(2))
+
+    def serve(share, *_):
+        (new if share else old).serve(50, 1.0, 0.0, errors if share else 0.0)
+        return {"services": {"web": old.stats(), "web-2": new.stats()}}
+
+    assert run_rollout(PLAN, serve)[0] == end

@@ -136,3 +136,12 @@ def test_the_busiest_replica_sizes_the_request():
 
 def test_a_saturated_service_needs_replicas():
     assert [one.apply for one in advise(replicas(*[InsightsReport(utilization=0.95)] * 3))] == ["kubectl scale deployment api --replicas=5"]
+
+
+def test_a_late_symptom_adds_to_the_causes():
+    fleet = Fleet()
+    fleet.run(20, "web", "api", "db")
+    fleet.run(20, "web", "api", "db", failing=["web"])
+    [incident] = fleet.analyzer.open
+    assert "errors" in {symptom.metric for symptom in incident.symptoms}
+    assert incident.causes[0].service == "db" and "web" in {cause.service for cause in incident.causes}

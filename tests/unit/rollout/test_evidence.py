@@ -5,6 +5,7 @@ from random import Random
 
 import pytest
 
+from agent.core.control.sections import ServiceReport
 from agent.core.rollout.counts import Meter, Window, slow_bucket, totals
 from agent.core.rollout.evidence import Evidence
 
@@ -98,9 +99,10 @@ def test_meter_gives_deltas_within_one_process_lifetime() -> None:
 
 
 def test_cache_hits_are_excluded() -> None:
-    stats = {"requests": 100, "answered": 90, "errors": 2, "latency": [90, 5, 3, 2]}
-    assert totals(stats, 2) == Window(10, 2, 5)
-    assert totals({**stats, "own": 4}, 2) == Window(6, 2, 5)
+    for own, forwarded in ((0, 10), (4, 6)):
+        report = ServiceReport(requests=100, answered=90, own=own, errors=2, latency=(90, 5, 3, 2), in_flight=1)
+        found = totals(report, {0: 97, 200: 3}, 2, 1.0)
+        assert found == Window(forwarded, 2, 5, responded=forwarded, late=3, started=forwarded + 1)
 
 
 def test_slow_threshold_follows_usual_upstream_latency() -> None:

@@ -36,7 +36,7 @@ def test_regression_is_reported_with_numbers() -> None:
     assert "is slow more often (25.00% took over 50 ms; the old one 2.00%)" in judge(PLAN, StepObservation(slow=9.0, **sides))[1]
     whole = {"new_all": Window(20, 10), "old_all": Window(1000, 1)}  # errors count during the warm-up too
     assert "fails more often (50.00%; the old one 0.10%)" in judge(PLAN, StepObservation(errors=9.0, slow=8.0, **sides, **whole))[1]
-    alone = StepObservation(errors=9.0, new_all=Window(20, 10), old_rates=(0.004, 0.1))
+    alone = StepObservation(errors=9.0, new_all=Window(20, 10), old_rates={"errors": 0.004})
     assert "fails more often (50.00%; the old one 0.40% at most)" in judge(PLAN, alone)[1]
 
 
