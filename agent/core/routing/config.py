@@ -190,7 +190,7 @@ class Retries(Layered, frozen=True, kw_only=True, forbid_unknown_fields=True):
 
     attempts: Count = 2
     """Maximum retries after the first attempt. If no ``retries`` key is set, a request that cannot connect also tries further endpoints:
-    up to ten attempts within 4 s."""
+    up to ten attempts within 4 s. That includes one address again, if a second connection to it has recently helped."""
     on: tuple[Literal["connect-failure", "reset", "timeout", "gateway-error", "5xx", "retriable-4xx", "429", "grpc-unavailable"], ...] = (
         "connect-failure",
         "reset",

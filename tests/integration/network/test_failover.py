@@ -3,12 +3,15 @@
 import signal
 import socket
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from http.client import HTTPConnection
 
 import pytest
+from h2.connection import H2Connection
 
 from agent.cli.main import main
+from agent.core.http.undelivered import connection_tag
 from tests.harness.agent import AgentProcess
 from tests.harness.cluster.mesh import KEY
 from tests.harness.net.addresses import closed_address, loopback_address
@@ -167,3 +170,40 @@ def test_the_file_limit_bounds_connections_and_one_tunnel_leaves_room_for_anothe
         held.close()
         with connect(pair.tunnel) as sock:
             ping(sock)
+
+
+def test_an_http2_client_may_repeat_calls_that_reached_no_server():
+    client = H2Connection()
+    client.initiate_connection()
+    client.send_headers(1, [(":method", "POST"), (":scheme", "http"), (":authority", "chat"), (":path", "/")], end_stream=True)
+    with Pair() as pair:
+        pair.start(closed_address()).near.signal(signal.SIGSTOP)  # so that it finds the connection and its first bytes together
+        with connect(pair.tunnel) as sock, sock.makefile("rb") as reply:
+            sock.sendall(client.data_to_send())
+            pair.near.signal(signal.SIGCONT)
+            events = client.receive_data(reply.read())
+    assert (events[-1].error_code, events[-1].last_stream_id) == (0, 0)
+
+
+@pytest.mark.slow
+def test_an_agent_dials_one_address_again_when_a_gateway_behind_it_refuses():
+    """As behind a Service, whose connections go to working and failing gateways."""
+    refusals = []
+
+    def serve(listener):
+        while len(refusals) < 6:
+            connection, caller = listener.accept()
+            with connection, connection.makefile("rb") as request:
+                while request.readline() != b"\r\n":
+                    pass
+                assert request.read(5) == b"hello"
+                refusals.append(len(refusals) not in (1, 5))
+                refusal = b"503 Unavailable\r\nX-Pilotfish-Undelivered: " + connection_tag(caller)
+                status = refusal if refusals[-1] else b"200 OK"
+                connection.sendall(b"HTTP/1.1 %b\r\nContent-Length: 0\r\nConnection: close\r\n\r\n" % status)
+
+    with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor(1) as pool:
+        listener.settimeout(30)
+        pool.submit(serve, listener)
+        with AgentProcess({"services": {"chat": {"hosts": ["chat"], "endpoints": [f"127.0.0.1:{listener.getsockname()[1]}"]}}}) as sidecar:
+            assert [post(sidecar, b"hello") for _ in range(2)] == [200, 200]  # the second takes more than the default two retries

@@ -1,6 +1,7 @@
 """What a gateway concludes about its connections: where HTTP exchanges end, their windows and their limits."""
 
 import random
+from types import SimpleNamespace
 
 import pytest
 
@@ -8,6 +9,9 @@ from agent.core.network.http_tracker import HttpTracker, Phase
 from agent.core.network.limits import GatewayLimits
 from agent.core.network.paths import CLEAN_SEGMENTS, LossWatch, TcpSample
 from agent.core.network.windows import BUDGET_SEGMENTS, WINDOW_MAX, WINDOW_START, BufferBudget, ReceiveWindow
+from agent.network.router import Route
+from agent.network.stream_table import StreamTable
+from agent.runtime.log import Logger
 
 GET = b"GET / HTTP/1.1\r\nHost: a\r\n\r\n"
 POST = b"POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n0\r\n\r\n"
@@ -94,3 +98,26 @@ def test_a_link_is_lossy_from_its_first_retransmission_until_a_long_clean_run():
         watch.observe(TcpSample(retransmits, 0, 0, segments))
         seen.append(watch.is_lossy)
     assert seen == [False, True, True, False]
+
+
+def test_beyond_the_memory_limit_the_longest_paused_readers_are_reset():
+    class Paused:
+        tunnel = export = "files"
+        route = Route("us", "bulk", frozenset())
+        unread_segments = WINDOW_MAX
+
+        def __init__(self, number):
+            self.id = self.paused_at = number
+
+        def tick(self, now):
+            pass
+
+        def abort(self, reason):
+            table.forget(self, reason)
+
+    router = SimpleNamespace(unread_segments=lambda: WINDOW_MAX * len(table))
+    table = StreamTable(router, lambda: GatewayLimits(1000, 40 * 2**20), Logger("error"))
+    for number in range(12, 0, -1):
+        table.add(Paused(number))
+    table.tick(20.0)
+    assert sorted(table.by_id) == list(range(3, 13))
