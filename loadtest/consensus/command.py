@@ -7,7 +7,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from loadtest.consensus import groups, measure, report
+from loadtest.consensus import groups, handovers, measure, report
 from loadtest.harness import machine, page
 
 RESULTS = Path(__file__).with_name("results.md")
@@ -23,6 +23,7 @@ def add(commands: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None
     parser.add_argument("--seconds", type=int, default=5, help="a round's length (5)")
     parser.add_argument("--rounds", type=int, default=3, help="rounds of each group under each load, interleaved (3)")
     parser.add_argument("--failovers", type=int, default=20, help="times that each group's leader is killed (20)")
+    parser.add_argument("--handovers", type=int, default=3, help="rounds in which workers take turns with one lock (3)")
     parser.add_argument("--agent-python", default="", help="an interpreter with the agent installed, instead of building these sources")
     parser.add_argument("--interpreted", action="store_true", help="the sources as they are, instead of a compiled build of them")
     parser.add_argument("--out", type=Path, help="also write consensus.json and a plot into this folder")
@@ -38,17 +39,19 @@ def run(options: argparse.Namespace) -> int:
     made: list[groups.Group | groups.Nginx] = []
     samples: list[measure.Sample] = []
     failovers: list[measure.Failover] = []
+    turns: list[handovers.Sample] = []
     try:
         for name in options.groups.split(","):
             made.append(groups.make(name, folder / name, groups.INTERPRETED if options.interpreted else options.agent_python))
         samples = _loads(made, wanted, options.rounds, options.seconds)
+        turns = handovers.measure(made, options.handovers, options.seconds)
         failovers = _failovers(made, options.failovers)
     finally:
         for group in made:
             group.stop()
         shutil.rmtree(folder, ignore_errors=True)
     names = [group.name for group in made]
-    text = report.tables(names, samples, failovers)
+    text = report.tables(names, samples, failovers) + handovers.table(turns)
     print(text)
     if options.out:
         options.out.mkdir(parents=True, exist_ok=True)

@@ -167,36 +167,32 @@ class Pilotfish:
             command, self._cwd = [sys.executable, "-m", "agent"], builds.build(compiled=not build)
         folder.mkdir()
         self.version = builds.version(command, self._cwd).removeprefix("pilotfish ")
-        self._apis, self._admins, gossip, peers = ([free_port() for _ in range(SIZE)] for _ in range(4))
-        names = [f"m{number}" for number in range(SIZE)]
+        self._apis, self._admins, gossip, peers = ([free_port() for _ in range(SIZE + 1)] for _ in range(4))
+        voters = [f"m{number}" for number in range(SIZE)]
         key = base64.b64encode(os.urandom(32)).decode()
+        seeds = [f"127.0.0.1:{port}" for port in gossip[:SIZE]]
         commands = []
-        for number, name in enumerate(names):
+        for number, name in enumerate([*voters, "client"]):
+            if name not in voters:  # it starts much later, when a port chosen now may be taken
+                gossip[number] = peers[number] = 0
+            role = {"data": str(folder / name), "bootstrap": voters} if name in voters else {"role": "client"}
+            config = {
+                "agent": {"id": name},
+                "listen": {"egress": "127.0.0.1:0", "admin": f"127.0.0.1:{self._admins[number]}"},
+                "cluster": {"bind": f"127.0.0.1:{gossip[number]}", "preset": "local", "seeds": seeds, "keys": [key]},
+                "consensus": {"bind": f"127.0.0.1:{peers[number]}", **role},
+                "api": {"listen": f"127.0.0.1:{self._apis[number]}"},
+                "services": {},
+            }
             file = folder / f"{name}.json"
-            file.write_text(
-                json.dumps(
-                    {
-                        "agent": {"id": name},
-                        "listen": {"egress": "127.0.0.1:0", "admin": f"127.0.0.1:{self._admins[number]}"},
-                        "cluster": {
-                            "bind": f"127.0.0.1:{gossip[number]}",
-                            "preset": "local",
-                            "seeds": [f"127.0.0.1:{port}" for port in gossip],
-                            "keys": [key],
-                        },
-                        "consensus": {
-                            "bind": f"127.0.0.1:{peers[number]}",
-                            "data": str(folder / name),
-                            "bootstrap": names,
-                        },
-                        "api": {"listen": f"127.0.0.1:{self._apis[number]}"},
-                        "services": {},
-                    }
-                ),
-                encoding="utf-8",
-            )
+            file.write_text(json.dumps(config), encoding="utf-8")
             commands.append([*command, "agent", "--config", str(file)])
         self._members = Members(folder, commands, self._cwd)
+
+    def start_client_agent(self) -> int:
+        """Start an agent with `role: client`, and return its port."""
+        self.revive(SIZE)
+        return self._apis[SIZE]
 
     def start(self) -> None:
         for number in range(SIZE):
@@ -208,7 +204,7 @@ class Pilotfish:
         until(lambda: self.put(number, "ready", b"1", 2.0), self._members.running[number], f"agent {number}", 60.0)
 
     def ports(self) -> list[int]:
-        return self._apis
+        return self._apis[:SIZE]
 
     def pids(self) -> list[int]:
         return self._members.pids()
