@@ -1,6 +1,7 @@
 """Parses and validates the path, query and headers of object requests."""
 
 import re
+from functools import lru_cache
 from typing import Final
 
 from agent.core.objects import affinity
@@ -83,13 +84,19 @@ def parse_get(service: ObjectService, plan: CallPlan) -> RequestOptions:
         if "wait" in parameters:
             options.wait_s = plan.seconds("wait", 0.0, WAIT_S_MAX)
     head = plan.sender.head
-    seen = head.get(b"pilotfish-seen")
+    seen = plan.seen or head.get(b"pilotfish-seen")
     if seen is not None:
-        options.seen = version_of("Pilotfish-Seen", seen)
+        options.seen = _seen_version(seen)
     if plan.sender.conditional:
         options.unless = head.get(b"if-none-match") or b""
     options.plain = not (options.fresh or options.leases or options.unless)
     return options
+
+
+@lru_cache(maxsize=4096)
+def _seen_version(data: bytes) -> Version:
+    """The SDKs send the version back with every read of an object that they have read before."""
+    return version_of("Pilotfish-Seen", data)
 
 
 def version_of(name: str, data: bytes) -> Version:

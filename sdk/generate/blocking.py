@@ -43,6 +43,10 @@ OMITTED = {
 """Members that are internal to the SDK, or usable only on the event loop."""
 THREAD_BOUND = {"Room"}
 """Classes that must be created and read on the SDK's thread. Other handles are created without starting it, so that a fork may follow."""
+PROCESS_BOUND = {"Room", "Watch"}
+"""Classes that keep a connection on the SDK's event loop, and so cannot be used on both sides of a fork."""
+INLINE = {"Counter", "Kv", "Namespace", "Objects"}
+"""Classes whose coroutines only send requests, and share only thread-safe state. They run in the calling thread (see portal.py)."""
 RELEASED_ARGUMENTS = {"Document": "wrapped", "Documents": "wrapped", "Persona": "wrapped", "Rooms": "client"}
 """A constructor's second argument is otherwise named after the class."""
 WORDING = {
@@ -50,7 +54,7 @@ WORDING = {
     r"once on the event loop (.*)": r"once on the SDK's thread \1 It must not call the Sidecar.",
     r"`lost` is set": "`is_lost` is true",
     r"Each task": "Each thread",
-    r"An asyncio client.*": "A blocking, thread-safe client of the local agent. Create one per process, after any fork.",
+    r"An asyncio client.*": "A blocking, thread-safe client of the local agent. A forked child gets connections of its own.",
 }
 ITERATORS = ("AsyncIterator", "AsyncGenerator")
 SPECIAL_METHODS = {"__aenter__": "__enter__", "__aexit__": "__exit__", "__anext__": "__iter__"}
@@ -263,7 +267,7 @@ class ModuleWriter:
                 result = f"({self._convert('item', item, wrap=True)} for item in {result})"
         else:
             if is_coroutine:
-                call = f"self._portal.run({call})"
+                call = f"self._portal.{'run_inline' if cls.name in INLINE else 'run'}({call})"
             elif "property" in decorators:
                 call = f"self._portal.call(lambda: {member})" if is_bound else member
             elif is_bound or not self._wrapped_in(returns):
@@ -308,7 +312,8 @@ class ModuleWriter:
             init = next(function for function in functions(definition(cls)) if function.name == "__init__")
             signature, portal, wrapped = self._signature(init, ast.Constant(None)), "Portal()", f"{target}({self._arguments(init)})"
         else:
-            portal, wrapped = "portal", RELEASED_ARGUMENTS.get(cls.name, re.sub(r"\B(?=[A-Z])", "_", cls.name).lower())
+            portal = "portal.pinned()" if cls.name in PROCESS_BOUND else "portal"
+            wrapped = RELEASED_ARGUMENTS.get(cls.name, re.sub(r"\B(?=[A-Z])", "_", cls.name).lower())
             signature = f"def __init__(self, portal: Portal, {wrapped}: {target}) -> None:"
         return [signature, *indented([f"self.asynchronous = {wrapped}", f"self._portal = {portal}", *handles])]
 

@@ -25,6 +25,16 @@ class Address:
     hint: str = ""
     """What to check if nothing listens at the address."""
 
+    @property
+    def authority(self) -> str:
+        return self.base.partition("://")[2]
+
+    @property
+    def host_and_port(self) -> tuple[str, int]:
+        """Only for an address without `socket`."""
+        host, _, port = self.authority.rpartition(":")
+        return host.strip("[]"), int(port)
+
     def __str__(self) -> str:
         return f"unix:{self.socket}" if self.socket else self.base
 

@@ -1,6 +1,7 @@
 """Leases, with background renewal and loss detection."""
 
 import asyncio
+import os
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -29,6 +30,7 @@ class Lease:
         self.lost = asyncio.Event()
         self.api = api
         self._confirmed = confirmed
+        self._process = os.getpid()
         self._keeper: asyncio.Task[None] | None = None
         self._ended = False
         self._may_remain = False
@@ -81,10 +83,12 @@ class Lease:
         self._confirmed = began
 
     async def revoke(self) -> None:
-        """Revoke the lease, deleting its keys and releasing its locks. Does nothing if it has ended.
+        """Revoke the lease, deleting its keys and releasing its locks. Does nothing if it has ended, or in a forked child.
 
         Revocation continues if the caller is cancelled, as some frameworks do at every `await` after a client disconnects.
         """
+        if self._process != os.getpid():
+            return
         if self.is_lost:
             self.lose()
         if self._ended and not self._may_remain:

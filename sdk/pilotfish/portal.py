@@ -1,72 +1,107 @@
-"""A background event loop that lets blocking code call the async client, even from inside another event loop."""
+"""Lets blocking code call the asynchronous client, even from inside another event loop.
+
+There are two ways. `run` hands a coroutine to the SDK's thread. `run_inline` spares a plain request that hop: it steps the coroutine
+in the calling thread, where the transport uses a blocking socket and so never suspends. Either way, the same code retries and raises.
+"""
 
 import asyncio
 import os
-import threading
+import time
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
-from concurrent.futures import CancelledError
+from concurrent.futures import ThreadPoolExecutor
+from contextvars import ContextVar, copy_context
+from functools import partial
 from typing import Any, Final, TypeVar
+
+from pilotfish.loop_thread import CLOSE_S as CLOSE_S
+from pilotfish.loop_thread import LoopThread
+from pilotfish.process import STATE_LOCK, leave_to_parent, reset_after_fork
 
 T = TypeVar("T")
 END: Final = object()
-CLOSE_S: Final = 5.0
+INLINE_CALLER: Final[ContextVar["Portal | None"]] = ContextVar("pilotfish_inline_caller", default=None)
+"""Set while a coroutine runs inline. It must then use `sleep` and `on_loop` in place of anything that needs an event loop."""
+
+
+async def sleep(seconds: float) -> None:
+    if INLINE_CALLER.get() is None:
+        await asyncio.sleep(seconds)
+    else:
+        time.sleep(seconds)  # noqa: ASYNC251 - the caller is blocking
+
+
+async def on_loop(work: Coroutine[Any, Any, T]) -> T:
+    """Await a coroutine that needs the event loop."""
+    portal = INLINE_CALLER.get()
+    return await work if portal is None else portal.run(work)
 
 
 class Portal:
-    """Runs coroutines on a lazily started thread and blocks for their results. Thread-safe."""
+    """Thread-safe. It starts its thread when it first needs it, and again in a forked child."""
 
     def __init__(self) -> None:
-        self._loop: asyncio.AbstractEventLoop | None = None
-        self._thread: threading.Thread | None = None
-        self._starting = threading.Lock()
-        self._process = 0
+        self._thread: LoopThread | None = None
+        self._workers: ThreadPoolExecutor | None = None
+        self._first_process = 0
+        reset_after_fork(self)
 
-    def _running(self) -> asyncio.AbstractEventLoop:
-        if self.is_anothers:
-            raise RuntimeError("this Sidecar was used before a fork: create one in each process")
-        with self._starting:
-            if self._loop is None:
-                self._process = os.getpid()
-                self._loop = asyncio.new_event_loop()
-                self._thread = threading.Thread(target=self._loop.run_forever, name="pilotfish-client", daemon=True)
-                self._thread.start()
-            return self._loop
+    def after_fork(self) -> None:
+        leave_to_parent(self._thread, self._workers)
+        self._thread = self._workers = None
 
     @property
     def is_anothers(self) -> bool:
-        """Whether the loop was started before a fork and belongs to the parent process."""
-        return self._loop is not None and self._process != os.getpid()
+        """Whether a parent process has used this portal."""
+        return self._first_process not in (0, os.getpid())
 
-    def run(self, work: Coroutine[Any, Any, T]) -> T:
-        """Run a coroutine and return its result. KeyboardInterrupt cancels it."""
-        try:
-            loop = self._running()
-        except RuntimeError:
-            work.close()
-            raise
-        if threading.current_thread() is self._thread:
+    def _running(self) -> LoopThread:
+        with STATE_LOCK:
+            if self._thread is None:
+                self._first_process = self._first_process or os.getpid()
+                self._thread = LoopThread()
+            return self._thread
+
+    def _refuse_own_thread(self, work: Coroutine[Any, Any, Any]) -> None:
+        if self._thread is not None and self._thread.is_current:
             work.close()
             raise RuntimeError("a Sidecar callback must not block on the same Sidecar: hand the work to another thread")
-        future = asyncio.run_coroutine_threadsafe(work, loop)
+
+    def run(self, work: Coroutine[Any, Any, T]) -> T:
+        """Run a coroutine on the SDK's thread and return its result. KeyboardInterrupt cancels it."""
+        self._refuse_own_thread(work)
+        return self._running().run(work, partial(INLINE_CALLER.set, None))
+
+    def run_inline(self, work: Coroutine[Any, Any, T]) -> T:
+        """Run a coroutine that only sends requests, in the calling thread."""
+        self._refuse_own_thread(work)
+        token = INLINE_CALLER.set(self)
         try:
-            return future.result()
-        except CancelledError:
-            raise RuntimeError("the Sidecar was closed during the call") from None
-        except BaseException:
-            future.cancel()
-            raise
+            work.send(None)
+        except StopIteration as end:
+            result: T = end.value
+            return result
+        finally:
+            INLINE_CALLER.reset(token)
+        work.close()
+        raise RuntimeError(f"{work!r} needs an event loop, so it cannot run inline")
 
     def call(self, function: Callable[[], T]) -> T:
-        """Call a function on the event loop's thread and return its result."""
+        """Call a function on the SDK's thread and return its result."""
 
-        async def on_loop() -> T:
+        async def call_there() -> T:
             return function()
 
-        return function() if threading.current_thread() is self._thread else self.run(on_loop())
+        return function() if self._thread is not None and self._thread.is_current else self.run(call_there())
+
+    def start_worker(self, function: Callable[[], object]) -> None:
+        """Call the application's blocking code in the background. Under gevent it runs in a greenlet of the calling thread."""
+        with STATE_LOCK:
+            workers = self._workers = self._workers or ThreadPoolExecutor(thread_name_prefix="pilotfish-worker")
+        workers.submit(copy_context().run, function)
 
     async def run_async(self, work: Coroutine[Any, Any, T]) -> T:
         """Like `run`, without blocking the caller's event loop."""
-        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, self._running()))
+        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, self._running().loop))
 
     def iterate(self, source: AsyncIterator[T]) -> Iterator[T]:
         """Iterate lazily over an async iterator."""
@@ -74,26 +109,38 @@ class Portal:
         async def step() -> Any:
             return await anext(source, END)
 
-        while (found := self.run(step())) is not END:
+        pinned = self.pinned()
+        while (found := pinned.run(step())) is not END:
             yield found
+
+    def pinned(self) -> "Portal":
+        """A portal for an object that stays on one event loop, and so cannot follow into a forked child."""
+        return _PinnedPortal(self)
 
     def close(self) -> None:
         """Cancel the remaining tasks and stop the thread."""
-        if self.is_anothers:
-            return
-        with self._starting:
-            loop, self._loop = self._loop, None
+        with STATE_LOCK:
             thread, self._thread = self._thread, None
-        if loop is None or thread is None:
-            return
-        asyncio.run_coroutine_threadsafe(_cancel_all(), loop).result(CLOSE_S)
-        loop.call_soon_threadsafe(loop.stop)
-        thread.join(CLOSE_S)
-        loop.close()
+            workers, self._workers = self._workers, None
+        if workers is not None:
+            workers.shutdown(wait=False, cancel_futures=True)
+        if thread is not None:
+            thread.stop()
 
 
-async def _cancel_all() -> None:
-    others = [task for task in asyncio.all_tasks() if task is not asyncio.current_task()]
-    for task in others:
-        task.cancel()
-    await asyncio.gather(*others, return_exceptions=True)
+class _PinnedPortal(Portal):
+    """It is pinned to the process in which its parent's thread first runs."""
+
+    def __init__(self, parent: Portal) -> None:
+        self._parent = parent
+        self._thread = parent._thread
+
+    def run(self, work: Coroutine[Any, Any, T]) -> T:
+        if self._thread is not None and self._thread.process != os.getpid():
+            work.close()
+            raise RuntimeError("this watch, room or iterator was opened before a fork: open one in each process")
+        self._thread = self._running()
+        return self._parent.run(work)
+
+    def _running(self) -> LoopThread:
+        return self._parent._running()

@@ -5,6 +5,9 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from typing import Final
 
+from pilotfish.portal import on_loop
+from pilotfish.process import STATE_LOCK
+
 WINDOW_SHARE: Final = 2
 """Use half of the deduplication window, so that the group always remembers every command that may be retried."""
 OpenSession = Callable[[], Awaitable[tuple[int, int, float]]]
@@ -42,6 +45,7 @@ class Sessions:
     """Opens a session for the first command and replaces it when it expires.
 
     `make` creates one and returns (session, window, ttl_s). `keep` renews it and returns False if it has expired.
+    Blocking callers take numbers in their own threads, and go to the event loop only to wait for a session or for room in its window.
     """
 
     def __init__(
@@ -55,41 +59,59 @@ class Sessions:
         self._end = end
         self._now: SessionNumbers | None = None
         self._lock = asyncio.Lock()
-        self._freed = asyncio.Event()
+        self._waiting: list[asyncio.Future[None]] = []
         self._keeper: asyncio.Task[None] | None = None
 
     @asynccontextmanager
     async def command(self, make: OpenSession | None = None) -> AsyncIterator[dict[str, str]]:
         """Yield the headers for one command and all its retries. `make` replaces the default, if this command opens the session."""
-        numbers = await self._current(make or self._make)
-        while not numbers.can_begin():
-            self._freed.clear()
-            await self._freed.wait()
-        number = numbers.begin()
+        while (begun := self._try_begin()) is None:
+            await on_loop(self._await_room(make or self._make))
+        numbers, number, acked = begun
         try:
-            yield {
-                "Pilotfish-Session": str(numbers.session),
-                "Pilotfish-Request": str(number),
-                "Pilotfish-Acked": str(numbers.acked),
-            }
+            yield {"Pilotfish-Session": str(numbers.session), "Pilotfish-Request": str(number), "Pilotfish-Acked": str(acked)}
         finally:
+            self._finish(numbers, number)
+
+    def _try_begin(self) -> tuple[SessionNumbers, int, int] | None:
+        """Return the session, the command's number and the acknowledged number."""
+        with STATE_LOCK:
+            numbers = self._now
+            if numbers is None or not numbers.can_begin():
+                return None
+            return numbers, numbers.begin(), numbers.acked
+
+    def _finish(self, numbers: SessionNumbers, number: int) -> None:
+        with STATE_LOCK:
             numbers.end(number)
-            self._freed.set()
+            waiting, self._waiting = self._waiting, []
+        if waiting:
+            waiting[0].get_loop().call_soon_threadsafe(_wake, waiting)
+
+    async def _await_room(self, make: OpenSession) -> None:
+        numbers = await self._current(make)
+        freed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        with STATE_LOCK:
+            if numbers.can_begin():
+                return
+            self._waiting.append(freed)
+        await freed
 
     async def _current(self, make: OpenSession) -> SessionNumbers:
         async with self._lock:
-            if self._now is None:
-                session, window, ttl_s = await make()
-                self._now = SessionNumbers(session, window, ttl_s)
+            numbers = self._now
+            if numbers is None:
+                numbers = self._now = SessionNumbers(*await make())
                 if self._keeper is not None:
                     self._keeper.cancel()
-                self._keeper = asyncio.create_task(self._keep_alive(self._now))
-            return self._now
+                self._keeper = asyncio.create_task(self._keep_alive(numbers))
+            return numbers
 
     def forget(self, session: str) -> None:
         """Drop an expired session, so that the next command opens a new one."""
-        if self._now is not None and str(self._now.session) == session:
-            self._now = None
+        with STATE_LOCK:
+            if self._now is not None and str(self._now.session) == session:
+                self._now = None
 
     async def _keep_alive(self, numbers: SessionNumbers) -> None:
         while self._now is numbers:
@@ -105,3 +127,9 @@ class Sessions:
         numbers, self._now = self._now, None
         if numbers is not None:
             await self._end(numbers.session)
+
+
+def _wake(waiting: list[asyncio.Future[None]]) -> None:
+    for future in waiting:
+        if not future.done():
+            future.set_result(None)

@@ -27,7 +27,7 @@ from pilotfish.types import Consistency, Holder, LeaseInfo, Octets, Scope
 
 
 class Sidecar(SidecarBase):
-    """A blocking, thread-safe client of the local agent. Create one per process, after any fork.
+    """A blocking, thread-safe client of the local agent. A forked child gets connections of its own.
 
     api, admin: ``host:port`` or ``unix:/path``. The defaults are ``$PILOTFISH_API`` and ``$PILOTFISH_ADMIN``, then the sockets in
     /run/pilotfish, then ports 15030 and 15020 on 127.0.0.1.
@@ -258,7 +258,7 @@ class Lease:
         self._portal.run(self.asynchronous.keep_once())
 
     def revoke(self) -> None:
-        """Revoke the lease, deleting its keys and releasing its locks. Does nothing if it has ended.
+        """Revoke the lease, deleting its keys and releasing its locks. Does nothing if it has ended, or in a forked child.
 
         Revocation continues if the caller is cancelled, as some frameworks do at every `await` after a client disconnects.
         """
@@ -471,21 +471,21 @@ class Counter:
 
     def add(self, amount: int = 1, *, timeout_s: float | None = None) -> int:
         """Add `amount` exactly once, even across retries, and return the new value."""
-        return self._portal.run(self.asynchronous.add(amount, timeout_s=timeout_s))
+        return self._portal.run_inline(self.asynchronous.add(amount, timeout_s=timeout_s))
 
     def bump(self, amount: int = 1, *, fast: bool = False, timeout_s: float | None = None) -> None:
         """Add `amount` without returning the value. `fast` allows the fast path of a group in `mode: fast`."""
-        self._portal.run(self.asynchronous.bump(amount, fast=fast, timeout_s=timeout_s))
+        self._portal.run_inline(self.asynchronous.bump(amount, fast=fast, timeout_s=timeout_s))
 
     def get(
         self, *, consistency: Consistency = "linearizable", max_staleness_s: float | None = None, timeout_s: float | None = None
     ) -> int:
         """Return the value, or 0 if the counter does not exist."""
-        return self._portal.run(self.asynchronous.get(consistency=consistency, max_staleness_s=max_staleness_s, timeout_s=timeout_s))
+        return self._portal.run_inline(self.asynchronous.get(consistency=consistency, max_staleness_s=max_staleness_s, timeout_s=timeout_s))
 
     def delete(self, *, timeout_s: float | None = None) -> int:
         """Delete the counter and return its last value."""
-        return self._portal.run(self.asynchronous.delete(timeout_s=timeout_s))
+        return self._portal.run_inline(self.asynchronous.delete(timeout_s=timeout_s))
 
 
 class Barrier:

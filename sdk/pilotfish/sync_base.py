@@ -1,8 +1,9 @@
 """The methods of the blocking SDK that are not plain wrappers. The generated class NAME inherits from `NAMEBase`."""
 
-import asyncio
 import time
 from collections.abc import Callable, Iterable
+from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
 from pilotfish.aio import AsyncSidecar
@@ -24,8 +25,6 @@ class SidecarBase:
 
     def close(self) -> None:
         """Revoke the leases being renewed, then close the session and connections. In a forked child, leaves the parent's alone."""
-        if self._portal.is_anothers:
-            return
         self._portal.run(self.asynchronous.close())
         self._portal.close()
 
@@ -67,11 +66,11 @@ class NamespaceBase(Generic[T]):
         """Return the cached value, or call `load` in this thread and cache it. Without `fresh`, a stale one is refreshed in another."""
         options = Options(ttl_s, stale_s, tag_names(tags), data_type, affinity)
         try:
-            found, token = self._portal.run(self.asynchronous.find_or_lease(key, lease_s, wait_s, timeout_s, fresh=fresh))
+            found, token = self._portal.run_inline(self.asynchronous.find_or_lease(key, lease_s, wait_s, timeout_s, fresh=fresh))
         except ToLoad as missing:
             return self._load(key, load, options, missing.token)
         if token:
-            self._portal.run(self._begin_refresh(key, load, options, token))
+            self._portal.start_worker(partial(self._refresh, key, load, options, token))
         return found
 
     def _load(self, key: Octets, load: Callable[[], T | None], options: Options, token: str) -> T | None:
@@ -84,5 +83,6 @@ class NamespaceBase(Generic[T]):
         self._portal.run(self.asynchronous.fill(key, value, options, token, time.monotonic() - began))
         return value
 
-    async def _begin_refresh(self, key: Octets, load: Callable[[], T | None], options: Options, token: str) -> None:
-        self.asynchronous.begin_refresh(key, lambda: asyncio.to_thread(load), options, token)
+    def _refresh(self, key: Octets, load: Callable[[], T | None], options: Options, token: str) -> None:
+        with suppress(Exception):  # the stale value was already returned, and the next read retries
+            self._load(key, load, options, token)

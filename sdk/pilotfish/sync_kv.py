@@ -29,7 +29,9 @@ class Kv:
         timeout_s: float | None = None,
     ) -> Item | None:
         """Return the item, or None if the key does not exist."""
-        return self._portal.run(self.asynchronous.get(key, consistency=consistency, max_staleness_s=max_staleness_s, timeout_s=timeout_s))
+        return self._portal.run_inline(
+            self.asynchronous.get(key, consistency=consistency, max_staleness_s=max_staleness_s, timeout_s=timeout_s)
+        )
 
     def put(
         self,
@@ -51,7 +53,7 @@ class Kv:
 
         `fast` lets a group in `mode: fast` acknowledge the write before it is committed. The result's revision and version are then 0.
         """
-        return self._portal.run(
+        return self._portal.run_inline(
             self.asynchronous.put(
                 key,
                 value,
@@ -76,11 +78,11 @@ class Kv:
         timeout_s: float | None = None,
     ) -> Written | None:
         """Set the key if its value equals `expect` (None: if absent), else return None. To compare revisions, use `put`."""
-        return self._portal.run(self.asynchronous.cas(key, value, expect=expect, ttl_s=ttl_s, lease=lease, timeout_s=timeout_s))
+        return self._portal.run_inline(self.asynchronous.cas(key, value, expect=expect, ttl_s=ttl_s, lease=lease, timeout_s=timeout_s))
 
     def delete(self, key: Octets, *, if_revision: int | None = None, if_version: int | None = None, timeout_s: float | None = None) -> bool:
         """Delete a key and return whether it existed."""
-        return self._portal.run(self.asynchronous.delete(key, if_revision=if_revision, if_version=if_version, timeout_s=timeout_s))
+        return self._portal.run_inline(self.asynchronous.delete(key, if_revision=if_revision, if_version=if_version, timeout_s=timeout_s))
 
     def range(
         self,
@@ -96,7 +98,7 @@ class Kv:
         timeout_s: float | None = None,
     ) -> Page:
         """Return one page in key order: keys with `prefix`, keys in [`start`, `end`), or all keys. `scan` reads every page."""
-        return self._portal.run(
+        return self._portal.run_inline(
             self.asynchronous.range(
                 prefix,
                 start=start,
@@ -127,7 +129,7 @@ class Kv:
 
         Raises Compacted if the writes during the read exceed the retained history.
         """
-        return self._portal.run(self.asynchronous.snapshot(prefix, timeout_s=timeout_s))
+        return self._portal.run_inline(self.asynchronous.snapshot(prefix, timeout_s=timeout_s))
 
     def count(
         self,
@@ -138,7 +140,7 @@ class Kv:
         consistency: Consistency = "linearizable",
         timeout_s: float | None = None,
     ) -> int:
-        return self._portal.run(self.asynchronous.count(prefix, start=start, end=end, consistency=consistency, timeout_s=timeout_s))
+        return self._portal.run_inline(self.asynchronous.count(prefix, start=start, end=end, consistency=consistency, timeout_s=timeout_s))
 
     def delete_range(
         self, prefix: Octets | None = None, *, start: Octets | None = None, end: Octets | None = None, timeout_s: float | None = None
@@ -147,7 +149,7 @@ class Kv:
 
         Keys are deleted in batches of a few hundred, so keys added concurrently may remain.
         """
-        return self._portal.run(self.asynchronous.delete_range(prefix, start=start, end=end, timeout_s=timeout_s))
+        return self._portal.run_inline(self.asynchronous.delete_range(prefix, start=start, end=end, timeout_s=timeout_s))
 
     def txn(
         self,
@@ -158,7 +160,7 @@ class Kv:
         timeout_s: float | None = None,
     ) -> dict[str, Any]:
         """Run a transaction in the API's JSON format: `{"key": "a", "revision": 7}`, `{"put": {"key": "a", "value": "b"}}`."""
-        return self._portal.run(self.asynchronous.txn(conditions, then, otherwise, timeout_s=timeout_s))
+        return self._portal.run_inline(self.asynchronous.txn(conditions, then, otherwise, timeout_s=timeout_s))
 
     def watch(
         self,
@@ -190,7 +192,7 @@ class Watch:
 
     def __init__(self, portal: Portal, watch: async_watch.Watch) -> None:
         self.asynchronous = watch
-        self._portal = portal
+        self._portal = portal.pinned()
 
     @property
     def revision(self) -> int | None:

@@ -34,7 +34,7 @@ class Objects:
 
     def status(self) -> dict[str, Any]:
         """Return the agent's in-memory usage by namespace and the status of its tiers."""
-        return self._portal.run(self.asynchronous.status())
+        return self._portal.run_inline(self.asynchronous.status())
 
 
 class Namespace(NamespaceBase[T]):
@@ -53,7 +53,7 @@ class Namespace(NamespaceBase[T]):
 
     def get(self, key: Octets, *, fresh: bool = False, seen: str = "", timeout_s: float | None = None) -> Object[T] | None:
         """Return the object, or None. `fresh` excludes stale objects; `seen` sets a minimum version, such as another client's."""
-        return self._portal.run(self.asynchronous.get(key, fresh=fresh, seen=seen, timeout_s=timeout_s))
+        return self._portal.run_inline(self.asynchronous.get(key, fresh=fresh, seen=seen, timeout_s=timeout_s))
 
     def put(
         self,
@@ -70,7 +70,7 @@ class Namespace(NamespaceBase[T]):
         timeout_s: float | None = None,
     ) -> Put:
         """Store an object. If `if_version` or `if_absent` fails, raises CompareFailed with the current `version`."""
-        return self._portal.run(
+        return self._portal.run_inline(
             self.asynchronous.put(
                 key,
                 value,
@@ -87,11 +87,11 @@ class Namespace(NamespaceBase[T]):
 
     def delete(self, key: Octets, *, timeout_s: float | None = None) -> Put:
         """Delete the object from every layer. Succeeds even if it does not exist."""
-        return self._portal.run(self.asynchronous.delete(key, timeout_s=timeout_s))
+        return self._portal.run_inline(self.asynchronous.delete(key, timeout_s=timeout_s))
 
     def get_many(self, keys: Iterable[Octets], *, timeout_s: float | None = None) -> dict[bytes, Object[T]]:
         """Return the objects that exist, by key. The agent queries each layer once per batch for the missing keys."""
-        return self._portal.run(self.asynchronous.get_many(keys, timeout_s=timeout_s))
+        return self._portal.run_inline(self.asynchronous.get_many(keys, timeout_s=timeout_s))
 
     def put_many(
         self,
@@ -105,15 +105,15 @@ class Namespace(NamespaceBase[T]):
         timeout_s: float | None = None,
     ) -> dict[bytes, Put]:
         """Store several objects with the same options. Raises the first error."""
-        return self._portal.run(
+        return self._portal.run_inline(
             self.asynchronous.put_many(
                 values, ttl_s=ttl_s, stale_s=stale_s, tags=tags, data_type=data_type, affinity=affinity, timeout_s=timeout_s
             )
         )
 
     def delete_many(self, keys: Iterable[Octets], *, timeout_s: float | None = None) -> None:
-        self._portal.run(self.asynchronous.delete_many(keys, timeout_s=timeout_s))
+        self._portal.run_inline(self.asynchronous.delete_many(keys, timeout_s=timeout_s))
 
     def purge(self, tag: str | None = None, *, everything: bool = False, timeout_s: float | None = None) -> int:
         """Purge a tag or the whole namespace from every agent and tier. Returns the number removed from this agent's memory."""
-        return self._portal.run(self.asynchronous.purge(tag, everything=everything, timeout_s=timeout_s))
+        return self._portal.run_inline(self.asynchronous.purge(tag, everything=everything, timeout_s=timeout_s))

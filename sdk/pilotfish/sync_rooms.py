@@ -65,7 +65,7 @@ class Room(RoomBase):
 
     def __init__(self, portal: Portal, room: async_room.Room) -> None:
         self.asynchronous = room
-        self._portal = portal
+        self._portal = portal.pinned()
 
     @property
     def name(self) -> str:

@@ -4,6 +4,7 @@ import asyncio
 import errno
 import json
 import random
+import re
 import ssl
 import time
 from collections.abc import Awaitable, Callable, Mapping
@@ -18,9 +19,15 @@ import aiohttp
 from yarl import URL
 
 from pilotfish.address import Address
+from pilotfish.connections import CONNECTIONS_MAX as CONNECTIONS_MAX
+from pilotfish.connections import AsyncConnections, BlockingConnections, NotSent
 from pilotfish.credentials import Credentials, RenewedTls
 from pilotfish.errors import AgentUnreachable, Full, InvalidRequest, NotFound, OutcomeUnknown, SidecarError, Unavailable, error_of
+from pilotfish.http_wire import Answer as Answer
+from pilotfish.http_wire import ResponseReader, encode_request
 from pilotfish.live import LiveConnection
+from pilotfish.portal import INLINE_CALLER, on_loop, sleep
+from pilotfish.process import leave_to_parent, reset_after_fork
 from pilotfish.session import OpenSession, Sessions
 from pilotfish.token_batches import TokenBatches
 from pilotfish.types import Item, Octets, Scope, octets
@@ -32,36 +39,20 @@ BACKOFF_S_MAX: Final = 1.0
 """The cap on the retry delay. Delays are jittered so that clients do not retry in step."""
 ANSWER_S: Final = 1.0
 """Extra time for the agent to report that its own timeout expired."""
+ATTEMPT_S_MIN: Final = 0.05
 SERVER_TIMEOUT_S_MAX: Final = 60.0
 CLOSE_S: Final = 1.0
-CONNECTIONS_MAX: Final = 256
 FAST_WINDOW: Final = 1024
 """The smallest deduplication window with which the agent lets a session use the fast path."""
 
+_IS_UNRESERVED: Final = re.compile(r"[\w.~-]+", re.ASCII).fullmatch
+_FAIL_FAST: Final = "Pilotfish-Fail-Fast: true\r\n"
 _WATCH_IDS: Final = count(1)
-_NOT_SENT: Final = (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError)
-_SENT: Final = (aiohttp.ClientError, TimeoutError, ConnectionError)
+_NOT_SENT: Final = (NotSent, aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError)
+_SENT: Final = (aiohttp.ClientError, OSError)
 
 
-@dataclass(frozen=True, slots=True)
-class Answer:
-    status: int
-    headers: Mapping[str, str]
-    body: bytes
-
-    def json(self) -> Any:
-        """Parse the body. Raises SidecarError if it is not JSON."""
-        try:
-            return json.loads(self.body) if self.body else {}
-        except ValueError as error:
-            raise SidecarError(f"the agent's response is not JSON: {error}", "bad_answer", self.status) from error
-
-    @property
-    def revision(self) -> int:
-        return int(self.headers.get("Pilotfish-Revision", "0"))
-
-
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Call:
     """A request. Retries reuse its `query` and `headers`."""
 
@@ -89,13 +80,29 @@ class Transport:
     def __init__(self, address: Address, timeout_s: float | None, credentials: Credentials | None = None) -> None:
         self.address = address
         self._credentials = credentials or Credentials.from_environment()
-        self._tls = RenewedTls(self._credentials)
         self.timeout_s = TIMEOUT_S if timeout_s is None else timeout_s
         self._fails_fast = timeout_s is None
-        self._http: dict[bool, aiohttp.ClientSession] = {}
+        self._common_fields = f"Host: {address.authority}\r\n"
+        self._has_token = bool(self._credentials.token or self._credentials.token_file)
+        self._has_tls = address.base.startswith("https:")
+        self._common_query = ""
+        """Parameters that every request has."""
         self._closed = False
+        self._start()
+        reset_after_fork(self)
+
+    def _start(self) -> None:
+        """Create everything that belongs to one process."""
+        self._tls = RenewedTls(self._credentials)
+        self._connections = AsyncConnections(self.address)
+        self._blocking_connections = BlockingConnections(self.address)
+        self._streams: aiohttp.ClientSession | None = None
         self._live = LiveConnection(partial(self.websocket, "/v1/live", None, push="1"))
         self.token_batches = TokenBatches(self._post_tokens)
+
+    def after_fork(self) -> None:
+        leave_to_parent(*vars(self).values())
+        self._start()
 
     async def _post_tokens(self, batch: bytes) -> list[bool]:
         call = Call("POST", "/v1/reply-tokens", {}, {"Content-Type": "application/json"}, batch)
@@ -103,57 +110,58 @@ class Transport:
         return accepted
 
     def _ssl(self) -> ssl.SSLContext | bool:
-        return self._tls.context() if self.address.base.startswith("https:") else True
+        return self._tls.context() if self._has_tls else True
 
-    def _session(self, *, waits: bool = False) -> aiohttp.ClientSession:
-        """Watches and queued requests (`waits`) use a separate, unlimited pool so that they cannot block lease renewals."""
+    def _stream_session(self) -> aiohttp.ClientSession:
         if self._closed:
-            raise SidecarError("this Sidecar is closed: create a new one", "closed")
-        if waits not in self._http:
-            connector: aiohttp.BaseConnector
-            limit = 0 if waits else CONNECTIONS_MAX
-            if self.address.socket:
-                connector = aiohttp.UnixConnector(self.address.socket, limit=limit)
-            else:
-                connector = aiohttp.TCPConnector(limit=limit)
+            raise _closed()
+        if self._streams is None:
+            path = self.address.socket
+            connector = aiohttp.UnixConnector(path, limit=0) if path else aiohttp.TCPConnector(limit=0)
             jar = aiohttp.DummyCookieJar()
-            self._http[waits] = aiohttp.ClientSession(connector=connector, cookie_jar=jar, auto_decompress=False, trust_env=False)
-        return self._http[waits]
+            self._streams = aiohttp.ClientSession(connector=connector, cookie_jar=jar, auto_decompress=False, trust_env=False)
+        return self._streams
 
     async def close(self) -> None:
         self._closed = True
         await self._live.close()
-        while self._http:
-            await self._http.popitem()[1].close()
+        if self._streams is not None:
+            await self._streams.close()
+        self._blocking_connections.close()
+        await self._connections.close()
         await self.token_batches.close()
 
-    def url(self, path: str, query: Mapping[str, str]) -> URL:
-        """Build a URL from a path that is already percent-encoded."""
-        text = "&".join(f"{name}={quoted(value)}" for name, value in query.items())
-        return URL(f"{self.address.base}{path}{'?' + text if text else ''}", encoded=True)
+    def _target(self, path: str, query: Mapping[str, str], server_s: float | None = None) -> str:
+        """`path` is already percent-encoded. `server_s` is the agent's time limit."""
+        parameters = _trailing_query(server_s, self._common_query)
+        if query:
+            own = "&".join(f"{name}={quoted(value)}" for name, value in query.items())
+            parameters = f"{own}&{parameters}" if parameters else own
+        return f"{path}?{parameters}" if parameters else path
 
-    async def once(self, call: Call, attempt_s: float, server_s: float | None, waits: bool = False) -> Answer:
-        """Make one attempt. Raises aiohttp's exceptions or TimeoutError."""
-        query = dict(call.query) if server_s is None else {**call.query, "timeout": duration(server_s)}
-        timeout = aiohttp.ClientTimeout(total=attempt_s)
-        if call.watch:  # a large page may take any time, as long as it keeps arriving
-            timeout = aiohttp.ClientTimeout(connect=attempt_s, sock_read=attempt_s)
-        url = self.url(call.path, query)
-        if call.watch and waits:
-            token = self._credentials.headers().get("Authorization", "").removeprefix("Bearer ")
-            if (pushed := await self._live.request(call.watch, url.raw_path_qs, token)) is not None:
-                status, body = pushed
-                return Answer(status, {}, body)
-        async with self._session(waits=waits).request(
-            call.method,
-            url,
-            headers={**call.headers, **self._credentials.headers()},
-            data=call.body,
-            timeout=timeout,
-            allow_redirects=False,
-            ssl=self._ssl(),
-        ) as response:
-            answer = Answer(response.status, response.headers, await response.read())
+    def url(self, path: str, query: Mapping[str, str]) -> URL:
+        return URL(self.address.base + self._target(path, query), encoded=True)
+
+    async def once(self, call: Call, attempt_s: float, server_s: float | None, waits: bool = False, fails_fast: bool = False) -> Answer:
+        """Make one attempt. Raises OSError, or aiohttp's exceptions on the live connection."""
+        if self._closed:
+            raise _closed()
+        target = self._target(call.path, call.query, server_s)
+        common_fields = self._common_fields + (_FAIL_FAST if fails_fast else "")
+        authorization = self._credentials.headers().get("Authorization", "") if self._has_token else ""
+        if authorization:
+            common_fields += f"Authorization: {authorization}\r\n"
+        if call.watch and waits and (pushed := await self._live.request(call.watch, target, authorization.removeprefix("Bearer "))):
+            status, body = pushed
+            return Answer(status, {}, body)
+        request = encode_request(call.method, target, common_fields, call.headers, call.body)
+        reader = ResponseReader(call.method != "HEAD")
+        tls = self._tls.context() if self._has_tls else None
+        is_inline = INLINE_CALLER.get() is not None
+        if is_inline and self._blocking_connections.has_room:
+            return self._blocking_connections.exchange(request, reader, tls, attempt_s)
+        exchange = self._connections.exchange(request, reader, tls, attempt_s, is_held=waits, is_paced=bool(call.watch))
+        answer = await (on_loop(exchange) if is_inline else exchange)
         is_denied_at_start = answer.status in (401, 403) and not waits
         if call.watch and not is_denied_at_start and not _is_from_agent(answer):
             raise ConnectionError(f"a proxy responded in its place, with status {answer.status}")
@@ -163,7 +171,7 @@ class Transport:
         """Open a streaming response. Raises aiohttp's exceptions, or SidecarError for an error response."""
         timeout = aiohttp.ClientTimeout(total=None, sock_connect=self.timeout_s, sock_read=silence_s)
         headers = {**headers, **self._credentials.headers()}
-        response = await self._session(waits=True).get(
+        response = await self._stream_session().get(
             self.url(path, query), headers=headers, timeout=timeout, allow_redirects=False, ssl=self._ssl()
         )
         if response.status != 200:
@@ -176,7 +184,7 @@ class Transport:
         """Open a WebSocket. Raises aiohttp's exceptions or TimeoutError."""
         async with asyncio.timeout(self.timeout_s):
             timeout = aiohttp.ClientWSTimeout(ws_close=CLOSE_S)
-            return await self._session(waits=True).ws_connect(
+            return await self._stream_session().ws_connect(
                 self.url(path, query),
                 timeout=timeout,
                 heartbeat=heartbeat_s,
@@ -196,17 +204,15 @@ class Transport:
         limit_s = self.timeout_s if timeout_s is None else timeout_s
         end = time.monotonic() + limit_s
         fails_fast = self._fails_fast and timeout_s is None and not waits_s
-        if fails_fast:
-            call = replace(call, headers={**call.headers, "Pilotfish-Fail-Fast": "true"})
         unknown = False
         pause = BACKOFF_S
+        left_s = max(limit_s, ATTEMPT_S_MIN)
         while True:
-            left = end - time.monotonic()
-            wait = random.uniform(0.25, 1.0) * pause
             last: SidecarError
+            retry_after_s: float | None = None
             try:
-                server_s = min(max(left, 0.05), SERVER_TIMEOUT_S_MAX) if tells_server else None
-                answer = await self.once(call, max(left, 0.05) + ANSWER_S + waits_s, server_s, waits_s > 0)
+                server_s = min(left_s, SERVER_TIMEOUT_S_MAX) if tells_server else None
+                answer = await self.once(call, left_s + ANSWER_S + waits_s, server_s, waits_s > 0, fails_fast)
             except _NOT_SENT as error:
                 last = _unreachable(self.address, error)
             except _SENT as error:
@@ -227,13 +233,15 @@ class Transport:
                 if last.code == "busy":
                     # Other errors ignore Retry-After: an election may finish sooner than the agent estimates.
                     with suppress(ValueError):
-                        wait = float(answer.headers.get("Retry-After", ""))
+                        retry_after_s = float(answer.headers.get("Retry-After", ""))
             if unknown and not again:
                 raise _unknown(last) from last
+            wait = random.uniform(0.25, 1.0) * pause if retry_after_s is None else retry_after_s
             pause = min(pause * 2, BACKOFF_S_MAX)
             if end - time.monotonic() <= wait:
                 raise _unknown(last) if unknown and call.method not in ("GET", "HEAD") else _timed_out(last, limit_s)
-            await asyncio.sleep(wait)
+            await sleep(wait)
+            left_s = max(end - time.monotonic(), ATTEMPT_S_MIN)
 
 
 class Api(Transport):
@@ -248,8 +256,11 @@ class Api(Transport):
         credentials: Credentials | None = None,
     ) -> None:
         super().__init__(address, timeout_s, credentials)
-        self._scope = {} if scope == "local" else {"scope": scope}
+        self._common_query = "" if scope == "local" else f"scope={scope}"
         self._session_ttl_s = session_ttl_s
+
+    def _start(self) -> None:
+        super()._start()
         self.sessions = Sessions(self._make_session, self._keep_session, self._end_session)
         self._fast_sessions = Sessions(self._make_fast_session, self._keep_session, self._end_session)
         """Separate, so that only commands that opt in can return without a revision."""
@@ -257,9 +268,6 @@ class Api(Transport):
         """Callbacks that revoke leases before the connections close."""
         self.ending: set[asyncio.Task[None]] = set()
         """Lease revocations in flight."""
-
-    def url(self, path: str, query: Mapping[str, str]) -> URL:
-        return super().url(path, {**query, **self._scope})
 
     async def read(
         self, path: str, query: Mapping[str, str] | None = None, timeout_s: float | None = None, expect: frozenset[int] = frozenset()
@@ -333,11 +341,10 @@ class Api(Transport):
             await self.plain("DELETE", f"/v1/sessions/{session}", None, CLOSE_S)
 
     async def close(self) -> None:
-        if self._http:
-            await asyncio.gather(*(call() for call in list(self.at_close)))
-            if self.ending:
-                await asyncio.wait(self.ending, timeout=CLOSE_S)
-            await asyncio.gather(self.sessions.close(), self._fast_sessions.close())
+        await asyncio.gather(*(call() for call in list(self.at_close)))
+        if self.ending:
+            await asyncio.wait(self.ending, timeout=CLOSE_S)
+        await asyncio.gather(self.sessions.close(), self._fast_sessions.close())
         await super().close()
 
 
@@ -375,6 +382,17 @@ def may_pass(error: SidecarError) -> bool:
     """Whether a watch that has worked before should try again."""
     is_from_proxy = error.code in (f"http_{error.status}", "bad_answer")
     return isinstance(error, AgentUnreachable | Unavailable | OutcomeUnknown) or is_from_proxy or error.status == 500
+
+
+@lru_cache(maxsize=64)
+def _trailing_query(server_s: float | None, common: str) -> str:
+    """A first attempt nearly always has the same time limit."""
+    timeout = "" if server_s is None else f"timeout={duration(server_s)}"
+    return "&".join(filter(None, (timeout, common)))
+
+
+def _closed() -> SidecarError:
+    return SidecarError("this Sidecar is closed: create a new one", "closed")
 
 
 def _unreachable(address: Address, error: Exception) -> AgentUnreachable:
@@ -415,6 +433,8 @@ def segment(name: Octets) -> str:
     """Encode a key or name as a path segment. Raises InvalidRequest if empty, which would address the whole collection."""
     if not name:
         raise InvalidRequest("an empty key or name; expected at least one character", "bad_request")
+    if isinstance(name, str) and _IS_UNRESERVED(name) and name.strip("."):
+        return name
     return quoted(octets(name))
 
 

@@ -7,12 +7,14 @@ from collections import OrderedDict
 from typing import Final
 from urllib.parse import unquote_to_bytes
 
+from pilotfish.process import STATE_LOCK
+
 SEEN_MAX: Final = 4_096
 """Number of recently used objects tracked. Reads of other objects get only their namespace's consistency guarantee."""
 
 
 class Seen:
-    """A bounded map from objects to the newest version string observed."""
+    """A bounded map from objects to the newest version string observed. Thread-safe."""
 
     def __init__(self) -> None:
         self._versions: OrderedDict[tuple[str, bytes], str] = OrderedDict()
@@ -25,10 +27,13 @@ class Seen:
         """Record an observed version."""
         versions = self._versions
         name = (namespace, key)
-        before = versions.pop(name, "")
-        if len(versions) >= SEEN_MAX:
-            del versions[next(iter(versions))]
-        versions[name] = version if not before or rank(version) >= rank(before) else before
+        with STATE_LOCK:
+            before = versions.get(name, "")
+            if not before or (version != before and rank(version) >= rank(before)):
+                versions[name] = version
+            versions.move_to_end(name)
+            if len(versions) > SEEN_MAX:
+                versions.popitem(last=False)
 
     def allows(self, namespace: str, key: bytes, version: str) -> bool:
         """Return whether `version` is at least as new as any observed, and record it if so."""

@@ -309,7 +309,7 @@ def test_failing_loss_callback_does_not_block_others(state: StateThread) -> None
 
 def test_waiters_do_not_starve_holders_of_connections(state: StateThread, monkeypatch: pytest.MonkeyPatch) -> None:
     """Waiters that used up all connections would block lease renewal, and locks would be lost."""
-    monkeypatch.setattr("agent.client.transport.CONNECTIONS_MAX", 2)
+    monkeypatch.setattr("pilotfish.connections.CONNECTIONS_MAX", 2)
 
     async def test() -> None:
         async with client(state) as sidecar, sidecar.lock("job") as held:

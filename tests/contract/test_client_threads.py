@@ -5,6 +5,7 @@ import os
 import subprocess
 import sys
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
@@ -12,8 +13,9 @@ import pytest
 from agent.client import (
     LockLost,
     Sidecar,
+    Unavailable,
 )
-from tests.harness.state.sidecar import StateThread
+from tests.harness.state.sidecar import LossyRelay, StateThread
 from tests.harness.wait import BOUND_S, wait_until
 
 FORKS = """
@@ -35,21 +37,27 @@ def test_fork_leaves_the_parent_client_intact(state: StateThread) -> None:
     assert done.stdout == "0 True\n", done.stderr
 
 
-def test_a_sidecar_serves_processes_that_were_forked_before_it_was_used(state: StateThread) -> None:
+def test_child_that_leaves_a_block_does_not_release_its_parents_lock(state: StateThread) -> None:
+    script = FORKS.replace('held = sidecar.lock("job").acquire()', 'held = (lock := sidecar.lock("job")).__enter__()')
+    script = script.replace("sys.exit(0)", "sys.exit(lock.__exit__(SystemExit))")
+    done = subprocess.run([sys.executable, "-c", script, state.address], capture_output=True, text=True, timeout=60, check=False)
+    assert done.stdout == "0 True\n", done.stderr
+
+
+def test_forked_children_use_sessions_of_their_own(state: StateThread) -> None:
+    """With the parent's session, a child's first write would be taken for a retry of the parent's next."""
     with Sidecar(state.address, timeout_s=10) as sidecar:
-        for used in (False, True):
+        for count in (1, 3, 5):
             child = os.fork()
             if not child:
                 try:
-                    sidecar.kv.put("fork", "1")
-                    os._exit(0)
-                except RuntimeError:
-                    os._exit(1)
+                    with sidecar.lock("job"):
+                        added = sidecar.counter("forks").add()
+                    os._exit(added)
                 finally:
-                    os._exit(2)
-            assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == int(used)
-            item = sidecar.kv.get("fork")
-            assert item is not None and item.text == "1"
+                    os._exit(0)
+            assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == count
+            assert sidecar.counter("forks").add() == count + 1
 
 
 def test_the_facade_does_the_same_from_threads(state: StateThread) -> None:
@@ -116,3 +124,33 @@ def test_the_facade_waits_within_a_running_loop_and_refuses_to_wait_for_itself(s
         with pytest.raises(LockLost):
             held.check()
         assert "hand the work to another thread" in str(raised[0])
+
+
+def test_reads_need_no_background_thread_and_outlast_a_closed_connection(state: StateThread) -> None:
+    with LossyRelay(state.address) as relay, Sidecar(relay.address) as sidecar:
+        threads = set(threading.enumerate())
+        assert sidecar.kv.get("a") is None
+        relay.cut()
+        assert sidecar.kv.get("a") is None
+        assert "pilotfish-client" not in {thread.name for thread in set(threading.enumerate()) - threads}
+
+
+def test_blocking_write_whose_response_is_lost_applies_once(state: StateThread) -> None:
+    with LossyRelay(state.address) as relay, Sidecar(relay.address, timeout_s=BOUND_S) as sidecar:
+        assert sidecar.counter("c").add() == 1
+        relay.lose_answers = 2
+        assert (sidecar.counter("c").add(), relay.lost) == (2, 2)
+
+
+def test_more_threads_than_connections_or_request_numbers_all_finish(state: StateThread, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("pilotfish.connections.CONNECTIONS_MAX", 2)
+    monkeypatch.setattr("pilotfish.session.WINDOW_SHARE", 32)
+    with Sidecar(state.address, timeout_s=BOUND_S) as sidecar, ThreadPoolExecutor(16) as threads:
+        assert sorted(threads.map(lambda _: sidecar.counter("c").add(), range(200))) == list(range(1, 201))
+
+
+def test_blocking_call_gives_up_on_a_hung_agent(state: StateThread) -> None:
+    with LossyRelay(state.address) as relay, Sidecar(relay.address) as sidecar:
+        relay.frozen = True
+        with pytest.raises(Unavailable, match="no response"):
+            sidecar.kv.get("a", timeout_s=0.05)

@@ -134,6 +134,7 @@ class CallPlan:
         "name",
         "parameters",
         "route",
+        "seen",
         "sender",
         "timeout_s",
     )
@@ -148,6 +149,8 @@ class CallPlan:
         self.timeout_s = timeout_s
         self.fails_fast = sender.fails_fast or "timeout" not in parameters
         """Whether the request fails at once in a lasting outage, instead of waiting until its timeout."""
+        self.seen: bytes | None = None
+        """The value of `Pilotfish-Seen`, if the server has taken that field out of the sender's head."""
         self.memo: Any = None
         """A slot in which the handler can memoize what it derives from this plan."""
         self.consistency: Any = "linearizable"

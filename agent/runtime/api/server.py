@@ -26,13 +26,14 @@ from agent.runtime.task_set import TaskSet
 from agent.runtime.timer_wheel import TimerWheel
 from agent.runtime.unix_socket import UnixSocket
 
-PLANS_MAX: Final = 2_048
+PLANS_MAX: Final = 4_096
 SENDERS_MAX: Final = 512
 MEMO_HEAD_MAX: Final = 1_024
 """Maximum size of a memoized head. PLANS_MAX limits the memoized heads, and SENDERS_MAX the memoized header blocks."""
 TARGET_BYTES_MAX: Final = 8_192
 BACKLOG: Final = 1_024
 DRAIN_S: Final = 1.0
+_SEEN: Final = re.compile(rb"\r\nPilotfish-Seen: ([!-~]{1,512})(?=\r\n)")
 _ADDRESS: Final = re.compile(rb"(?:[0-9]{1,3}(?:\.[0-9]{1,3}){3}|\[[0-9a-f:.]+\])(?::[0-9]{1,5})?")
 
 
@@ -110,9 +111,12 @@ class ApiServer:
         end = raw.find(b"\r\n")
         line = read_request_line(raw[:end], TARGET_BYTES_MAX)
         fields = raw[end - 1 :]  # include the version's last digit, on which the meaning of headers depends
+        seen = _SEEN.search(fields) if self.fallback is None else None  # a fallback passes the whole head on
+        if seen is not None:  # it differs for every object, while the other fields repeat
+            fields = fields[: seen.start()] + fields[seen.end() :]
         sender = self._senders.get(fields) if line.target[:1] == b"/" else None
         if sender is None:
-            head = parse_request_head(raw, HEADERS_MAX, TARGET_BYTES_MAX)
+            head = parse_request_head(raw[: end - 1] + fields, HEADERS_MAX, TARGET_BYTES_MAX)
             self._check_sender(head)
             sender = Sender(head)
             if not sender.unique and not head.absolute and len(fields) <= MEMO_HEAD_MAX:
@@ -127,6 +131,8 @@ class ApiServer:
         if "scope" in parameters:
             route = route.of_scope(parameters["scope"].decode("latin-1"))
         plan = CallPlan(sender, method, route, name, parameters, self.config.timeout)
+        if seen is not None:
+            plan.seen = seen[1]
         if not sender.unique and len(raw) <= MEMO_HEAD_MAX and route.error is None:
             if len(self._plans) >= PLANS_MAX:
                 self._plans.clear()

@@ -71,6 +71,8 @@ def test_a_group_of_agents_is_measured_and_its_leader_killed(tmp_path: Path) -> 
         "1",
         "--failovers",
         "1",
+        "--handovers",
+        "1",
     )
     done = loadtest("consensus", *words, "--out", str(tmp_path))
     assert done.returncode == 0, done.stdout + done.stderr
@@ -79,6 +81,13 @@ def test_a_group_of_agents_is_measured_and_its_leader_killed(tmp_path: Path) -> 
     assert all(sample["rate"] > 0 and sample["cpu_us"] > 0 for sample in found["samples"])
     assert len(found["failovers"]) == 2
     assert "linearizable get, 64 in flight over all members" in done.stdout
+    assert "a client agent" in done.stdout
+
+
+@pytest.mark.slow
+def test_sdk_reads_are_compared_with_redis_py() -> None:
+    done = loadtest("sdk", "--interpreted", "--rounds", "1")
+    assert done.returncode == 0 and "AsyncSidecar" in done.stdout, done.stdout + done.stderr
 
 
 @pytest.mark.slow

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from agent.runtime.api.plan import CallPlan
 from tests.harness.state.threaded_api import StateRig, ask, request, state_rig
 from tests.harness.wait import wait_until
 
@@ -215,3 +216,12 @@ def test_requests_create_no_cyclic_garbage(rig: StateRig) -> None:
             gc.set_debug(0)
             gc.garbage.clear()
             gc.enable()
+
+
+def test_reads_that_differ_only_in_the_seen_version_share_their_parsed_fields(rig: StateRig) -> None:
+    def plan(seen: bytes) -> CallPlan:
+        head = b"GET /v1/kv/k HTTP/1.1\r\nPilotfish-Seen: %b\r\nHost: localhost\r\n\r\n" % seen
+        return rig.run(lambda: rig.server.plan(head))
+
+    first, second = plan(b"eu=1@a"), plan(b"eu=2@a")
+    assert (first.seen, second.seen) == (b"eu=1@a", b"eu=2@a") and first.sender is second.sender
