@@ -333,7 +333,7 @@ _NETWORK: Final = (
         "{1m}",
         "page",
         "The tunnel {{ $labels.tunnel }} has no path to its region",
-        "The direct link is down and no permitted relay reaches the region, so connections are reset.",
+        "The direct link is down and no permitted relay reaches the region, so the tunnel refuses connections.",
         ("Run `pilotfish network` on the gateway.", "Check the remote gateway, the tunnel's `via` and the export's `regions`."),
     ),
     Alert(

@@ -61,7 +61,11 @@ class NetworkFeature(Feature):
         return GatewayLimits(2 * (path.limiter.clients_max - len(path.connections)), self.agent.memory.limit_bytes)
 
     def not_ready(self) -> str:
-        return self._gateway.not_ready() if self._gateway is not None else ""
+        """An agent that also serves an application or services of its own must keep their traffic."""
+        settings = self.agent.settings
+        if self._gateway is None or settings.application is not None or settings.services:
+            return ""
+        return self._gateway.not_ready()
 
     def status(self) -> dict[str, object]:
         return {"network": msgspec.to_builtins(gateway_status(self._gateway)) if self._gateway is not None else None}

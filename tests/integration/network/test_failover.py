@@ -70,6 +70,10 @@ def test_a_tunnel_without_a_path_refuses_until_it_has_one():
     with echo_server() as server, Pair() as pair:
         pair.start(server).far.stop()
         wait_until(lambda: refuses(pair.tunnel) and not is_ready(pair.near), "the gateway to withdraw")
+        for services in ({"chat": {"hosts": ["chat"], "endpoints": [server]}}, {}):
+            pair.near.config["services"] = services
+            reload(pair.near)
+            assert is_ready(pair.near) == bool(services)
         pair.gateway("ap", {}, exports=pair.exports)
         reload(pair.near, tunnels=pair.tunnels | {"second": pair.tunnels["second"] | {"region": "ap"}})
         wait_until(lambda: is_ready(pair.near), "readiness for the other region")

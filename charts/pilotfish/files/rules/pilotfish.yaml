@@ -382,7 +382,7 @@ groups:
       severity: page
     annotations:
       summary: The tunnel {{ $labels.tunnel }} has no path to its region
-      description: The direct link is down and no permitted relay reaches the region, so connections are reset. Run `pilotfish network` on the gateway.
+      description: The direct link is down and no permitted relay reaches the region, so the tunnel refuses connections. Run `pilotfish network` on the gateway.
   - alert: PilotfishRegionLinkDown
     expr: avg_over_time(pilotfish_network_link_up[5m]) < 0.9
     for: 5m
