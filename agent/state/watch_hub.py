@@ -129,6 +129,7 @@ class WatchHub:
             return
         if not (self._keys or self._ranges):
             self._position = machine.revision
+        watch.cursor = machine.kv.resume_point(watch.cursor, watch.start, watch.end)
         while watch.sink.ready and watch in self._watches:
             try:
                 events = machine.kv.events_after(watch.cursor, BATCH_MAX)

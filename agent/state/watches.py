@@ -185,7 +185,7 @@ def _events(api: StateContext, machine: Machine, call: Call) -> None:
     limit = max(plan.number("limit", EVENTS, EVENTS_MAX), 1)
     watch = Watch(None, 0, start, end, after, plan.flag("values", default=True))
     matching: list[Event] = []
-    cursor = after
+    cursor = machine.kv.resume_point(after, start, end)
     scanned = 0
     more = False
     try:

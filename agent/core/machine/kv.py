@@ -55,6 +55,12 @@ class Store(Part):
         """Like `History.after`, but revision 0 means the group's initial revision. Raises Compacted."""
         return self.history.after(revision or self.shared.origin, limit)
 
+    def resume_point(self, revision: int, start: bytes, end: bytes) -> int:
+        """The revision after which to read the events of [start, end) that follow `revision`."""
+        actual = revision or self.shared.origin
+        skipped = self.history.skip_unrelated(actual, start, end)
+        return revision if skipped == actual else skipped
+
     # -- sequence numbers
 
     def begin(self, floor: int) -> None:

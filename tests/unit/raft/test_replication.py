@@ -255,3 +255,9 @@ def test_leader_keeps_at_most_four_margins(margin):
     replica = leader(f"1 voters 1 2 3 {margin}")
     replica.step("propose" + " x" * 28, "3: ack 2 30")
     assert replica.step("snapshot 30") == ["compact up to 18"]
+
+
+def test_leader_keeps_as_much_as_a_large_snapshot_for_a_slow_follower():
+    replica = leader("1 voters 1 2 3 margin_bytes=3")
+    replica.step("propose" + " x" * 28, "3: ack 2 30")
+    assert replica.step("snapshot 30 21") == ["compact up to 9"]

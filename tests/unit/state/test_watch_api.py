@@ -455,3 +455,18 @@ def test_streams_report_a_lasting_outage_and_its_end(rig: StateRig) -> None:
     rig.ask("PUT", "/v1/kv/k", b"")
     assert watcher.next()[1] == "put"
     watcher.close(), observer.close()
+
+
+def test_watch_resumes_across_compacted_changes_of_other_keys() -> None:
+    with state_rig(Limits(history_events=4)) as rig:
+        rig.ask("PUT", "/v1/kv/flags/a", b"")
+        for number in range(10):
+            rig.ask("PUT", f"/v1/kv/jobs/{number}", b"")
+        rig.ask("PUT", "/v1/kv/flags/b", b"")
+        watcher = Watcher(rig, "/v1/watch?prefix=flags/&after=1")
+        watcher.next()
+        assert watcher.next()[2]["key"] == "flags/b"
+        watcher.close()
+        assert [event["key"] for event in rig.json("GET", "/v1/events?prefix=flags/&after=1")["events"]] == ["flags/b"]
+        for missed in ("prefix=flags/&after=0", "prefix=jobs/&after=1"):
+            rig.json("GET", f"/v1/events?{missed}", status=410)
