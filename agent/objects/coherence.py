@@ -141,7 +141,7 @@ class Coherence:
 
     # -- this agent's writes
 
-    def on_written(self, namespace_name: str, key: bytes, version: Version, affinity: str) -> Awaitable[None] | None:
+    def on_written(self, namespace_name: str, key: bytes, version: Version, affinity: str) -> Awaitable[str] | None:
         """Publish a write. Returns an awaitable if the acknowledgement must wait for it."""
         namespace = self.service.open(namespace_name)
         if namespace.policy.coherence == "ttl" and not affinity:
@@ -153,7 +153,7 @@ class Coherence:
         if self._broadcast is not None:
             self._outbox.put(namespace_name, key, version, self._loop.time())
             self._flush_soon()
-        waits: list[Awaitable[None]] = []
+        waits: list[Awaitable[str | None]] = []
         if self.publisher is not None and self.shared(namespace) and affinity != LOCAL:
             waits.append(self.publisher.publish(message))
             self.stats.count_sent(STREAM)
@@ -161,7 +161,7 @@ class Coherence:
             waits.append(self.service.version_oracle.raise_to(namespace_name, key, version))
         return _all(waits) if waits else None
 
-    def _announce_to_named_regions(self, namespace: Namespace, message: Invalidation) -> Awaitable[None] | None:
+    def _announce_to_named_regions(self, namespace: Namespace, message: Invalidation) -> Awaitable[str] | None:
         """A `ttl` namespace needs no invalidations, but the regions that an object names fetch it when they get one."""
         is_in_l3 = any(tier.name == L3 for tier in self.service.tiers(namespace))
         if self.publisher is None or not is_in_l3 or not named_regions(message.affinity):
@@ -169,7 +169,7 @@ class Coherence:
         self.stats.count_sent(STREAM)
         return self.publisher.publish(message)
 
-    def on_purged(self, namespace: str, tag: str, stamp: int) -> Awaitable[None] | None:
+    def on_purged(self, namespace: str, tag: str, stamp: int) -> Awaitable[str] | None:
         """Like `on_written`, for a purge. Purges are gossiped in every coherence mode."""
         message = Invalidation(namespace, b"", None, stamp, tag.encode("latin-1"))
         self._gossip(message)
@@ -219,25 +219,27 @@ class Coherence:
             self.service.on_remote_write(namespace, message.key, message.version)
         elif message.stamp:
             self.service.store.purge(namespace, message.tag, message.stamp)
-        else:
+        elif _relies_on_gossip(namespace):
             self._mark_stale([namespace], self._loop.time())
 
     def missed(self, older_than: float) -> None:
         """Handle gossip that may have been missed before `older_than` (`time.perf_counter`)."""
-        self._mark_stale(self.service.store.namespaces.values(), older_than - perf_counter() + self._loop.time())
+        service = self.service
+        without_log = [namespace for namespace in service.store.namespaces.values() if not service.stores(namespace)]  # for purges
+        affected = {*without_log, *filter(_relies_on_gossip, service.store.namespaces.values())}
+        self._mark_stale(affected, older_than - perf_counter() + self._loop.time())
 
     def _mark_stale(self, namespaces: Iterable[Namespace], older_than: float) -> None:
-        """Mark objects that rely only on gossip for revalidation. Tracked namespaces have missed nothing."""
+        """Mark the objects, loads and peers' copies from before this time for revalidation."""
+        store = self.service.store
         for namespace in namespaces:
-            if namespace.policy.coherence not in ("ttl", "linearizable") and not namespace.guarded:
-                namespace.missed_before = max(namespace.missed_before, older_than)
-                writes = self.service.store.writes
-                writes.forgotten = max(writes.forgotten, make(int(self.service.wall_s() * 1000)))  # peers may not know it yet
-                for item in namespace.items.values():
-                    if item.request_started_at <= older_than:
-                        item.fresh_until = 0.0
-                        self.stats.doubted += 1
-                        self.service.store.marked_stale += 1
+            namespace.missed_before = max(namespace.missed_before, older_than)
+            store.writes.forgotten = max(store.writes.forgotten, make(int(self.service.wall_s() * 1000)))
+            for item in namespace.items.values():
+                if item.request_started_at <= older_than:
+                    item.fresh_until = 0.0
+                    self.stats.doubted += 1
+                    store.marked_stale += 1
 
     async def apply_remote(self, tier: Tier, found: Sequence[Invalidation]) -> None:
         """Apply other regions' invalidations to the regional tier. Raises TierError."""
@@ -286,7 +288,16 @@ class Coherence:
             watch.untracker.stop()
 
 
-async def _all(waits: Sequence[Awaitable[None]]) -> None:
-    for one in await asyncio.gather(*waits, return_exceptions=True):
-        if isinstance(one, BaseException):
-            raise one
+def _relies_on_gossip(namespace: Namespace) -> bool:
+    """Return whether nothing else reports the namespace's writes."""
+    return namespace.policy.coherence not in ("ttl", "linearizable") and not namespace.guarded
+
+
+async def _all(waits: Sequence[Awaitable[str | None]]) -> str:
+    """Wait for all, and return the reason of a failure, if any."""
+    reason = ""
+    for result in await asyncio.gather(*waits, return_exceptions=True):
+        if isinstance(result, BaseException):
+            raise result
+        reason = reason or result or ""
+    return reason

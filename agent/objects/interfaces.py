@@ -19,9 +19,10 @@ LAYERS: Final = (L1, PEER, L2, L3, STALE, MISS)
 
 Observer = Callable[[str, bytes, str, int, int], None]
 """Called for each read with the namespace, key, serving layer (`LAYERS`), value size and load time in ms."""
-Written = Callable[[str, bytes, Version, str], "Awaitable[None] | None"]
-"""Called with the namespace, key, version and affinity once the tiers have a write. Its result is awaited before responding."""
-Purged = Callable[[str, str, int], "Awaitable[None] | None"]
+Written = Callable[[str, bytes, Version, str], "Awaitable[str] | None"]
+"""Called with the namespace, key, version and affinity once the tiers have a write. Its result is awaited before responding,
+and gives the reason if other regions could not be notified yet."""
+Purged = Callable[[str, str, int], "Awaitable[str] | None"]
 """Called for each purge with the namespace, tag (empty for the whole namespace) and stamp."""
 
 

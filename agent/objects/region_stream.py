@@ -32,6 +32,8 @@ RETRY_S: Final = 0.25
 SETTLE_S: Final = 0.5
 """Delay before the sweep after a gap, so that in-flight promotions from L3 reach L2 and are swept too."""
 _RENEW: Final = "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('PEXPIRE', KEYS[1], ARGV[2]) else return 0 end"
+_ADD_WHEN_FULL: Final = "redis.call('DEL', KEYS[2]) return redis.call('XADD', KEYS[1], unpack(ARGV))"
+"""A full server accepts the rest of a script once it has run a write that needs no memory. The stream's length is bounded."""
 
 
 class Redis(Protocol):
@@ -76,12 +78,14 @@ class StreamPublisher:
         """By namespace, key, tag and whether it is a purge."""
         self._retrying: asyncio.Task[None] | None = None
 
-    async def publish(self, message: Invalidation) -> None:
-        """Publish or queue an invalidation. Never raises TierError."""
-        if await self._add(message):
+    async def publish(self, message: Invalidation) -> str:
+        """Publish an invalidation. If that fails, queue it and return the reason. Never raises TierError."""
+        failure = await self._add(message)
+        if failure:
+            self._enqueue(message)
+        else:
             self._stats.published += 1
-            return
-        self._enqueue(message)
+        return failure
 
     def _enqueue(self, message: Invalidation) -> None:
         if len(self._waiting) >= WAITING_MAX:
@@ -99,7 +103,8 @@ class StreamPublisher:
         size = 1
         while self._waiting:
             batch = list(islice(self._waiting.items(), size))
-            added = await asyncio.gather(*(self._add(message) for _, message in batch))
+            failures = await asyncio.gather(*(self._add(message) for _, message in batch))
+            added = [not failure for failure in failures]
             for (name, message), is_added in zip(batch, added, strict=True):
                 self._stats.published_late += is_added
                 if is_added and self._waiting.get(name) is message:
@@ -109,19 +114,28 @@ class StreamPublisher:
                 await asyncio.sleep(RETRY_S)
         self._retrying = None
 
-    async def _add(self, message: Invalidation | None) -> bool:
+    async def _add(self, message: Invalidation) -> str:
+        """Return the reason for a failure, if any."""
         try:
-            return isinstance(await self._l3.call(self._stream, self._xadd_command(message), write=True), bytes)
-        except TierError:
+            await self._append(message)
+        except TierError as error:
             self._stats.failures += 1
-            return False
-
-    def _xadd_command(self, message: Invalidation | None) -> tuple[bytes | str | int, ...]:
-        return ("XADD", self._stream, "MAXLEN", "~", self._entries_max, "*", *region_stream.fields(self._region, message))
+            return error.reason
+        return ""
 
     async def add_anchor(self) -> bytes:
         """Add an empty entry to anchor the cursor, and return its ID. Raises TierError."""
-        reply = await self._l3.call(self._stream, self._xadd_command(None), write=True)
+        return await self._append(None)
+
+    async def _append(self, message: Invalidation | None) -> bytes:
+        entry: tuple[bytes | str | int, ...] = ("MAXLEN", "~", self._entries_max, "*", *region_stream.fields(self._region, message))
+        try:
+            reply = await self._l3.call(self._stream, ("XADD", self._stream, *entry), write=True)
+        except TierError as error:
+            if "full" not in (error.reason, error.why):
+                raise
+            absent_key = b"%b:{%b}" % (self._stream, self._stream)  # in the stream's slot
+            reply = await self._l3.call(self._stream, ("EVAL", _ADD_WHEN_FULL, 2, self._stream, absent_key, *entry), write=False)
         if not isinstance(reply, bytes):
             raise TierError("protocol", f"XADD: {reply!r:.100}")
         return reply

@@ -15,6 +15,7 @@ from agent.core.objects.policy import resolve
 from agent.core.objects.store import FRESH, Namespace, ObjectStore, name_of
 from agent.core.objects.version import Version, covers
 from agent.objects.codec import Zstd
+from agent.objects.fill_writer import FillWriter
 from agent.objects.filling import Filler, FillRequest
 from agent.objects.interfaces import (
     L1,
@@ -55,8 +56,8 @@ class ObjectService:
     """The object cache. `tiers` is ordered nearest first. All methods run on the event loop.
 
     A read first tries `peek`, which uses only L1. On a miss, concurrent reads of a key share one `flight` through the `Reader`. The
-    `Filler` grants leases to load a missing value, and the `Writer` handles puts and deletes. Linearizable namespaces go through
-    `LinearizableAccess`, and `Coherence` installs the hooks that invalidate L1.
+    `Filler` grants leases to load a missing value, which the `FillWriter` stores, and the `Writer` handles puts and deletes. Linearizable
+    namespaces go through `LinearizableAccess`. `Purges` follows the tiers' logs, and `Coherence` installs the other invalidation hooks.
     """
 
     def __init__(
@@ -98,7 +99,8 @@ class ObjectService:
             self.store, self.stats, codec, self.stores, self.queues, self.leases, region, origin, wall_s, config.tombstone_ttl
         )
         self.filler = Filler(self.reader, self.leases, self.stats, self._peek, self.flight, self.writer.stamp, config.waiters_max)
-        self.writer.on_stored, self.writer.give_up = self.filler.on_stored, self.filler.release
+        self.writer.on_stored = self.filler.on_stored
+        self._fill_writer = FillWriter(self.writer, self.filler.release)
         self._linearizable = LinearizableAccess(self.store, self.writer, self.flight, wall_s)
         self.writer.newest = self.reader.newest
         self.reader.waiting = self._waiting
@@ -313,6 +315,8 @@ class ObjectService:
         oracle = self.version_oracle if uses_oracle else None
         if oracle is not None and put_request.expect is not None:
             outcome = await self._linearizable.compare_and_set(namespace, key, put_request, oracle)
+        elif put_request.token:
+            outcome = await self._fill_writer.put(namespace, key, put_request)
         else:
             outcome = await self.writer.put(namespace, key, put_request)
         self._wrote(namespace, put_request)
@@ -440,7 +444,7 @@ class ObjectService:
         if self._polling is not None:
             self._polling.cancel()
         self.purges.stop()
-        self.writer.copying.cancel()
+        self._fill_writer.stop()
         await self.reader.close()
         for flight in list(self._flights.values()):
             flight.cancel()

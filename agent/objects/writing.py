@@ -3,13 +3,13 @@
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Final, NoReturn
+from typing import Final
 
 from agent.core.clocks.hybrid import ClockTooFarAheadError, HybridClock
 from agent.core.objects import record as records
 from agent.core.objects.affinity import allows_copy
 from agent.core.objects.item import Item
-from agent.core.objects.leases import Lease, Leases
+from agent.core.objects.leases import Leases
 from agent.core.objects.policy import LOCAL, typed
 from agent.core.objects.record import NEGATIVE, TOMBSTONE, Record, RecordError, tombstone
 from agent.core.objects.store import GONE, Namespace, ObjectStore, name_of
@@ -20,12 +20,9 @@ from agent.objects.peers import PeerTier
 from agent.objects.put_request import STAMPS_MAX, Expect, PutRequest, WriteProgress
 from agent.objects.stats import ObjectStats
 from agent.objects.write_behind import WriteBehindQueue
-from agent.runtime.redis.interfaces import ABSENT, Absent, Key, Mismatch, Older, Tier, TierError, Void
-from agent.runtime.task_set import TaskSet
+from agent.runtime.redis.interfaces import ABSENT, Absent, Key, Mismatch, Older, Tier, TierError
 
 DIFFERS: Final = "the object does not have the expected version"
-COPYING_MAX: Final = 1_024
-"""Maximum loaded values on their way to L3. Further ones stay in the region."""
 Newest = Callable[[Namespace, Key, Sequence[Tier]], Awaitable[tuple[Record | None, str]]]
 """Returns the newest valid record in these tiers and its layer."""
 
@@ -36,8 +33,6 @@ class Writer:
     A put takes one of four paths. Without tiers it goes only to L1. With the policy `aside` it becomes a delete, and with `behind` it is
     queued. Otherwise `_put_through` writes to the tiers, and repeats with a higher version if one has a newer record. `_finish` queues the
     write for the tiers that failed, and stores it in L1.
-
-    A fill is different: it has the stamp of its lease and never takes a higher one, so it loses to whatever happened during its load.
     """
 
     def __init__(
@@ -64,8 +59,6 @@ class Writer:
         self.oracle: VersionOracle | None = None
         self.peers: PeerTier | None = None
         self.on_stored: Callable[[Namespace, bytes, Record], None] = lambda namespace, key, record: None
-        self.copying = TaskSet()
-        self.give_up: Callable[[Namespace, bytes, int], Awaitable[bool]]
         self.newest: Newest = _no_record
         self.loop = asyncio.get_running_loop()
         self._region = region
@@ -99,22 +92,15 @@ class Writer:
         return self.store_in_l1(namespace, key, record, [], [])
 
     async def put(self, namespace: Namespace, key: bytes, put_request: PutRequest) -> WriteResult:
-        """Raises Refused."""
-        affinity = _affinity(namespace, put_request)
-        tiers = self._targets(namespace, affinity)
-        if put_request.token:
-            try:
-                return await self._fill(namespace, key, put_request, tiers)
-            except Refused:
-                await self.give_up(namespace, key, put_request.token)
-                raise
+        """Write a value that was not loaded under a lease. Raises Refused."""
+        tiers = self.targets(namespace, affinity_of(namespace, put_request))
         if namespace.policy.write == "aside" and put_request.expect is None:
             return await self.delete(namespace, key)
         if not tiers:
             outcome = self.put_in_l1(namespace, key, put_request)
             await self.notify_written(namespace, key, outcome.version, put_request.affinity or "")
             return outcome
-        seen = await self._above(namespace, key, self.seen(namespace, key))
+        seen = await self.above(namespace, key, self.seen(namespace, key))
         linearizable = namespace.policy.coherence == "linearizable"
         if namespace.policy.write == "behind" and put_request.expect is None and not linearizable:
             record = self.record(namespace, put_request, self.version(namespace, put_request.tags, seen))
@@ -129,7 +115,7 @@ class Writer:
         expect = await self._expected(namespace, name, tiers, put_request)
         for _ in range(STAMPS_MAX):
             record = self.record(namespace, put_request, self.version(namespace, put_request.tags, seen))
-            writes = WriteProgress(name, self._data(namespace, record), self._left_ms(record))
+            writes = WriteProgress(name, self.encoded(namespace, record), self.left_ms(record))
             try:
                 newer = await self._round(writes, first_of_all, expect)
             except Refused as refused:
@@ -141,7 +127,7 @@ class Writer:
                     put_request.tried.append(record.version)
                     raise
                 record, newer = current, None
-                writes = WriteProgress(name, self._data(namespace, record), self._left_ms(record))
+                writes = WriteProgress(name, self.encoded(namespace, record), self.left_ms(record))
                 writes.stored.append(tiers[0].name)
             if newer is None and len(first_of_all) < len(tiers):
                 newer = await self._round(writes, tiers[1:], None)
@@ -150,14 +136,19 @@ class Writer:
             seen = newer
             self.stats.superseded += 1
         self.leases.invalidate(name_of(namespace.name, key))
-        await self._evict_regional_copy(namespace, name, record.version, tiers)
+        await self.evict_other_copies(namespace, name, record.version, tiers)
         return await self._finish(namespace, writes, record)
 
-    async def _evict_regional_copy(self, namespace: Namespace, name: Key, version: Version, targets: Sequence[Tier]) -> None:
-        """Remove older versions from L2 if it is not among the tiers that hold this one."""
-        nearest = self.tiers(namespace)[0]
-        if nearest.name == L2 and nearest not in targets:
-            await self.queues[L2].invalidate_now(name, version)
+    async def evict_other_copies(self, namespace: Namespace, name: Key, version: Version, targets: Sequence[Tier]) -> None:
+        """Remove older versions from the tiers that this version's affinity leaves out."""
+        for tier in self._left_out(namespace, name.key, targets):
+            await self.queues[tier.name].invalidate_now(name, version)
+
+    def _left_out(self, namespace: Namespace, key: bytes, targets: Sequence[Tier]) -> list[Tier]:
+        """A local object's name stays out of L3, unless its previous version is known to be there."""
+        previous = self._known(namespace, key)
+        was_shared = previous is not None and not previous.tombstone and previous.affinity != LOCAL
+        return [tier for tier in self.tiers(namespace) if tier not in targets and (tier.name == L2 or was_shared)]
 
     async def _expected(self, namespace: Namespace, name: Key, tiers: Sequence[Tier], put_request: PutRequest) -> Expect:
         """Prepare a compare-and-set in the nearest tier. Raises Refused.
@@ -193,20 +184,22 @@ class Writer:
                 return ABSENT
         if live is None:  # otherwise a client that rereads from L1 and retries would never make progress
             self.store.invalidate(namespace, name.key)
-        self._keep_newer(namespace, name.key, live, layer)
+        self.keep_newer(namespace, name.key, live, layer)
         raise Refused("compare_failed", DIFFERS, live)
 
     async def _finish(self, namespace: Namespace, writes: WriteProgress, record: Record) -> WriteResult:
         """Queue the write for the tiers that failed, and complete it."""
-        _require_tiers(namespace, writes)
+        require_tiers(namespace, writes)
         for tier, _ in writes.failed:
             self.stats.writes_degraded += 1
             queue = self.queues[tier.name]
             if not queue.add(writes.name, writes.data, writes.ttl_ms, record.tombstone):
                 self.stats.writes_lost += 1
                 queue.invalidate(writes.name, record.version)
-        outcome = self.store_in_l1(namespace, writes.name.key, record, writes.stored, _reasons(writes))
-        await self.notify_written(namespace, writes.name.key, record.version, record.affinity)
+        outcome = self.store_in_l1(namespace, writes.name.key, record, writes.stored, failure_reasons(writes))
+        unpublished = await self.notify_written(namespace, writes.name.key, record.version, record.affinity)
+        if unpublished and not outcome.degraded:
+            outcome.degraded = f"{L3} {unpublished}"
         return outcome
 
     async def _round(self, writes: WriteProgress, tiers: Sequence[Tier], expect: Expect) -> Version | None:
@@ -215,13 +208,13 @@ class Writer:
         newer: Version | None = None
         for tier, result in zip(tiers, await asyncio.gather(*puts, return_exceptions=True), strict=True):
             if isinstance(result, Mismatch):
-                raise Refused("compare_failed", DIFFERS, self._read(result.record))
+                raise Refused("compare_failed", DIFFERS, self.decoded(result.record))
             if isinstance(result, TierError) and expect is not None:
                 raise Refused("tier_unavailable", _unavailable(tier, result))
-            newer = self._newest(newer, self._record_result(writes, tier, result))
+            newer = self.newest_version(newer, self._record_result(writes, tier, result))
         return newer
 
-    def _newest(self, newest: Version | None, data: bytes | None) -> Version | None:
+    def newest_version(self, newest: Version | None, data: bytes | None) -> Version | None:
         """The higher of a version and that of a record."""
         try:
             found = records.version_of(data) if data is not None else None
@@ -244,11 +237,11 @@ class Writer:
         return None
 
     async def _put_behind(self, namespace: Namespace, key: bytes, record: Record, tiers: Sequence[Tier]) -> WriteResult:
-        name, data, ttl_ms = Key(namespace.name, key), self._data(namespace, record), self._left_ms(record)
+        name, data, ttl_ms = Key(namespace.name, key), self.encoded(namespace, record), self.left_ms(record)
         degraded: list[str] = []
         self.leases.invalidate(name_of(namespace.name, key))
-        if L2 in namespace.policy.tiers and L2 in self.queues and tiers[0].name != L2:
-            self.queues[L2].invalidate(name, record.version)
+        for tier in self._left_out(namespace, key, tiers):
+            self.queues[tier.name].invalidate(name, record.version)
         for tier in tiers:
             queue = self.queues[tier.name]
             if queue.add(name, data, ttl_ms, tombstone=False):
@@ -261,78 +254,11 @@ class Writer:
                 degraded.append(f"{tier.name} {error.reason}")
         return self.store_in_l1(namespace, key, record, [], degraded)
 
-    # -- fill
-
-    async def _fill(self, namespace: Namespace, key: bytes, put_request: PutRequest, tiers: Sequence[Tier]) -> WriteResult:
-        """Store a loaded value unless something has invalidated it since the load began. Raises Refused."""
-        name = Key(namespace.name, key)
-        lease = self._valid_lease(namespace, key, put_request)
-        behind = await self._above(namespace, key, lease.behind)
-        if behind is not None and behind is not lease.behind and behind.newest >= lease.stamp:
-            self._refuse_fill()
-        record = self.record(namespace, put_request, self._version_after(behind, lease.stamp))
-        writes = WriteProgress(name, self._data(namespace, record) if tiers else b"", self._left_ms(record))
-        is_awaited = len(tiers) < 2 or namespace.policy.coherence == "linearizable"
-        for tier in tiers if is_awaited else tiers[:1]:
-            holds_lease = lease.shared and tier is self.tiers(namespace)[0]
-            if not await self._offer(namespace, writes, tier, lease.token if holds_lease else 0):
-                self._refuse_fill()
-        if lease.shared and tiers[0] is not self.tiers(namespace)[0]:
-            await self._evict_regional_copy(namespace, name, record.version, tiers)  # which ends the lease there
-        _require_tiers(namespace, writes)
-        self._valid_lease(namespace, key, put_request)
-        self.leases.use(name_of(namespace.name, key), lease.token, self.loop.time())
-        self.stats.fills += 1
-        outcome = self.store_in_l1(namespace, key, record, writes.stored, _reasons(writes))
-        if is_awaited:
-            await self.notify_written(namespace, key, record.version, record.affinity)
-        elif len(self.copying) < COPYING_MAX:
-            self.copying.start(self._copy_to_l3(namespace, writes, record, tiers[1]))
-        return outcome
-
-    def _valid_lease(self, namespace: Namespace, key: bytes, put_request: PutRequest) -> Lease:
-        """Return the fill's lease if the agent can show that nothing it has received invalidates the load. Raises Refused."""
-        lease = self.leases.get(name_of(namespace.name, key), put_request.token, self.loop.time())
-        if lease is None or lease.is_outdated or lease.begun <= namespace.missed_before:
-            self._refuse_fill()
-        purges = namespace.purges
-        if lease.stamp <= purges.latest(put_request.tags) or (put_request.tags and lease.stamp <= purges.forgotten):
-            self._refuse_fill()
-        return lease
-
-    async def _offer(self, namespace: Namespace, writes: WriteProgress, tier: Tier, token: int) -> bool:
-        """Write a loaded value to a tier, and return False if the tier has seen it invalidated. A failure is not retried."""
-        try:
-            result = await tier.put(writes.name, writes.data, writes.ttl_ms, token=token)
-        except TierError as error:
-            writes.failed.append((tier, error))
-            return True
-        if isinstance(result, Older):
-            self._keep_newer(namespace, writes.name.key, self._read(result.record), tier.name)
-        if isinstance(result, Older | Void):
-            return False
-        writes.stored.append(tier.name)
-        return True
-
-    async def _copy_to_l3(self, namespace: Namespace, writes: WriteProgress, record: Record, tier: Tier) -> None:
-        """Share a loaded value with other regions behind the response. If L3 has a newer write, withdraw the value."""
-        try:
-            result = await tier.put(writes.name, writes.data, writes.ttl_ms)
-        except TierError:
-            result = None
-        newer = self._newest(None, result.record) if isinstance(result, Older) else None
-        if newer is None:
-            await self.notify_written(namespace, writes.name.key, record.version, record.affinity)
-            return
-        self.stats.superseded += 1
-        self.store.invalidate(namespace, writes.name.key, newer)
-        await self.queues[L2].invalidate_now(writes.name, newer)
-
     # -- delete
 
     async def delete(self, namespace: Namespace, key: bytes) -> WriteResult:
         """Write a tombstone to every layer. Raises Refused."""
-        seen = await self._above(namespace, key, self.seen(namespace, key))
+        seen = await self.above(namespace, key, self.seen(namespace, key))
         tiers = self.tiers(namespace)
         for _ in range(STAMPS_MAX):
             record = tombstone(self.version(namespace, (), seen), round(self._wall_s() * 1000), self._tombstone_ms)
@@ -340,7 +266,7 @@ class Writer:
             newer: Version | None = None
             deletes = [tier.delete(writes.name, writes.data, writes.ttl_ms) for tier in tiers]
             for tier, result in zip(tiers, await asyncio.gather(*deletes, return_exceptions=True), strict=True):
-                newer = self._newest(newer, self._record_result(writes, tier, result))
+                newer = self.newest_version(newer, self._record_result(writes, tier, result))
             if newer is None:
                 break
             seen = newer
@@ -350,7 +276,7 @@ class Writer:
 
     # -- shared helpers
 
-    def _targets(self, namespace: Namespace, home_region: str) -> Sequence[Tier]:
+    def targets(self, namespace: Namespace, home_region: str) -> Sequence[Tier]:
         """Return the tiers that store an object with this affinity."""
         tiers = self.tiers(namespace)
         if home_region == LOCAL:  # even if a region is named "local", which is the default name
@@ -375,7 +301,7 @@ class Writer:
             put_request.flags,
             put_request.tags,
             policy.data_type,
-            _affinity(namespace, put_request),
+            affinity_of(namespace, put_request),
             put_request.cost_ms,
         )
 
@@ -383,9 +309,9 @@ class Writer:
         """Return a version above the key's known version and its tags' purges, regardless of the local clock."""
         purged = namespace.purges.latest(tags)
         stamp = max(self.stamp(max(purged, seen.newest if seen is not None else 0)), purged + 1)
-        return self._version_after(seen, stamp)
+        return self.version_after(seen, stamp)
 
-    def _version_after(self, seen: Version | None, stamp: int) -> Version:
+    def version_after(self, seen: Version | None, stamp: int) -> Version:
         return first(self._region, stamp, self._origin) if seen is None else succeed(seen, self._region, stamp, self._origin)
 
     def _known(self, namespace: Namespace, key: bytes) -> Record | None:
@@ -401,33 +327,29 @@ class Writer:
         current = self._known(namespace, key)
         return current.version if current is not None else None
 
-    async def _above(self, namespace: Namespace, key: bytes, seen: Version | None) -> Version | None:
+    async def above(self, namespace: Namespace, key: bytes, seen: Version | None) -> Version | None:
         """Return the version that a write must rank above, including the floor of a linearizable key. Raises Refused."""
         if self.oracle is None or namespace.policy.coherence != "linearizable":
             return seen
         floor = await self.oracle.floor(namespace.name, key)
         return floor if floor is not None and (seen is None or floor.rank > seen.rank) else seen
 
-    def _data(self, namespace: Namespace, record: Record) -> bytes:
+    def encoded(self, namespace: Namespace, record: Record) -> bytes:
         return records.encode(records.packed(record, namespace.policy.compress_above, self.codec.compress))
 
-    def _left_ms(self, record: Record) -> int:
+    def left_ms(self, record: Record) -> int:
         return max(record.stale_until_ms - round(self._wall_s() * 1000), 1)
 
-    def _read(self, data: bytes | None) -> Record | None:
+    def decoded(self, data: bytes | None) -> Record | None:
         try:
             return records.unpacked(records.decode(data), self.codec.decompress) if data is not None else None
         except RecordError:
             self.stats.malformed += 1
             return None
 
-    def _keep_newer(self, namespace: Namespace, key: bytes, record: Record | None, layer: str) -> None:
+    def keep_newer(self, namespace: Namespace, key: bytes, record: Record | None, layer: str) -> None:
         if record is not None and not record.absent and not self.store.purged(namespace, record):
             self.store.put(Item(namespace, key, record, self.loop.time(), None, layer))
-
-    def _refuse_fill(self) -> NoReturn:
-        self.stats.fills_invalidated += 1
-        raise Refused("fill_void", "not stored: the fill lease expired or a concurrent write occurred; use the loaded value, or read again")
 
     def store_in_l1(self, namespace: Namespace, key: bytes, record: Record, stored: list[str], degraded: list[str]) -> WriteResult:
         """Store the record in L1 and wake its waiters."""
@@ -443,11 +365,10 @@ class Writer:
         layers = (L1, *stored) if kept and not record.tombstone else tuple(stored)
         return WriteResult(record.version, layers, ", ".join(degraded))
 
-    async def notify_written(self, namespace: Namespace, key: bytes, version: Version, affinity: str) -> None:
-        if self.on_written is not None:
-            waiting = self.on_written(namespace.name, key, version, affinity)
-            if waiting is not None:
-                await waiting
+    async def notify_written(self, namespace: Namespace, key: bytes, version: Version, affinity: str) -> str:
+        """Announce a write, and return the reason if other regions could not be notified yet."""
+        waiting = self.on_written(namespace.name, key, version, affinity) if self.on_written is not None else None
+        return await waiting if waiting is not None else ""
 
 
 def check(expect: Expect, current: Record | None) -> None:
@@ -461,19 +382,19 @@ def _unavailable(tier: Tier, error: TierError) -> str:
     return f"{tier.name} does not respond ({error.reason}), so the write's outcome is unknown: read the object, or try again"
 
 
-def _affinity(namespace: Namespace, put_request: PutRequest) -> str:
+def affinity_of(namespace: Namespace, put_request: PutRequest) -> str:
     if put_request.affinity is not None:
         return put_request.affinity
     return typed(namespace.policy, put_request.data_type).affinity if put_request.data_type else namespace.policy.affinity
 
 
-def _require_tiers(namespace: Namespace, writes: WriteProgress) -> None:
+def require_tiers(namespace: Namespace, writes: WriteProgress) -> None:
     """Raise Refused if a tier has failed a linearizable write."""
     if writes.failed and namespace.policy.coherence == "linearizable":
         raise Refused("tier_unavailable", _unavailable(*writes.failed[0]))
 
 
-def _reasons(writes: WriteProgress) -> list[str]:
+def failure_reasons(writes: WriteProgress) -> list[str]:
     return [f"{tier.name} {error.reason}" for tier, error in writes.failed]
 
 

@@ -14,7 +14,7 @@ from agent.core.rediscluster.slots import SLOTS, key_slot
 from agent.runtime.redis.breaker import CLOSED
 from agent.runtime.redis.config import TierConfig
 from agent.runtime.redis.connection import Connection
-from agent.runtime.redis.interfaces import TierError
+from agent.runtime.redis.interfaces import FAILOVER_WINDOW_S, TierError
 from agent.runtime.redis.node import Node
 from agent.runtime.redis.sentinel_events import follow_failovers
 from agent.runtime.redis.topology import Place, Share, places_of, query_cluster, query_sentinels
@@ -63,6 +63,7 @@ class NodePool:
         self._hint = asyncio.Event()
         self._latest: Place | None = None
         """The cluster node or Sentinel that last reported a change. The others may not know of it yet."""
+        self._announced_at = float("-inf")
         self._tasks = TaskSet()
 
     def start(self) -> None:
@@ -89,7 +90,7 @@ class NodePool:
         self._hint.set()
 
     def _on_announcement(self, sentinel: Place) -> None:
-        self._latest = sentinel
+        self._latest, self._announced_at = sentinel, self._loop.time()
         self._hint.set()
 
     def node_changed(self, node: Node) -> None:
@@ -146,7 +147,8 @@ class NodePool:
             if self._cluster:
                 self._set_slots(await query_cluster(self.config, self._connections(), seeds))
             else:
-                seeds.sort(key=lambda seed: seed != self._latest)
+                if self._loop.time() - self._announced_at < FAILOVER_WINDOW_S:
+                    seeds.sort(key=lambda seed: seed != self._latest)
                 self._set_primary(await query_sentinels(self.config, seeds, self._healthy_primary()))
         except Exception as error:  # including internal errors, which must not stop the refresh task
             self.trouble = error if isinstance(error, TierError) else TierError("protocol", repr(error))

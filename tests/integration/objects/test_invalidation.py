@@ -49,8 +49,8 @@ class Campaign:
                     self._round(fault)
                 time.sleep(BOUND_S)
                 for region in self.site.regions:  # first, since other agents' reads would repair the tiers
-                    self._read_everywhere(self.rows, [self.site.add_agent(region)])
-                self._read_everywhere(self.rows, self.site.agents)
+                    self.read_everywhere(self.rows, [self.site.add_agent(region)])
+                self.read_everywhere(self.rows, self.site.agents)
             finally:
                 is_over.set()
             reading.result()
@@ -58,8 +58,8 @@ class Campaign:
     def _round(self, fault):
         cached = self._new_rows(f"{fault.__name__}-cached", (*NAMESPACES, "rows", "rows", PAGES), 3)
         loading = self._new_rows(f"{fault.__name__}-loading", (*NAMESPACES, "rows", "rows"), 2)
-        self._read_everywhere(cached, self.site.agents)
-        self._read_everywhere(cached, self.site.agents)
+        self.read_everywhere(cached, self.site.agents)
+        self.read_everywhere(cached, self.site.agents)
         self.rows += cached
         self.writers = self.site.agents
         with fault(self):
@@ -87,7 +87,7 @@ class Campaign:
 
         return partial(self.application.read, self.random.choice(self.writers), row, during_load)
 
-    def _read_everywhere(self, rows, agents):
+    def read_everywhere(self, rows, agents):
         for agent in list(agents):
             _run_together([partial(self.application.read, agent, row) for row in rows])
 
@@ -155,17 +155,24 @@ def stalled_link(campaign):
         yield
 
 
+def full_l2(campaign):
+    return _full(campaign, campaign.site.eu_l2)
+
+
+def full_l3(campaign):
+    return _full(campaign, campaign.site.l3)
+
+
 @contextmanager
-def full_server(campaign):
+def _full(campaign, server):
     """The server stays full for longer than the bound, so invalidations must not wait for room."""
     campaign.writers = campaign.site.members("eu")
-    campaign.site.eu_l2.fill()
+    server.fill()
     yield
     campaign.application.confirm_all()
     time.sleep(BOUND_S)
-    for agent in campaign.writers:
-        _run_together([partial(campaign.application.read, agent, row) for row in campaign.rows])
-    campaign.site.eu_l2.empty_out()
+    campaign.read_everywhere(campaign.rows, campaign.site.agents)
+    server.empty_out()
 
 
 @contextmanager
@@ -189,7 +196,7 @@ def _uses(agent, server):
 
 
 FAULTS = {
-    Regions: [healthy, new_agent, l2_outage, l3_outage, stalled_link, full_server, planned_failover],
+    Regions: [healthy, new_agent, l2_outage, l3_outage, stalled_link, full_l2, full_l3, planned_failover],
     Peers: [healthy, new_agent, frozen_agent],
 }
 
@@ -213,14 +220,14 @@ def test_no_read_returns_an_invalidated_value(deployment, seed):
 
 
 FILL_STAMPED_AT_ITS_END = """
-from agent.objects.writing import Writer
-check = Writer._valid_lease
+from agent.objects.fill_writer import FillWriter
+check = FillWriter._valid_lease
 def restamped(self, namespace, key, put_request):
-    lease = self.leases.get(store.name_of(namespace.name, key), put_request.token, self.loop.time())
+    lease = self._leases.get(store.name_of(namespace.name, key), put_request.token, self._writer.loop.time())
     if lease is not None:
-        lease.is_outdated, lease.stamp = False, self.stamp()
+        lease.is_outdated, lease.stamp = False, self._writer.stamp()
     return check(self, namespace, key, put_request)
-Writer._valid_lease = restamped
+FillWriter._valid_lease = restamped
 """
 ONLY_THE_ASKED_AGENT_WRITES_A_PURGE = """
 from agent.proxy.remote_cache.service import RemoteCache
@@ -241,7 +248,8 @@ ONE_INVALIDATION_PER_ROUND_TRIP = """
 import agent.objects.region_stream as stream
 stream.PUBLISH_BATCH = 1
 async def publish(self, message):
-    if self._waiting or not await self._add(message): self._enqueue(message)
+    if self._waiting or await self._add(message): self._enqueue(message)
+    return ''
 stream.StreamPublisher.publish = publish
 """
 L3_HAS_THE_TIMEOUT_OF_L2 = """
@@ -250,7 +258,9 @@ urls.L3_DEFAULTS = {"timeout": 0.05}
 """
 A_FULL_SERVER_KEEPS_OLD_VALUES = """
 from agent.runtime.redis.tier import RedisTier
-RedisTier._is_full = lambda self, name: False
+RedisTier.delete = lambda self, key, tombstone, ttl_ms: self.put(key, tombstone, ttl_ms)
+import agent.objects.region_stream as stream
+stream._ADD_WHEN_FULL = stream._ADD_WHEN_FULL.replace("redis.call('DEL', KEYS[2])", "")
 """
 A_FAILOVER_UNDOES_WRITES = """
 from agent.runtime.redis.tier import RedisTier
@@ -263,8 +273,7 @@ BUGS = {
     "purge of objects stays in its region": (Regions, healthy, PURGES_ARE_NOT_COPIED_TO_L2),
     "dropped deletes": (Regions, l2_outage, A_FULL_QUEUE_DROPS_DELETES),
     "slow catching up": (Regions, l3_outage, ONE_INVALIDATION_PER_ROUND_TRIP),
-    "short timeout": (Regions, healthy, L3_HAS_THE_TIMEOUT_OF_L2),
-    "full server": (Regions, full_server, A_FULL_SERVER_KEEPS_OLD_VALUES),
+    "full server": (Regions, full_l3, A_FULL_SERVER_KEEPS_OLD_VALUES),
     "failover": (Regions, planned_failover, A_FAILOVER_UNDOES_WRITES),
 }
 
@@ -275,8 +284,11 @@ def test_the_campaign_finds_each_undone_rule(bug, tmp_path, monkeypatch):
     monkeypatch.setenv("PILOTFISH_TEST_BUILD", "source")  # compiled modules cannot be patched
     deployment, fault, patch = BUGS[bug]
     environ = broken(tmp_path, ROOT, patch)
-    if bug == "short timeout":
-        with pytest.raises(AssertionError, match="follow the stream"):
-            problems(deployment, 1, [fault], environ)
-        return
     assert any("after a" in problem for seed in (1, 2, 3) for problem in problems(deployment, seed, [fault], environ))
+
+
+@pytest.mark.nightly
+def test_the_campaign_finds_a_timeout_too_short_for_l3(tmp_path, monkeypatch):
+    monkeypatch.setenv("PILOTFISH_TEST_BUILD", "source")
+    with pytest.raises(AssertionError, match="follow the stream"):
+        problems(Regions, 1, [healthy], broken(tmp_path, ROOT, L3_HAS_THE_TIMEOUT_OF_L2))

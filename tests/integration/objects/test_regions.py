@@ -215,6 +215,23 @@ def test_failed_publish_is_retried(clean: list[RedisServer]) -> None:
     asyncio.run(story())
 
 
+def test_a_write_that_cannot_be_published_is_reported_as_degraded(clean: list[RedisServer]) -> None:
+    async def story() -> None:
+        eu_l2, _, l3 = clean
+        l3.cli("SET", "pf:s", "not a stream")
+        eu = Region("eu", eu_l2, l3.address)
+        namespace = eu.service.open("n")
+
+        async def is_reported() -> bool:
+            result = await eu.service.delete(namespace, b"k")
+            return (result.stored, result.degraded) == (("l2", "l3"), "l3 protocol")
+
+        await until(is_reported, "a delete that both tiers take")
+        await eu.close()
+
+    asyncio.run(story())
+
+
 def test_publish_overflow_collapses_into_one_entry(clean: list[RedisServer], monkeypatch: pytest.MonkeyPatch) -> None:
     """The affected keys are then unknown, so the other region drops all shared objects."""
     monkeypatch.setattr("agent.objects.region_stream.WAITING_MAX", 4)

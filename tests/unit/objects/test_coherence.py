@@ -126,8 +126,8 @@ def test_missed_gossip_marks_untracked_objects_stale(fleet: Fleet) -> None:
     rig.put(b, b"k", b"1", stale_s=60.0)
     rig.put(b, b"k", b"1", namespace="ttl")
     fleet.agents["b"].missed(float("inf"))
-    assert b.store.marked_stale == 1
-    assert rig.get(b, b"k")[0] == "stale" and rig.get(b, b"k", "ttl")[0] == "l1"
+    assert b.store.marked_stale == 2
+    assert rig.get(b, b"k")[0] == "stale" and rig.get(b, b"k", "ttl")[0] == "miss"  # a purge may be among the missed messages
 
 
 @pytest.mark.parametrize("said", [(OBJECT, b"n", b""), (OBJECTS, b"\xff", bytes(8)), ("fence", b"", b"")])

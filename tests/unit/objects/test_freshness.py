@@ -165,6 +165,13 @@ def test_moving_an_object_to_another_region_removes_the_writers_copy(make):
     assert rig.get(rig.agent("b"), b"k") == ("l3", b"new")
 
 
+def test_making_an_object_local_removes_its_shared_version(make):
+    rig = make()
+    rig.put(rig.agent("a"), b"k", b"old")
+    rig.put(rig.agent("a"), b"k", b"new", affinity="local")
+    assert [rig.get(rig.agent("b"), b"k"), rig.get(rig.agent("far", "us"), b"k")] == [("l2", b"new"), MISS]
+
+
 def test_the_session_type_keeps_an_object_in_its_region(make):
     rig = make()
     assert rig.put(rig.agent("a"), b"k", b"v", data_type="session").stored == ("l1", "l2")
