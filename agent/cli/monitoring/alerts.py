@@ -226,7 +226,7 @@ _FAILURES: Final = (
     ),
     Alert(
         "PilotfishStateNearlyFull",
-        "max by (group, limit) (pilotfish_state_nearly_full) == 1",
+        "max by (group, limit) (pilotfish_consensus_store_nearly_full) == 1",
         "{5m}",
         "ticket",
         "The store of {{ $labels.group }} has nearly reached its limit on {{ $labels.limit }}",

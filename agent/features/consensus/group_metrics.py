@@ -109,7 +109,7 @@ _LEADER.gauge(
     by=("member", "problem"),
 )
 _LEADER.gauge(
-    "pilotfish_state_nearly_full",
+    "pilotfish_consensus_store_nearly_full",
     "On the leader: 1 for a limit of the store that is over 90% used",
     lambda health: dict.fromkeys(health.nearly_full, 1),
     by="limit",

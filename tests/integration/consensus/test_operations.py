@@ -142,7 +142,17 @@ def test_all_consensus_metrics_are_exported(group: Group) -> None:
     group.leader("a", "b", "c")
     text = group.agents["a"].call("/metrics")[1].decode()
     samples = {line.split("{")[0].split(" ")[0] for line in text.splitlines() if not line.startswith("#")}
-    sometimes = {"proposals_failed", "refused", "reads_failed", "peers_refused", "reads", "suspicions", "voters_to_lose", "member_impaired"}
+    sometimes = {
+        "proposals_failed",
+        "refused",
+        "reads_failed",
+        "peers_refused",
+        "reads",
+        "suspicions",
+        "voters_to_lose",
+        "member_impaired",
+        "store_nearly_full",
+    }
     for name in CATALOGUE:
         if name.startswith("pilotfish_consensus_") and name.removeprefix("pilotfish_consensus_") not in sometimes:
             assert set(sample_names(name)) <= samples, name

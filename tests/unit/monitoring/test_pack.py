@@ -238,7 +238,7 @@ FIRES: list[tuple[list[str], dict[str, str]]] = [
     (["PilotfishGroupWithoutLeader"], {'pilotfish_consensus_has_leader{group="main",instance="a"}': "0x240"}),
     (["PilotfishReplicaOff"], {'pilotfish_consensus_writable{group="main",instance="a"}': "0x240"}),
     (["PilotfishGroupMemberImpaired"], {'pilotfish_consensus_member_impaired{group="main",member="c",problem="down"}': "1x240"}),
-    (["PilotfishStateNearlyFull"], {'pilotfish_state_nearly_full{group="main",limit="leases"}': "1x240"}),
+    (["PilotfishStateNearlyFull"], {'pilotfish_consensus_store_nearly_full{group="main",limit="leases"}': "1x240"}),
     (["PilotfishCoordinatorWithoutLeader"], {'pilotfish_coordinator_has_leader{instance="a"}': "0x240"}),
     (
         ["PilotfishAgentsWithoutCoordinator"],

@@ -184,7 +184,7 @@ groups:
       summary: Member {{ $labels.member }} of {{ $labels.group }} is {{ $labels.problem }}
       description: 'A voter is down or cannot write, or a follower cannot catch up with the leader. The next failure or restart may stop all writes: `pilotfish_consensus_voters_to_lose` says how many more the group survives. Run `pilotfish doctor` on any agent of the group for the remedy.'
   - alert: PilotfishStateNearlyFull
-    expr: max by (group, limit) (pilotfish_state_nearly_full) == 1
+    expr: max by (group, limit) (pilotfish_consensus_store_nearly_full) == 1
     for: 5m
     labels:
       severity: ticket
