@@ -73,6 +73,7 @@ def replay(
     engine.open()
     store = engine.store
     store.set_flag(FlagPrefix.RESTORED, repr(time.time()))
+    store.begin_recovery()
     intents.record(store, scheduled)
     if (erasures or revocations) and JOINING not in store.flags:
         store.set_flag(JOINING, FAILOVER)  # a reverted volume looks like a restart

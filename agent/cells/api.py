@@ -6,13 +6,14 @@ from typing import Final
 from msgspec.json import Decoder
 
 from agent.cells.cell import Cell
+from agent.cells.directory.births import ACCEPT_EMPTY
 from agent.cells.directory.census import Census
 from agent.cells.endpoints import UserMoveRequest, UserPlacement
 from agent.cells.moves.source import MOVE, MoveQuery
 from agent.cells.names import has_prefix, without_persona
 from agent.cells.ownership.private_names import PrivateNames
 from agent.cells.ownership.users import Users
-from agent.cells.responses import CellsStatus, CellUsers, UserCell, UserMove, UserNames
+from agent.cells.responses import AcceptedEmpty, CellsStatus, CellUsers, UserCell, UserMove, UserNames
 from agent.cells.routing.router import CONFIRM, Routed, Router, Use
 from agent.core.replication.partitions import partition_of
 from agent.documents.interface.routes import path_name, wait_time
@@ -56,6 +57,12 @@ class CellsApi:
 
     async def status(self, call: Call) -> CellsStatus:
         return await self.report(call.plan.timeout_s / 2)
+
+    async def accept_empty(self, call: Call) -> AcceptedEmpty:
+        cell = self._cell
+        name = cell.check_member(path_name(call))
+        was_empty = await cell.call(name, 0, ACCEPT_EMPTY, name, cell.requests.deadline(call))
+        return AcceptedEmpty(was_empty=was_empty)
 
     async def users(self, call: Call) -> CellUsers:
         return await self._census.users(path_name(call), call.plan.text("after"), self._cell.requests.deadline(call))

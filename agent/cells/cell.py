@@ -24,6 +24,10 @@ from agent.runtime.api.errors import NO, ApiError, bad
 
 T = TypeVar("T")
 _EARLIER_DATA: Final = "its database has documents from before it became a cell; give it an empty one, or remove `cells`"
+_CAME_BACK_EMPTY: Final = (
+    "it has come back with an empty database; restore its backup, "
+    "or give its data up with `pilotfish cells move --from {0} --to {0} --share 100% --accept-loss`"
+)
 
 
 @contextmanager
@@ -52,6 +56,8 @@ class Cell:
         self.now = requests.loop.time
         self.met: set[str] = set()
         """Cells that are known to have started. See `directory.started`."""
+        self.remembered_as_older_by: set[str] = set()
+        """The cells that show this one to have come back empty. See `directory.births`."""
         self._is_admitted = False
         self.configure(config)
 
@@ -105,9 +111,18 @@ class Cell:
         self._is_admitted = is_empty or InternalCollection.CELLS in collections
         return not self._is_admitted
 
-    def refuse_earlier_data(self) -> None:
+    def store_problem(self) -> str:
+        """Why this cell's store must not serve users, or empty."""
         if self.has_earlier_data():
-            raise ApiError(503, CELL_UNAVAILABLE, f"cell {self.name} cannot serve users: {_EARLIER_DATA}", NO)
+            return _EARLIER_DATA
+        return _CAME_BACK_EMPTY.format(self.name) if self.remembered_as_older_by else ""
+
+    def unavailable(self, detail: str) -> ApiError:
+        return ApiError(503, CELL_UNAVAILABLE, f"cell {self.name} {detail}", NO)
+
+    def refuse_unusable_store(self) -> None:
+        if problem := self.store_problem():
+            raise self.unavailable(f"cannot serve users: {problem}")
 
     def obstacle(self) -> str:
         """Why this owner may not decide a home or take part in a move. Only one replica of a cell may, so that two cannot disagree."""
@@ -116,8 +131,8 @@ class Cell:
             return f"only its backup region, {service.region}, responds"
         if not service.has_joined:
             return "its store is catching up"
-        if self.has_earlier_data():
-            return _EARLIER_DATA
+        if problem := self.store_problem():
+            return problem
         if not self.spreading.complete.is_set():
             return "its personas are not spread by user yet; see `pilotfish documents status`"
         for known in service.replicas:
@@ -127,12 +142,12 @@ class Cell:
 
     def require_authority(self) -> None:
         if obstacle := self.obstacle():
-            raise ApiError(503, CELL_UNAVAILABLE, f"cell {self.name} cannot place or move users: {obstacle}", NO)
+            raise self.unavailable(f"cannot place or move users: {obstacle}")
 
     async def commit(self, partition: int, job: Callable[[Replica], T], needs: list[Need] | None = None) -> T:
         """Run a job that writes, in one transaction."""
         await self.service.wait_verified()
-        self.refuse_earlier_data()
+        self.refuse_unusable_store()
         return await self.service.on_replica(partition, job, Phase.WRITE, needs or [], fresh=True)
 
     def collections(self, partition: int) -> list[str]:

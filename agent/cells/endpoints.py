@@ -47,6 +47,13 @@ _ENDPOINTS: Final = (
         "GET", "cells/{name}/users", "cells.users", summary="List a cell's users", query=(AFTER,), response=responses.CellUsers
     ),
     DocumentEndpoint(
+        "POST",
+        "cells/{name}/accept-empty",
+        "cells.accept_empty",
+        summary="Give up the data of a cell that has come back with an empty database, and serve its users without it",
+        response=responses.AcceptedEmpty,
+    ),
+    DocumentEndpoint(
         "GET",
         "users/{name}/cell",
         "cells.find",

@@ -11,6 +11,7 @@ from agent.cells.cell import Cell
 from agent.cells.config import CellsConfig
 from agent.cells.directory import records
 from agent.cells.directory.adoption import adopt_all, mark_as_cell
+from agent.cells.directory.births import Births
 from agent.cells.directory.census import Census
 from agent.cells.directory.detached import DetachedChats
 from agent.cells.directory.forgetting import Forgetting
@@ -42,6 +43,7 @@ from agent.documents.api.routes import Routes
 from agent.documents.interface.changes import Broadcasts
 from agent.documents.interface.service import Changed, State
 from agent.documents.keys import public
+from agent.runtime.task_set import TaskSet
 from agent.runtime.ticks import next_tick
 
 REPORT_INTERVAL_S: Final = 5.0
@@ -58,7 +60,8 @@ class CellOwner:
         placements = Placements(cell, homes)
         detached = DetachedChats(cell, homes)
         recent = RecentMoves(cell)
-        recovery = Recovery(cell, homes)
+        births = self._births = Births(cell)
+        recovery = Recovery(cell, homes, births)
         moves = MoveSource(cell, homes, recent, recovery)
         MoveTarget(cell, homes, recent)
         shared = SharedDocuments(cell)
@@ -81,14 +84,16 @@ class CellOwner:
         cell.service.residency = CellResidency(cell, gathering, admission.guests, recovery)
         cell.service.change_listeners.insert(0, self._on_changes)
         work = [cell.spreading.run(), moves.resume_all(), recovery.run(), LogScrubber(cell).run(), self._keep_report()]
-        work += [MetCells(cell).run(), adopt_all(cell, private_names), revocations.run(), placements.run()]
+        work += [MetCells(cell).run(), births.run(), adopt_all(cell, private_names), revocations.run(), placements.run()]
         work += [forgetting.follow_changes(), forgetting.sweep(), remove_abandoned_copies(cell), detached.run()]
         work.append(shared.run() if cell.is_directory else mark_as_cell(cell))
+        self._reloading = TaskSet()
         self._tasks = list(map(asyncio.create_task, work))
 
     def configure(self, config: CellsConfig) -> None:
         was_alone = not self.cell.others
         self.cell.configure(config)
+        self._reloading.add(self.cell.requests.loop.create_task(self._births.forget_removed()))
         if was_alone and self.cell.others:  # a watch of a whole collection now spans cells
             for partition in self.cell.service.state.owned:
                 self._subscriptions.report_matching(partition, "")
@@ -120,4 +125,4 @@ class CellOwner:
     async def stop(self) -> None:
         for task in self._tasks:
             task.cancel()
-        await asyncio.gather(self.cell.links.stop(), *self._tasks, return_exceptions=True)
+        await asyncio.gather(self.cell.links.stop(), self._reloading.stop(), *self._tasks, return_exceptions=True)

@@ -51,3 +51,8 @@ class UserMove(TypedDict):
 
 
 STATUS: Final = {"cells": CellsStatus | None}
+
+
+class AcceptedEmpty(TypedDict):
+    was_empty: bool
+    """The cell had come back with an empty database. Otherwise the request has changed nothing."""

@@ -20,7 +20,7 @@ from agent.core.replication.clock import EMPTY, CausalClock
 from agent.core.replication.messages import DocumentState, SnapshotEnd
 from agent.core.replication.partitions import PARTITIONS
 from agent.core.replication.positions import Clocks, Cut, IndexState
-from agent.core.stored_names import InternalCollection, MarkerPath, RequestPrefix, SubjectPrefix
+from agent.core.stored_names import FlagPrefix, InternalCollection, MarkerPath, RequestPrefix, SubjectPrefix
 from agent.documents.cache import DocumentCache
 from agent.documents.edits import edit_of
 from agent.documents.keys import DocumentKey
@@ -438,7 +438,7 @@ class Replica(ABC):
     def expire(self, key: DocumentKey) -> None:
         """Delete the document if its time is up. The deletion is dated then, so it spares what other replicas have written since."""
         document = self._partial(key)
-        if (expires_at := document.expires_at) is None:
+        if (expires_at := document.expires_at) is None or FlagPrefix.RECOVERING in self.store.flags:
             return
         if document.has_expired(self.store.environment.wall_time()):
             self.write(key, Write(Editor.delete, stamp=make(int(expires_at * 1000))))

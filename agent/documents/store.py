@@ -37,6 +37,10 @@ EXPIRY_BATCH: Final = 50
 SKEW_MAX_S: Final = 5.0
 JOINING: Final = FlagPrefix.JOINING
 """The flag of a store that must catch up before it serves. Its value is empty, or the reason why it may have lost writes."""
+RECOVERING: Final = FlagPrefix.RECOVERING
+"""The flag of a store that may have lost writes, until it has those of every other replica. Its value is the time when that began.
+
+It can outlast JOINING. Meanwhile the store deletes nothing by itself: another replica may have removed a time to live, for example."""
 FAILOVER: Final = "failover"
 RESTORE: Final = "restore"
 DEPARTURE: Final = "departure"
@@ -207,6 +211,8 @@ class Store(ABC):
 
     def delete_expired(self) -> bool:
         """Delete some documents whose time is up. Returns whether more may be due."""
+        if RECOVERING in self.flags:
+            return False
         due = self.find_by_subject(expiry.subject(0), expiry.subject(self.environment.wall_time()))
         self.prefetch(due)
         for key in due:
@@ -264,7 +270,14 @@ class Store(ABC):
         if self._note_start(0) and self.id == stored_id and self._needs_id_after_restart():
             self.id = self._new_id()
             database.execute("UPDATE @replica SET id = ?", self.id)
+        if self.id != stored_id:
+            began_at = repr(database.now())
+            database.execute(_SET_FLAG, RECOVERING, began_at)
+            self.flags = {**self.flags, RECOVERING: began_at}
         return stored_id
+
+    def begin_recovery(self) -> None:
+        self.set_flag(RECOVERING, repr(self.database.now()))
 
     def _note_start(self, server: int) -> bool:
         """Record when a server started, in the transaction that opens the store. Returns whether it has restarted since the last record.

@@ -232,7 +232,7 @@ class Census:
         is_restored = any(summary.compared not in ("", service.state.id) for summary in summaries)
         if is_restored and self._cell.others and not problem:
             problem = _COMPARING
-        is_failing |= self._cell.has_earlier_data()
+        is_failing |= bool(self._cell.store_problem())
         uncounted = sum(summary.uncounted for summary in summaries)
         users = sum(summary.residents for summary in summaries) - uncounted
         lost = sum(summary.lost for summary in summaries)

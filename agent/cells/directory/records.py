@@ -84,6 +84,8 @@ class Record(Struct, frozen=True, array_like=True, order=True):
     """After a restore: the earlier stay that this cell's copy comes from. -1 if it lacks no stay."""
     is_forgettable: bool = False
     """At a first home. A record of 0.6 may stand for a placement, and a restored cell needs that of a move."""
+    precedes_owner: bool = False
+    """At the source of a move: the chat left before its owner's first message, so that move carried none of her data."""
 
     @property
     def copy_epoch(self) -> int:
@@ -127,6 +129,8 @@ class Summary(Struct, frozen=True):
     """The earlier names have tenancies, and their owners have homes. Version 0.6 stored neither."""
     searched: str = ""
     """In the directory: the store that has searched every cell for second homes."""
+    births: list[tuple[str, float]] = []
+    """In the first partition: when each cell's first store was created. See `births`."""
 
 
 class _Rendered(Struct):

@@ -4,7 +4,8 @@ Either gives the store a new ID. Each partition then reads the other cells' reco
 its own name. A name that had left is handed over again, which delivers its `late_writes` and removes the restored copy.
 
 If the backup lacks a name that had arrived, the name is *lost*: its requests fail until a restored former home hands it over again,
-it is erased, or an operator accepts the loss.
+it is erased, or an operator accepts the loss. A chat that arrived for its owner's first message is not: what she has said in it is
+younger than the backup, like any other write that the restore has undone.
 """
 
 import asyncio
@@ -18,6 +19,7 @@ from msgspec.structs import replace
 
 from agent.cells.cell import Cell
 from agent.cells.directory import records
+from agent.cells.directory.births import Births
 from agent.cells.directory.census import RecordPage, homes_in, pages_in
 from agent.cells.directory.detached import send_detached_chats
 from agent.cells.directory.homes import Homes
@@ -67,7 +69,8 @@ async def settle_if_erased(cell: Cell, name: str) -> bool:
 class Recovery:
     """Call the methods at the name's owner."""
 
-    def __init__(self, cell: Cell, homes: Homes) -> None:
+    def __init__(self, cell: Cell, homes: Homes, births: Births) -> None:
+        self._births = births
         self._cell = cell
         self._service = cell.service
         self._homes = homes
@@ -88,6 +91,8 @@ class Recovery:
         unread = await self._unread_cells(partition_of(name))
         if not unread:
             return True
+        await self._births.check()
+        self._cell.refuse_unusable_store()
         return all(await asyncio.gather(*(self._check(one, unread, timeout_s) for one in {name, name_in(name)})))
 
     async def _check(self, name: str, unread: set[str], timeout_s: float) -> bool:
@@ -117,6 +122,7 @@ class Recovery:
             await self._homes.learn(name, newest)
             return
         moved_at = time.time()
+        precedes_owner = False
         for other, record in zip(others, found, strict=True):
             if isinstance(record, ApiError):
                 return
@@ -124,12 +130,13 @@ class Recovery:
                 return
             if record is not None and record.left_at and record.home.epoch == home.epoch:
                 moved_at = record.left_at
+                precedes_owner = record.precedes_owner
         stored = await records.load(self._service, name)
         has_copy = await self._has_copy(name, stored)
         if has_copy:
             reclaimed = records.settled(home, stored.copy_epoch if stored else 0)
         else:
-            reclaimed = Record(home, lost_at=moved_at)
+            reclaimed = Record(home, lost_at=0.0 if precedes_owner else moved_at)
         is_stored = await cell.commit(partition_of(name), partial(self._store_if_newer, name, reclaimed))
         if is_stored and (has_copy or not await settle_if_erased(cell, name)):
             self._service.log.warning("cell_arrival_lost", user=name, has_earlier_copy=has_copy)
@@ -139,7 +146,7 @@ class Recovery:
         while True:
             await next_tick(INTERVAL_S)
             cell = self._cell
-            if not self._service.has_joined or not cell.is_home_region or cell.has_earlier_data():
+            if not self._service.has_joined or not cell.is_home_region or cell.store_problem():
                 continue
             owned = sorted(self._service.state.owned)
             connected = set(filter(cell.is_connected, cell.others))
@@ -186,6 +193,8 @@ class Recovery:
         partitions = [partition for partition in owned if other in await self._unread_cells(partition)]
         if not partitions or store != self._service.state.id:
             return
+        await self._births.check()
+        self._cell.refuse_unusable_store()
         await self._erasures.learn_all(other, partitions)
         for partition in partitions:
             with suppress(ApiError, NotOwnerError):  # one of its owners may be down

@@ -1,7 +1,7 @@
 """Copies shared characters and lore from the directory's cell, which takes their writes, to every other cell.
 
 Each owner sends the documents of its partitions that have changed. The receiver stores its position with them, so a cell that is new,
-restored or was cut off gets what it lacks.
+restored or was cut off gets what it lacks. A restored directory first takes back the documents that its backup lacks.
 """
 
 import asyncio
@@ -15,7 +15,7 @@ from msgspec.msgpack import encode
 from msgspec.structs import replace
 
 from agent.cells import names
-from agent.cells.cell import Cell
+from agent.cells.cell import Cell, unless_too_old
 from agent.cells.directory import records
 from agent.cells.moves import parcels
 from agent.cells.moves.parcels import Parcel
@@ -48,6 +48,18 @@ class _Update(Struct, frozen=True, array_like=True):
     parcels: list[Parcel]
 
 
+class _Cursor(Struct, frozen=True, array_like=True):
+    partition: int
+    revision: int
+
+
+class _Page(Struct, frozen=True, array_like=True):
+    parcels: list[Parcel]
+    revision: int | None
+    """Where the next page starts. None after the last."""
+
+
+_PAGE: Final = Operation("cells.shared_page", _Cursor, _Page)
 _SUMMARY: Final = Operation("cells.summary", int, records.Summary)
 _UPDATE: Final = Operation("cells.update_shared", _Update, bool)
 
@@ -83,6 +95,12 @@ def _install(update: _Update, replica: Replica) -> None:
     records.set_summary(replica, update.partition, "shared", update.until)
 
 
+def _install_unknown(found: list[Parcel], replica: Replica) -> None:
+    for parcel in found:
+        if parcel.entries and not replica.document(parcel.key).entries and not replica.version(parcel.key):
+            parcels.install(replica, parcel)
+
+
 class SharedDocuments:
     def __init__(self, cell: Cell) -> None:
         self._cell = cell
@@ -91,6 +109,7 @@ class SharedDocuments:
         """By cell and partition, when a copy began after which nothing has changed."""
         self._locks: dict[tuple[str, int], asyncio.Lock] = defaultdict(asyncio.Lock)
         self._tasks = TaskSet()
+        cell.forwarder.handle(_PAGE, self._page_here)
         cell.forwarder.handle(_SUMMARY, self._summary_here)
         cell.forwarder.handle(_UPDATE, self._update_here)
         if cell.is_directory:
@@ -143,18 +162,34 @@ class SharedDocuments:
     async def _copy(self, other: str, partition: int) -> None:
         cell = self._cell
         store = self._service.state.id
-        end = self._service.state.positions[partition].revision
         position = (await cell.call(other, partition, _SUMMARY, partition, cell.now() + CALL_S)).shared
         known_store, revision = position
+        if known_store not in ("", store):
+            with unless_too_old():
+                await self._take_back(other, partition)
+        end = self._service.state.positions[partition].revision
         if known_store != store or revision > end:  # revisions are local to a store
             revision = 0
         while revision < end:
-            (rows,) = await cell.scanner.run([partition], partial(_changed, after=revision), slow=True)
-            keys = [key for _, key in rows if names.is_shared(key)]
-            packed = await self._service.inspect_each(keys, _pack)
-            revision = min(rows[-1][0], end) if len(rows) == STEP_DOCUMENTS else end
-            await cell.call(other, partition, _UPDATE, _Update(partition, position, (store, revision), packed.value), cell.now() + CALL_S)
+            page = await self._page_here(_Cursor(partition, revision), "")
+            revision = end if page.revision is None else min(page.revision, end)
+            await cell.call(other, partition, _UPDATE, _Update(partition, position, (store, revision), page.parcels), cell.now() + CALL_S)
             position = store, revision
+
+    async def _take_back(self, other: str, partition: int) -> None:
+        """Otherwise the cells would serve different lore, and no deletion here would find the other's."""
+        cell = self._cell
+        revision: int | None = 0
+        while revision is not None:
+            page: _Page = await cell.call(other, partition, _PAGE, _Cursor(partition, revision), cell.now() + CALL_S)
+            if page.parcels:
+                await cell.commit(partition, partial(_install_unknown, page.parcels), [Need(parcel.key) for parcel in page.parcels])
+            revision = page.revision
+
+    async def _page_here(self, cursor: _Cursor, peer: str) -> _Page:
+        (rows,) = await self._cell.scanner.run([cursor.partition], partial(_changed, after=cursor.revision), slow=True)
+        packed = await self._service.inspect_each([key for _, key in rows if names.is_shared(key)], _pack)
+        return _Page(packed.value, rows[-1][0] if len(rows) == STEP_DOCUMENTS else None)
 
     # -- in the others
 

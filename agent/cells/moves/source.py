@@ -58,6 +58,7 @@ class MoveQuery(Struct, frozen=True, array_like=True):
     to: str
     wait_s: float
     accepts_loss: bool = False
+    precedes_owner: bool = False
 
 
 MOVE: Final = Operation("cells.move", MoveQuery, UserMove)
@@ -121,7 +122,7 @@ class MoveSource:
     async def _on_request(self, query: MoveQuery, peer: str) -> UserMove:
         self._cell.require_authority()
         name = query.name
-        record = await self._order(name, self._cell.check_member(query.to), accepts_loss=query.accepts_loss)
+        record = await self._order(query)
         progress = Progress()
         if record.stage in OUTGOING:
             task, progress = self.resume(name)
@@ -137,28 +138,31 @@ class MoveSource:
             problem=progress.problem,
         )
 
-    async def _order(self, name: str, to: str, *, accepts_loss: bool) -> Record:
+    async def _order(self, query: MoveQuery) -> Record:
         """Store the request. A move to another cell is cancelled first."""
+        name = query.name
+        to = self._cell.check_member(query.to)
         record = await records.load(self._service, name)
         if record is None and has_prefix(name):
             raise bad("user", name, "a name without a slash, or a chat with a home of its own")
         if record is None:
             raise ApiError(503, "catching_up", f"cell {self._cell.name} has no record of {name} yet", NO)
         if record.lost_at and not await settle_if_erased(self._cell, name):
-            if not accepts_loss:
+            if not query.accepts_loss:
                 raise data_lost(name, self._cell.name)
             record = await self._change(name, record, Record(record.home))
         if record.stage == Stage.SETTLED and record.home.cell == self._cell.name != to:
             for key in await self._cell.documents_of(name):
                 scene_keys.outgoing(key, self._cell.scene_group)
-        return await self._cell.commit(partition_of(name), partial(self._store_order, name, to))
+        return await self._cell.commit(partition_of(name), partial(self._store_order, query))
 
-    def _store_order(self, name: str, to: str, replica: Replica) -> Record:
+    def _store_order(self, query: MoveQuery, replica: Replica) -> Record:
+        name, to = query.name, query.to
         own = self._cell.name
         record = records.read(replica, records.key_of(name))
         assert record is not None
         if record.stage == Stage.SETTLED and record.home.cell == own != to:
-            return records.store(replica, own, name, replace(record, stage=Stage.COPYING, target=to))
+            return records.store(replica, own, name, replace(record, stage=Stage.COPYING, target=to, precedes_owner=query.precedes_owner))
         if record.stage in (Stage.COPYING, Stage.FROZEN) and record.target != to:
             return records.store(replica, own, name, replace(record, stage=Stage.CANCELLING))
         return record
@@ -298,4 +302,4 @@ class MoveSource:
             await copy.tell(target.MERGED)
         if not has_prefix(name):  # for a user's memories that were forgotten earlier
             await self._cell.commit(partition_of(name), partial(scrub_log, subject=name))
-        await self._change(name, record, Record(record.home, left_at=record.left_at))
+        await self._change(name, record, Record(record.home, left_at=record.left_at, precedes_owner=record.precedes_owner))

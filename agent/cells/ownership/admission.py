@@ -228,7 +228,7 @@ class Admission:
             wait_s = timeout_s if is_first_word else 0.0
             is_bound = owner.is_placed or owner.name == names.name_in(name)
             if is_bound and is_first_word:
-                await self._follow(write, owner.cell, wait_s)
+                await self._follow(write, owner.cell, wait_s, precedes_owner=True)
                 return False
             if is_bound or before.is_astray:
                 with suppress(ApiError):  # her next write tries again
@@ -241,7 +241,7 @@ class Admission:
                 return True
         return await self._store_for_write(name, stored, tenancy)
 
-    async def _follow(self, write: Routed, target: str, wait_s: float) -> bool:
+    async def _follow(self, write: Routed, target: str, wait_s: float, *, precedes_owner: bool = False) -> bool:
         """Move a chat to its writer's cell, and return whether it has left.
 
         With a `wait_s`, an obstacle fails the write only at its deadline.
@@ -249,7 +249,7 @@ class Admission:
         cell = self._cell
         deadline = cell.now() + write.timeout_s
         while True:
-            query = MoveQuery(write.name, target, wait_s)
+            query = MoveQuery(write.name, target, wait_s, precedes_owner=precedes_owner)
             move = await cell.call(cell.name, partition_of(write.name), MOVE, query, deadline)
             if move["cell"] != cell.name or not move["problem"]:
                 return move["cell"] != cell.name

@@ -290,7 +290,7 @@ class Gathering:
         began = cell.now()
         deadline = began + request.timeout_s
         await cell.service.wait_joined(deadline)
-        cell.refuse_earlier_data()
+        cell.refuse_unusable_store()
         is_behind = request.operation == EXPORT and not await self._has_all_data(request.timeout_s / 4)
         operation, _ = cell.forwarder.handler_of(request.operation)
         query = operation.decode_query(request.query)

@@ -123,7 +123,7 @@ class Listings:
     async def _list_here(self, request: ForwardedRequest, peer: str) -> bytes:
         """Leaves out the names that are not at home. A move would otherwise look like a deletion."""
         page = _decode_page((await self._routes.run_request(request)).body)
-        self._cell.refuse_earlier_data()
+        self._cell.refuse_unusable_store()
         named = [narrowest_name(DocumentKey(request.name.decode(), _decode_listed(one).id)) for one in page.documents]
         deadline = self._cell.now() + request.timeout_s
         segments = set(map(name_in, named))

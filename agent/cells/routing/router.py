@@ -145,7 +145,7 @@ class Router:
         began = self._cell.now()
         if not self._service.has_joined:
             await self._service.wait_joined(began + request.timeout_s)
-        self._cell.refuse_earlier_data()
+        self._cell.refuse_unusable_store()
         if request.use != Use.AT_HOME:
             await self._recovery.check(request.chat or request.name, request.timeout_s)
         home = request.home

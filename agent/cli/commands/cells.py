@@ -107,6 +107,8 @@ async def _move(sidecar: AsyncSidecar, args: argparse.Namespace) -> int:
     cells = {cell["name"]: cell for cell in status["cells"]}
     if args.to not in cells:
         raise ValueError(f"--to: found {args.to!r}, expected one of {', '.join(cells)}")
+    if args.accept_loss and args.source == args.to and args.share == 1:
+        await _accept_empty(sidecar, args.to)
     users = args.users or [user async for user in _users_in_share(sidecar, args)]
     outcomes = await _move_all(sidecar, users, args, cells)
     remaining: list[str] = []
@@ -123,6 +125,18 @@ async def _move(sidecar: AsyncSidecar, args: argparse.Namespace) -> int:
         examples = plain(", ".join(remaining[:SHOWN_MAX]))
         print(f"{len(remaining)} remain in {args.source}, such as {examples}")
     return int(bool(outcomes["failed"] or remaining))
+
+
+async def _accept_empty(sidecar: AsyncSidecar, cell: str) -> None:
+    """Let a cell serve that has come back empty. It then learns which users had moved in."""
+    try:
+        accepted = await sidecar.documents.request("POST", f"/v1/cells/{quote(cell, safe='')}/accept-empty", {})
+    except SidecarError as error:
+        if error.code in ("not_found", "not_implemented"):  # an agent of 0.7
+            return
+        raise
+    if accepted["was_empty"]:
+        print(f"{cell} now serves without its former data; if `pilotfish cells status` then reports lost users, repeat this command")
 
 
 async def _move_all(sidecar: AsyncSidecar, users: list[str], args: argparse.Namespace, cells: dict[str, Any]) -> Counter[str]:

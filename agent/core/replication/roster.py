@@ -15,6 +15,8 @@ from agent.core.replication.clock import EMPTY, CausalClock
 from agent.core.replication.messages import Owners, Progress
 
 REACHABLE_S: Final = 3.0
+DATABASE_PREFIX: Final = "postgres-"
+"""Starts the name of a replica that several agents share. Any other is named after its agent."""
 
 
 class KnownReplica(Struct, frozen=True, array_like=True):
@@ -84,7 +86,7 @@ class Roster:
         if known := self.replicas.get(replica):
             self.replicas[replica] = replace(known, progress=replace(known.progress, retired=True), heard_at=now)
 
-    def expire(self, name: str, region: str, retire_after: float, now: float) -> None:
+    def expire(self, name: str, region: str, retire_after: float, now: float, created: float = 0.0) -> None:
         """Retire our predecessors, and silent replicas of our own region. Silence from another region may be a partition.
 
         A replica with our name that still reports is no predecessor, but a copy of this store that is in use beside it.
@@ -94,5 +96,13 @@ class Roster:
             if known.progress.retired:
                 if overdue:
                     del self.replicas[replica]
-            elif known.progress.region == region and (overdue or (known.progress.name == name and now - known.heard_at > REACHABLE_S)):
-                self.retire(replica, now)
+            elif known.progress.region == region:
+                is_silent = now - known.heard_at > REACHABLE_S
+                if overdue or (is_silent and _is_predecessor(known.progress, name, created)):
+                    self.retire(replica, now)
+
+
+def _is_predecessor(other: Progress, name: str, created: float) -> bool:
+    """A database has no agent's name. It succeeds the region's other one if that was last heard before this one was created."""
+    are_databases = name.startswith(DATABASE_PREFIX) and other.name.startswith(DATABASE_PREFIX)
+    return other.name == name or (are_databases and other.beat[1] < created)

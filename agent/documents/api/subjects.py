@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from agent.core.clocks.hybrid import make
 from agent.core.replication.messages import RESPECTS_USER_ONLY
 from agent.core.replication.roster import KnownReplica
+from agent.core.stored_names import FlagPrefix
 from agent.documents import queries
 from agent.documents.api.extension import Extension
 from agent.documents.api.requests import Requests, Response, path_name, wait_time
@@ -355,7 +356,7 @@ class SubjectApi:
         is_done = all(step.is_done for step in steps)
         is_removing = any(step.is_removing for step in steps)
         user_only = any(step.user_only for step in steps)
-        part = ErasurePart(is_known, is_done, sorted(pending), is_removing, user_only, self._safety_copies())
+        part = ErasurePart(is_known, is_done, sorted(pending), is_removing, user_only, self._safety_copies() + self._undone_deliveries())
         if part.is_done and self._service.copies_are_current and not await self._service.copies_are_current(query.partitions):
             return replace(part, is_done=False)
         return part
@@ -366,3 +367,15 @@ class SubjectApi:
         copies = [(f"{service.region}/{service.agent}", path) for path in service.database.safety_copies]
         copies += [(known.label(), path) for known in service.replicas for path in known.progress.safety_copies]
         return [f"the store that a restore replaced, until you delete {path} at {name}" for name, path in copies]
+
+    def _undone_deliveries(self) -> list[str]:
+        """Describe what destinations may keep. They get no deletion for a document that a restore has made the store forget."""
+        service = self._service
+        own = float(service.state.flags.get(FlagPrefix.REVERTED, 0))
+        reverted_at = max([own, *(known.progress.reverted_at for known in service.replicas)])
+        if not reverted_at:
+            return []
+        day = time.strftime("%Y-%m-%d", time.gmtime(reverted_at))
+        destinations = [name for name, webhook in service.config.webhooks.items() if webhook.url]
+        undone = f"writes that a restore or a failover has undone, last on {day}"
+        return [f"what the destination {name} got from {undone}" for name in destinations]

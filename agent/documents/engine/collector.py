@@ -13,7 +13,7 @@ from agent.documents.partitions import archiving
 from agent.documents.partitions.partition import Partition
 from agent.documents.partitions.store import PartitionedStore
 from agent.documents.replication.partitioned import PartitionedReplicator
-from agent.documents.store import EXPIRY_BATCH, JOINING
+from agent.documents.store import EXPIRY_BATCH, JOINING, RECOVERING
 
 
 class Collector:
@@ -28,7 +28,7 @@ class Collector:
     def step(self) -> bool:
         """A job of a fresh write batch. Returns whether more may be due."""
         store, replicator = self._store, self._replicator
-        if not replicator.knows_roster or JOINING in store.flags or store.down:
+        if not replicator.knows_roster or JOINING in store.flags or RECOVERING in store.flags or store.down:
             return False
         has_archived = self._archive_erasures()
         return self._collect_tombstones() or has_archived

@@ -241,11 +241,13 @@ class PartitionedStore(Store):
             self._recover(cause_of_move(self.flags[name], location))
         elif has_restarted:
             self.change_identity()
+            self.begin_recovery()
         if self.flags.get(name) != location:
             self.set_flag(name, location)
 
     def _recover(self, cause: str) -> None:
         self.change_identity()
+        self.begin_recovery()
         self.set_flag(JOINING, self.flags.get(JOINING, cause))
 
     def _is_in_use(self, index: int) -> bool:

@@ -34,7 +34,7 @@ from agent.documents.replication.replicator import Replicator
 from agent.documents.replication.streams import Streams, peer_name
 from agent.documents.replication.trimming import LogTrimmer
 from agent.documents.storage.database import StorageError
-from agent.documents.store import JOINING
+from agent.documents.store import JOINING, RECOVERING
 
 LINK_KEPT_S: Final = 15.0
 """Owners keep streaming for this long after the leaders have lost contact, which covers a change of leader."""
@@ -172,7 +172,7 @@ class PartitionedReplicator(Replicator):
         store = self._store
         now = self._store.database.now()
         self._follow_ownership()
-        if JOINING in store.flags or self._archive_copy.is_running:
+        if JOINING in store.flags or RECOVERING in store.flags or self._archive_copy.is_running:
             store.load_flags()  # any agent of this database may clear them
         if 0 in store.owned:
             # A new leader inherits the links. Gossip may not show it their leaders, for example while a gateway is down.

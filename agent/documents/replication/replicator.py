@@ -13,10 +13,10 @@ from agent.core.clocks.vector import descends
 from agent.core.replication.clock import EMPTY
 from agent.core.replication.messages import PROTOCOL, Progress
 from agent.core.replication.positions import Clocks, combine
-from agent.core.replication.roster import KnownReplica, Roster
+from agent.core.replication.roster import DATABASE_PREFIX, KnownReplica, Roster
 from agent.core.stored_names import FlagPrefix
 from agent.documents.replication.sender import Sender
-from agent.documents.store import JOINING, UNDECIDED, Store
+from agent.documents.store import JOINING, RECOVERING, UNDECIDED, Store
 
 HEARTBEAT_S: Final = 0.2
 _decode_roster = Decoder(dict[str, KnownReplica]).decode
@@ -43,7 +43,7 @@ class Replicator(ABC):
 
     @property
     def name(self) -> str:
-        return f"postgres-{self._store.lineage}" if self._store.database.shared else self._store.environment.agent
+        return f"{DATABASE_PREFIX}{self._store.lineage}" if self._store.database.shared else self._store.environment.agent
 
     @property
     @abstractmethod
@@ -97,7 +97,7 @@ class Replicator(ABC):
         for (retired,) in store.query("SELECT replica FROM @retirements"):
             roster.retire(retired, now)
             store.execute("DELETE FROM @retirements WHERE replica = ?", retired)
-        roster.expire(self.name, store.region, store.config.retire_after, now)
+        roster.expire(self.name, store.region, store.config.retire_after, now, created=store.created)
         store.id_verified = store.id_verified or all(map(self._has_synced, roster.active()))
         serving = (known for known in roster.active() if not known.progress.joining)
         if JOINING not in store.flags:
@@ -105,10 +105,19 @@ class Replicator(ABC):
         elif any(map(self._has_caught_up, serving)) and not store.has_snapshots_to_install:
             store.clear_flag(JOINING)
             store.clear_flag(UNDECIDED)
+        if RECOVERING in store.flags and self._has_recovered():
+            store.clear_flag(RECOVERING)
         members = {known.progress.replica for known in roster.active()}
         saved = self._saved_members
         self._saved_members = members
         return encode(roster.replicas) if members != saved else None
+
+    def _has_recovered(self) -> bool:
+        store = self._store
+        if JOINING in store.flags or store.has_snapshots_to_install:
+            return False
+        began_at = float(store.flags[RECOVERING])
+        return all(self._has_synced(known, began_at) for known in self.roster.active())
 
     def _note_clocks(self) -> None:
         now = self._store.database.now()
@@ -186,6 +195,7 @@ class Replicator(ABC):
             protocol=min(self.protocols().values(), default=PROTOCOL),
             behind_s=now - self.complete_before(now) if is_complete else None,
             safety_copies=store.database.safety_copies,
+            reverted_at=float(store.flags.get(FlagPrefix.REVERTED, 0)),
         )
         previous = self._announced
         self._announced = own

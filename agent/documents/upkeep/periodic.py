@@ -9,6 +9,7 @@ from random import SystemRandom
 from typing import Final
 
 from agent.core.replication.messages import PROTOCOL
+from agent.core.stored_names import FlagPrefix
 from agent.documents.engine import backfill
 from agent.documents.engine.jobs import Phase
 from agent.documents.erasure import sweeper
@@ -22,7 +23,7 @@ from agent.documents.service import DocumentService
 from agent.documents.status import Status
 from agent.documents.storage.database import ReadOnlyError, StorageError
 from agent.documents.storage.formats import has_partitions
-from agent.documents.store import DEPARTURE, FAILOVER, JOINING, NotOwnerError
+from agent.documents.store import DEPARTURE, FAILOVER, JOINING, RESTORE, NotOwnerError
 from agent.documents.upkeep.format_choice import FormatChoice
 from agent.documents.upkeep.size import stored_bytes
 from agent.runtime.api.errors import ApiError
@@ -245,6 +246,8 @@ class Upkeep:
         """End the joining state if the store has these replicas' data. It runs on the storage thread."""
         store = self._engine.store
         if self._engine.replicator.has_caught_up_with(awaited - {store.id}):
+            if store.flags.get(JOINING) in (FAILOVER, RESTORE) and store.config.webhooks:
+                store.set_flag(FlagPrefix.REVERTED, repr(store.environment.wall_time()))
             store.clear_flag(JOINING)
 
     def _may_bootstrap(self, stores: list[Advertisement]) -> bool:

@@ -10,15 +10,17 @@ from itertools import count
 
 from agent.documents.storage.sqlite import FILE_NAME
 from agent.runtime import scratch
-from pilotfish import Sidecar, SidecarError
+from pilotfish import Sidecar
 from tests.harness.access import sdk
 from tests.harness.agent import AgentProcess, build_directory
 from tests.harness.command import pilotfish
 from tests.harness.completions import ScriptedModel
-from tests.harness.documents.regions import DocumentRegions
+from tests.harness.documents.regions import CONSENSUS_PORT, DocumentRegions
 from tests.harness.postgres.server import PostgresServer, server_programs
 from tests.harness.process.fork_server import ForkedProcess
 from tests.harness.wait import BOUND_S, wait_until
+
+POSTGRES_REGIONS = {"sqlite": (), "mixed": ("eu",), "postgres": ("eu", "us")}
 
 
 class Operator:
@@ -71,7 +73,7 @@ class SqliteStore:
         return max(self._operator.backups.glob("*.backup"))
 
     def restore(self, file):
-        self._operator.run("backup", "restore", file, "--config", self._config, "--force")
+        self._operator.run("backup", "restore", file, "--config", self._config, "--only", "documents", "--force")
 
     def lose(self):
         shutil.rmtree(self._data)
@@ -147,6 +149,12 @@ class PostgresStore(ExitStack):
         return []
 
 
+class RegionsWithScenes(DocumentRegions):
+    def config(self, name):
+        consensus = {"bind": f"{self.hosts[name]}:{CONSENSUS_PORT}", "data": str(self.directory / f"{name}-consensus")}
+        return super().config(name) | {"consensus": {**consensus, "bootstrap": [name], "voters": 1}}
+
+
 class TwoRegions(ExitStack):
     """One installation of two replicas, and an unrelated agent that saves into the same directory.
 
@@ -171,11 +179,11 @@ class TwoRegions(ExitStack):
     def _start_all(self, folder):
         urls = {}
         self.stores = {name: SqliteStore(self.operator, name) for name in self.names}
-        if self._engine == "postgres":
-            self.stores["eu"] = self.enter_context(PostgresStore(self.operator, "eu", urls))
+        for name in POSTGRES_REGIONS[self._engine]:
+            self.stores[name] = self.enter_context(PostgresStore(self.operator, name, urls))
         self._documents = {"bootstrap_expect": 2, "compare_interval": "200ms"}
         sections = self.enter_context(ScriptedModel()).sections() | {"api": {"timeout": "60s"}}
-        regions = DocumentRegions(folder, *self.names, postgres=urls, documents=self._documents, **sections)
+        regions = RegionsWithScenes(folder, *self.names, postgres=urls, documents=self._documents, **sections)
         self._regions = self.enter_context(regions)
         self.agents = regions.agents
         self.clients = {name: regions.client(name, BOUND_S) for name in self.names}
@@ -196,7 +204,7 @@ class TwoRegions(ExitStack):
         return Sidecar(self._regions.api(name), timeout_s=1.0)
 
     def settle(self):
-        """Wait until each replica has the others' writes, and retire those whose stores are gone."""
+        """Wait until each replica has the others' writes. No command retires a lost one: the manual's steps need none."""
         for name in self.names:
             wait_until(lambda name=name: self._knows_only_the_living(name), f"{name} to join", interval_s=0.1)
         for client in self.clients.values():
@@ -205,11 +213,7 @@ class TwoRegions(ExitStack):
     def _knows_only_the_living(self, name):
         living = {self.status(other)["replica"] for other in self.names if other != name}
         status = self.status(name)
-        known = {peer["id"] for peer in status["replicas"]}
-        for gone in known - living - {""}:
-            with suppress(SidecarError):  # it has retired by itself meanwhile
-                self.clients[name].documents.retire(gone)
-        return known == living and not status["joining"]
+        return {peer["id"] for peer in status["replicas"]} == living and not status["joining"]
 
     def erase_in_other_installation(self, user):
         with sdk(self._staging) as sidecar:

@@ -14,6 +14,8 @@ class Event(NamedTuple):
     user: str
     chat: str = ""
     text: str = ""
+    form: str = "message"
+    """What a write has stored: one of `forms.FORMS`. Its `chat` is then the name under which it lies."""
 
 
 def lasting(events):
@@ -39,8 +41,8 @@ class Model:
         self.held = {name: set() for name in replicas}
         self.listed = set()
 
-    def record(self, replica, kind, user, chat="", text=""):
-        event = Event(len(self.history), kind, user, chat, text)
+    def record(self, replica, kind, user, chat="", text="", form="message"):
+        event = Event(len(self.history), kind, user, chat, text, form)
         self.history.append(event)
         self.held[replica].add(event)
 

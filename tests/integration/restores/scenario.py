@@ -3,9 +3,11 @@
 A round is some ordinary steps and then a disaster. A subclass adds steps by extending `ORDINARY` or `DISASTERS`.
 """
 
+import math
 import re
 import signal
 import threading
+import time
 from contextlib import suppress
 from random import Random
 
@@ -13,18 +15,20 @@ import httpx
 
 from pilotfish import SidecarError
 from tests.harness.wait import BOUND_S, wait_until
+from tests.integration.restores import forms
+from tests.integration.restores.forms import PERSONA
 from tests.integration.restores.model import Model, lasting, messages
 
-PERSONA = "mira"
 USERS = ("ann", "bob", "cy", PERSONA)
 """The last one is named like the persona."""
 TEXT = re.compile(r"secret\d+x")
 KILLED_SHARE = 0.15
+TTL_S = 4.0
 
 
 class Scenario:
-    ORDINARY = ("write", "delete", "erase", "sign_up_again", "revoke", "erase_elsewhere", "back_up", "cut_link")
-    DISASTERS = ("restore_one", "restore_everything", "restore_alone", "lose_volume", "fail_over", "repair")
+    ORDINARY = ("write", "write_other_forms", "delete", "erase", "sign_up_again", "revoke", "erase_elsewhere", "back_up", "cut_link")
+    DISASTERS = ("restore_one", "restore_everything", "restore_alone", "lose_volume", "fail_over", "repair", "restore_before_extension")
 
     def __init__(self, deployment, seed):
         self.deployment = deployment
@@ -38,6 +42,8 @@ class Scenario:
         for name in self.deployment.names:
             for user in USERS:
                 self.write(name, user)
+            for user in USERS[:-1]:
+                self.write_other_forms(name, user)
             self.back_up(name)
         for disaster in self.shuffled(disasters):
             for step in (*self.shuffled(self.ORDINARY), disaster):
@@ -80,9 +86,21 @@ class Scenario:
         self.request(name, lambda client: client.persona(PERSONA).add_message(chat, user, text, id=text[6:], user=user))
         self.model.record(name, "write", user, chat, text)
 
+    def write_other_forms(self, name, user=None):
+        """Write a memory, a document with a time to live, a room, a scene and some lore."""
+        user = user or self.random.choice(USERS[:-1])
+        self.heal()
+        for form, kind in forms.FORMS.items():
+            text = f"secret{len(self.model.history)}x"
+            owner = user if kind.has_user else ""
+            place = f"{owner or 'lore'}/{form}{len(self.model.history)}"
+            kind.write(self.deployment.clients[name], owner, place, text)
+            self.model.record(name, "write", owner, place, text, form)
+
     def delete(self, name):
         self.settle()
-        for write in self.shuffled(messages(self.model.held[name]))[:1]:
+        shown = [write for write in messages(self.model.held[name]) if write.form == "message"]
+        for write in self.shuffled(shown)[:1]:
             self.request(name, lambda client, write=write: client.persona(PERSONA).delete_message(write.chat, write.text[6:]))
             self.model.record(name, "delete", write.user, write.chat, write.text)
 
@@ -217,6 +235,26 @@ class Scenario:
         for other in self.others(name):
             self.deployment.start(other)
 
+    def restore_before_extension(self, name):
+        """In the backup, a document has a time to live that is up, and that has since been removed."""
+        self.heal()
+        user = self.random.choice(USERS[:-1])
+        place = f"{user}/save{len(self.model.history)}"
+        text = f"secret{len(self.model.history)}x"
+        document = self.deployment.clients[name].documents.document(forms.COLLECTION, place)
+        document.put({"text": "a guest's"}, ttl_s=TTL_S)
+        due = time.monotonic() + TTL_S
+        self.back_up(name)
+        document.put({"text": text}, ttl_s=math.inf)
+        self.settle()
+        if time.monotonic() > due - 1:  # on a busy machine, a replica may have expired it before the extension arrived
+            wait_until(lambda: time.monotonic() > due + 1, "the first time to live to end")
+            document.put({"text": text}, ttl_s=math.inf)
+        self.model.record(name, "write", user, place, text, "document")
+        wait_until(lambda: time.monotonic() > due, "the first time to live to end")
+        self.backups[name] = self.backups[name][-1:]
+        self.restore_one(name)
+
     def fail_over(self, name):
         self.heal()
         self.stop(name)
@@ -241,11 +279,18 @@ class Scenario:
 
     # -- checks
 
+    def shows(self, name, write):
+        return write.text in forms.FORMS[write.form].read(self.deployment.clients[name], write.user, write.chat)
+
     def check_api(self, name):
         persona = self.deployment.clients[name].persona(PERSONA)
-        chats = sorted({write.chat for write in self.model.all("write")})
+        expected = messages(self.model.held[name])
+        chats = sorted({write.chat for write in self.model.all("write") if write.form == "message"})
         shown = sorted((chat, message.content) for chat in chats for message in persona.history(chat))
-        assert shown == sorted((write.chat, write.text) for write in messages(self.model.held[name])), name
+        assert shown == sorted((write.chat, write.text) for write in expected if write.form == "message"), name
+        others = [write for write in self.model.all("write") if write.form != "message"]
+        found = [write for write in others if self.shows(name, write)]
+        assert found == [write for write in expected if write.form != "message"], name
         url = f"http://{self.deployment.agents[name].addresses['rooms'][0]}/v1/chat/completions"
         body = {"model": PERSONA, "messages": [{"role": "user", "content": "Hello"}]}
         with httpx.Client(trust_env=False, timeout=BOUND_S, headers={"Pilotfish-Store": "false"}) as client:

@@ -15,6 +15,7 @@ def statuses(agent):
 @pytest.mark.parametrize("event", ["sign-up", "move", "restore"])
 def test_added_cell_is_waited_for_once_it_may_have_data(world, event):
     world.cut_off.add("ap")
+    world.start("ap", b"")
     eu, us = (world.start(name, b"", members=["eu", "us"]) for name in ("eu", "us"))
     us.put("ann")
     eu.reload()

@@ -5,6 +5,7 @@ import time
 import pytest
 
 from agent.cells.directory import census, records
+from agent.cells.directory.births import Births
 from agent.cells.directory.homes import Homes
 from agent.cells.directory.records import Home, Record, Stage
 from agent.cells.moves import recovery
@@ -70,7 +71,7 @@ def test_a_restored_directory_compares_all_records_once(world, ap, eu, us, monke
     assert restored.record(hearsay) is None
     world.sent.clear()
     world.tick(recovery, 2)
-    world.run(recovery.Recovery(restored.cell, Homes(restored.cell)).check(newcomer, 5.0))
+    world.run(recovery.Recovery(restored.cell, Homes(restored.cell), Births(restored.cell)).check(newcomer, 5.0))
     assert world.sent == []
 
 
@@ -81,7 +82,7 @@ def test_a_restored_cell_corrects_only_its_outdated_records(world, ap, cell):
     resumed = []
     homes = Homes(restored.cell)
     homes.resume_move = resumed.append
-    recovering = recovery.Recovery(restored.cell, homes)
+    recovering = recovery.Recovery(restored.cell, homes, Births(restored.cell))
     for name, stored, reported, is_corrected in [
         ("left", Home(0, cell), Home(1, "ap"), True),
         ("left too", Home(0, cell), Home(2, other), True),
@@ -108,7 +109,7 @@ def test_a_restored_cell_corrects_only_its_outdated_records(world, ap, cell):
 def test_a_lost_arrival_is_served_only_if_no_cell_can_still_have_its_data(world, ap, eu, us):
     def reclaims(name, epoch=1):
         eu.log.clear()
-        world.run(recovery.Recovery(eu.cell, Homes(eu.cell)).reclaim(name, Home(epoch, "eu"), 5.0))
+        world.run(recovery.Recovery(eu.cell, Homes(eu.cell), Births(eu.cell)).reclaim(name, Home(epoch, "eu"), 5.0))
         return eu.log == ["cell_arrival_lost"]
 
     for record in (Record(Home(1, "eu"), stage=Stage.LEFT), Record(Home(0, "us"))):

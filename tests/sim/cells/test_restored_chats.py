@@ -4,7 +4,7 @@ import pytest
 
 from agent.cells.directory.records import Home, Record
 from agent.cells.directory.tenancy import digest
-from agent.cells.moves import recovery
+from agent.cells.moves import recovery, shared
 from tests.sim.cells.test_forgetting import pass_history
 
 
@@ -67,13 +67,30 @@ def test_move_keeps_documents_that_a_record_has_hidden(world, ap, us):
     assert (us.get("job/1"), us.get("job/2")) == ("hello", "hidden")
 
 
+@pytest.mark.parametrize("chat", ["f3a9", "chats/1"])
+@pytest.mark.parametrize("is_greeting_older", [False, True])
+def test_a_chat_that_its_user_began_after_the_backup_is_simply_gone(world, eu, us, chat, is_greeting_older):
+    if is_greeting_older:
+        eu.say(chat, "Welcome", "mira")
+    backup = us.backup()
+    eu.say(chat, "Come in", "mira")
+    eu.say(chat, "his words", "bob")
+    world.sleep(1)
+    world.start("us", backup, is_restored=True)
+    recover(world)
+    assert eu.request("GET", "subjects/ann")["complete"]
+    assert not any(cell["problem"] for cell in eu.request("GET", "cells")["cells"])
+    eu.say(chat, "again", "bob")
+    assert everywhere(world, chat) == ["again"]
+
+
 def test_export_and_recent_chats_report_a_lost_private_chat(world, eu, us):
     def is_degraded(user):
         return eu.request("GET", f"users/{user}/conversations").get("degraded", False)
 
-    eu.say("f3a9", "Welcome", "mira")
     backup = us.backup()
-    eu.say("f3a9", "his words", "bob")
+    eu.say("f3a9", "her words")
+    assert world["ap"].move("f3a9", "us")["complete"]
     world.start("us", backup, is_restored=True)
     assert eu.request("GET", "subjects/bob")["pending"] == ["cell us"]
     recover(world)
@@ -158,3 +175,20 @@ def test_second_home_with_another_owner_stays_apart(world, us):
     make_second_home(world, "cy")
     assert (us.texts("main"), us.texts("cy/recovered/main")) == (["said before"], ["said after"])
     assert (world.holders("said before"), world.holders("said after")) == ({"ap"}, {"eu"})
+
+
+def test_a_restored_directory_takes_back_the_lore_that_its_backup_lacks(world, eu):
+    def lore():
+        recalled = (agent.request("POST", "personas/mira/recall", {"lore": True})["memories"] for agent in world.agents.values())
+        return [sorted(memory["content"] for memory in memories) for memories in recalled]
+
+    eu.remember("old lore")
+    backup = eu.backup()
+    eu.remember("new lore")
+    eu = world.start("eu", backup, is_restored=True)
+    recover(world)
+    world.tick(shared, 3)
+    assert lore() == [["new lore", "old lore"]] * 3
+    eu.request("POST", "personas/mira/forget", {"lore": True})
+    world.tick(shared, 3)
+    assert lore() == [[]] * 3

@@ -25,7 +25,7 @@ from msgspec.msgpack import encode
 from msgspec.structs import replace
 
 from agent.cells.config import CellConfig, CellsConfig
-from agent.cells.directory import adoption, detached, forgetting, placements, records, started
+from agent.cells.directory import adoption, births, detached, forgetting, placements, records, started
 from agent.cells.moves import abandoned, recovery, removal, revocations, shared, source
 from agent.core.replication.partitions import partition_of
 from agent.documents.config import DocumentsConfig
@@ -347,7 +347,20 @@ class World(ExitStack):
             "agent.documents.scanner.ThreadPoolExecutor": InlineExecutor,
             "agent.documents.service.StorageWorker": partial(SimulatedWorker, Delays(self._random)),
         }
-        for module in (abandoned, adoption, detached, forgetting, placements, recovery, removal, revocations, shared, source, started):
+        for module in (
+            abandoned,
+            adoption,
+            births,
+            detached,
+            forgetting,
+            placements,
+            recovery,
+            removal,
+            revocations,
+            shared,
+            source,
+            started,
+        ):
             replacements[f"{module.__name__}.next_tick"] = partial(self._next_tick, module)
         for name, replacement in replacements.items():
             self.enter_context(patch(name, replacement))

@@ -129,6 +129,22 @@ def test_only_silent_replicas_of_the_own_region_expire(region, name, silent_s, i
     assert roster.replicas["a"].progress.retired == is_retired
 
 
+@pytest.mark.parametrize(
+    ("own", "other", "last_beat", "silent_s", "is_retired"),
+    [
+        ("postgres-new", "postgres-old", 49.0, 4.0, True),
+        ("postgres-new", "postgres-old", 49.0, 1.0, False),
+        ("postgres-new", "postgres-old", 51.0, 4.0, False),
+        ("postgres-new", "data-0", 49.0, 4.0, False),
+        ("data-0", "postgres-old", 49.0, 4.0, False),
+    ],
+)
+def test_a_database_succeeds_one_that_was_gone_when_it_was_created(own, other, last_beat, silent_s, is_retired):
+    roster = Roster({"a": known("a", region="eu", name=other, heard_at=100.0, beat=(1, last_beat))})
+    roster.expire(own, "eu", 60.0, 100.0 + silent_s, created=50.0)
+    assert roster.replicas["a"].progress.retired == is_retired
+
+
 def test_retired_replica_is_forgotten_after_another_period():
     roster = Roster({"a": known("a", heard_at=100.0, retired=True)})
     roster.expire("mine", "eu", 60.0, 160.0)

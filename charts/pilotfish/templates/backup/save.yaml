@@ -28,7 +28,7 @@
 {{- range $b.applications }}{{ if eq .name "platform" }}{{ fail "backup.applications: the name platform is taken by the platform's documents" }}{{ end }}{{ end }}
 {{- else if and (.Values.platform).enabled $b.erasuresSchedule }}
 {{- if ((.Values.platform.config).documents).postgres }}
-{{- fail "backup.erasuresSchedule: with platform.config.documents.postgres, run `pilotfish backup erasures` in a CronJob of your own" }}
+{{- fail "backup.erasuresSchedule: with platform.config.documents.postgres, leave it empty, and run `pilotfish backup erasures` in a CronJob of your own" }}
 {{- end }}
 {{- $job := dict "root" . "suffix" "-erasures" "owner" (omit .Values.platform "affinity") "volumes" dict
   "env" list "usesDatabase" true "arguments" (list "erasures" "/var/lib/backups")

@@ -8,7 +8,7 @@ from tests.harness.completions import ScriptedModel
 from tests.harness.documents.cells import Cells
 from tests.harness.wait import BOUND_S, wait_until
 from tests.integration.documents.test_webhooks import receiving
-from tests.integration.restores.deployment import Operator, SqliteStore
+from tests.integration.restores.deployment import Operator, PostgresStore, SqliteStore
 
 SETTLE_S = 120
 
@@ -43,8 +43,9 @@ class SlowIndex:
 class ThreeCells(ExitStack):
     """Takes the place of `TwoRegions`. `eu` is the directory, and `names` lists the present members."""
 
-    def __init__(self, folder):
+    def __init__(self, folder, engine):
         super().__init__()
+        self._engine = engine
         self.names = ["eu", "us", "ap"]
         self.operator = Operator(folder)
         self.stores = {name: SqliteStore(self.operator, name) for name in self.names}
@@ -58,11 +59,14 @@ class ThreeCells(ExitStack):
         return self
 
     def _start_all(self):
+        urls = {}
+        if self._engine == "postgres":
+            self.stores = {name: self.enter_context(PostgresStore(self.operator, name, urls)) for name in self.names}
         receiver = self.enter_context(receiving())
         self.index = SlowIndex(receiver)
         sections = self.enter_context(ScriptedModel()).sections()
         sections |= {"api": {"timeout": "60s"}, "documents": {"webhooks": {"index": receiver.settings}}}
-        self.cells = self.enter_context(Cells(self.operator.folder, *self.names, linked=self.names, **sections))
+        self.cells = self.enter_context(Cells(self.operator.folder, *self.names, linked=self.names, postgres=urls, scenes=True, **sections))
         self.agents = self.cells.agents
         self.clients = {name: self.cells.client(name, BOUND_S) for name in self.names}
         self.cut = self.cells.cut

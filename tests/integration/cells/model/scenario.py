@@ -26,7 +26,19 @@ def eventually_empty(find, what):
 
 
 class CellScenario(Scenario):
-    ORDINARY = ("write", "open_chat", "delete", "erase", "sign_up_again", "revoke", "back_up", "stall_index", "move", "move_share")
+    ORDINARY = (
+        "write",
+        "write_other_forms",
+        "open_chat",
+        "delete",
+        "erase",
+        "sign_up_again",
+        "revoke",
+        "back_up",
+        "stall_index",
+        "move",
+        "move_share",
+    )
     DISASTERS = ("restore_one", "restore_after_move", "restore_directory_alone", "fail_over", "replace_cell")
 
     def __init__(self, deployment, seed):
@@ -46,9 +58,14 @@ class CellScenario(Scenario):
     def other_than(self, *names):
         return self.random.choice([name for name in self.deployment.names if name not in names])
 
-    def home_of(self, chat):
-        name = f"{chat}/@{PERSONA}" if "/" in chat else chat
+    def home_of(self, name):
         return self.cells.home_of(quote(name, safe=""))
+
+    def home_of_event(self, event):
+        """Lore has none, since every cell keeps a copy."""
+        if event.form == "lore" or not event.chat:
+            return None
+        return self.home_of(f"{event.chat}/@{PERSONA}" if event.form == "message" else event.user)
 
     def settle(self):
         self.deployment.settle()
@@ -137,8 +154,7 @@ class CellScenario(Scenario):
     # -- restores
 
     def events_in(self, name):
-        homes = {chat: self.home_of(chat) for chat in {event.chat for event in self.events} - {""}}
-        return {event for event in self.events if homes.get(event.chat) == name}
+        return {event for event in self.events if self.home_of_event(event) == name}
 
     def back_up(self, name):
         self.settle()
@@ -161,7 +177,8 @@ class CellScenario(Scenario):
         self.events -= lost
         self.restore(name)
         self.deployment.settle(tolerated=LOSS)
-        self.command(name, "move", "--from", name, "--to", name, "--share", "100%", "--accept-loss")
+        if LOSS in self.cells.statuses(name)[name]["problem"]:
+            self.command(name, "move", "--from", name, "--to", name, "--share", "100%", "--accept-loss")
         self.settle()
         self.back_up(name)
 
@@ -198,17 +215,18 @@ class CellScenario(Scenario):
 
     def check_exports_and_files(self, name):
         super().check_exports_and_files(name)
-        shown = messages(self.events)
-        homes = {one: self.home_of(one) for one in {*self.placed, *(one for write in shown for one in (write.user, write.chat))}}
-        assert {user: homes[user] for user in self.placed} == self.placed
+        shown = [write for write in messages(self.events) if write.form != "lore"]
+        homes = {write: self.home_of_event(write) for write in shown}
+        assert {user: self.home_of(user) for user in self.placed} == self.placed
         for write in shown:
             if write.chat != GROUP_CHAT and write.user != "narrator":
-                assert homes[write.chat] == homes[write.user], write
+                assert homes[write] == self.home_of(write.user), write
 
         def misplaced():
             stored = set(TEXT.findall(self.cells.stored_text(name)))
-            return [write for write in shown if (write.text in stored) != (homes[write.chat] == name)]
+            readable = [write for write in shown if write.form != "room"]  # a room's text is encoded
+            return [write for write in readable if (write.text in stored) != (homes[write] == name)]
 
-        eventually_empty(misplaced, f"{name} to store exactly the text of its own chats")
-        expected = {write.text for write in shown}
+        eventually_empty(misplaced, f"{name} to store exactly the text of its own users")
+        expected = {write.text for write in shown if write.form == "message"}
         eventually_empty(lambda: (self.deployment.index.texts() ^ expected) - self.undone, "the destination to agree")

@@ -13,7 +13,8 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.timeout(1200)
+@pytest.mark.parametrize("engine", ["sqlite", "postgres"])
 @pytest.mark.parametrize("seed", os.environ.get("RESTORE_SEEDS", "1").split(","))
-def test_exactly_the_expected_data_survives_in_its_owners_cell(tmp_path, seed):
-    with ThreeCells(tmp_path) as deployment:
+def test_exactly_the_expected_data_survives_in_its_owners_cell(tmp_path, engine, seed):
+    with ThreeCells(tmp_path, engine) as deployment:
         CellScenario(deployment, seed).run(CellScenario.DISASTERS)
