@@ -35,6 +35,7 @@ class DistributedSystemsManager:
         self._config = ManagerConfig(config or {})
         self.manager_id: str = self._config.values.get("manager_id", "")
         self._portal = Portal()
+        self._has_logged_no_data = False
         with ExitStack() as cleanup:
             self._connect(cleanup)
             settings = self._portal.run(self._admin.get("/config"))
@@ -96,7 +97,7 @@ class DistributedSystemsManager:
             return None, {}
 
     def get_system_overview(self) -> dict[str, Any]:
-        """Return measurements against `performance_targets`. A metric without data is None.
+        """Return measurements against `performance_targets`. A metric without data is None, and is listed in `no_data_yet`.
 
         `scope` is `fleet` if they come from the coordinator, and `agent` if they cover the local agent since it started.
         """
@@ -106,6 +107,11 @@ class DistributedSystemsManager:
             status = {}
         metrics, health = self._measure_fleet()
         compared = overview(status, bool(status) and not status["draining"], self._config.targets, metrics)
+        if status and "global_latency_p99" in compared["no_data_yet"] and not self._has_logged_no_data:
+            self._has_logged_no_data = True
+            _log.warning(
+                "Pilotfish: the overview has no data yet for latency and availability. They are None until the proxy serves a request."
+            )
         if compared["system_status"] == "healthy":
             compared["system_status"] = health.get("fleet_status", "healthy")
         return {

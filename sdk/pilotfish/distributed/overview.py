@@ -29,6 +29,7 @@ def overview(status: Mapping[str, Any], ready: bool, targets: Mapping[str, float
         "system_status": "unavailable" if not ready else "degraded" if degraded else "healthy",
         "scope": "fleet" if fleet else "agent",
         "system_metrics": metrics,
+        "no_data_yet": [name for name, value in metrics.items() if value is None],
         "performance_targets": results,
     }
 

@@ -90,8 +90,18 @@ def test_examples_run_on_a_sidecar_and_the_overview_measures_it(agent):
         assert overview["performance_targets"]["min_availability"] == {"target": 99.99, "measured": 75.0, "met": False}
         assert overview["system_metrics"]["cache_hit_rate"] == 50.0
         assert overview["system_metrics"]["global_latency_p99"] > 0
+        assert "global_latency_p99" not in overview["no_data_yet"]
         agent.stop()
         assert manager.get_system_overview()["system_status"] == "unavailable"
+
+
+def test_the_overview_says_once_that_it_has_no_data_yet(agent, caplog):
+    with DistributedSystemsManager({}) as manager:
+        manager.get_system_overview()
+        overview = manager.get_system_overview()
+    assert overview["system_metrics"]["global_latency_p99"] is None
+    assert {"global_latency_p99", "system_availability"} <= set(overview["no_data_yet"])
+    assert caplog.text.count("has no data yet") == 1
 
 
 def test_targets_become_objectives(agent, caplog):
