@@ -52,6 +52,15 @@ class Source(ResponseSink):
         """A fill is never a tunnel."""
 
 
+class OtherVersion:
+    """The service `name`, which a request can reach from its `first` destination. `resend` forwards it there, with its body so far."""
+
+    def __init__(self, first: Destination, name: str, resend: Callable[[list[bytes]], None]) -> None:
+        self.first = first
+        self.name = name
+        self.resend = resend
+
+
 class Exchange(Reply):
     """The state of one request, from its parsed head to the last byte of its response.
 
@@ -90,8 +99,8 @@ class Exchange(Reply):
         """Set while a token limit has yet to admit the request. These run once it has decided."""
         self.next_waiter: ExchangeWaiter | None = None
         """Notified when this exchange ends or, with `at_head`, when its response starts."""
-        self.try_other_version: Callable[[list[bytes]], None] | None = None
-        """During a rollout, sends the request and its body so far to the other version, if this one does not know its session."""
+        self.other_version: OtherVersion | None = None
+        """Set during a rollout, while the request may turn out to belong to the version that the split did not choose."""
         self.counted = False
         self.upstream = ""
         self.rewritten: tuple[bytes, bytes] | None = None
@@ -556,7 +565,7 @@ class Exchange(Reply):
         if self.record is not None:
             self.describe_record(self.record, elapsed, keep)
         self.forward = None
-        self.try_other_version = None
+        self.other_version = None
         source = self.source
         if source is not None:
             self.source = None

@@ -23,7 +23,7 @@ from agent.proxy.cache.lookup import Lookup, start_forward
 from agent.proxy.callers import caller_of, first_destination, is_from_pod, is_local
 from agent.proxy.datapath import RoutePolicy
 from agent.proxy.destination import Destination, take_limits
-from agent.proxy.exchange import Exchange
+from agent.proxy.exchange import Exchange, OtherVersion
 from agent.proxy.listener_context import EGRESS, INGRESS, KIND_NAMES, ListenerContext, RequestPlan
 from agent.proxy.mirror import copy_request
 from agent.proxy.plugins.changes import Decision
@@ -230,20 +230,20 @@ def _follow_split(exchange: Exchange, first: Destination) -> Destination:
         return first.follow_split()
     head: RequestHead = first.decision.head
     session = state_id_of(head, first.policy.cluster) or query_session_of(head)
-    if not session:
+    if not session and not first.policy.cluster.reads_prompts:  # a model call's body may name a stored response
         return first.follow_split()
     for name in (old, new):
-        if path.clusters[name].state_owners().address_of(session):
+        if session and path.clusters[name].state_owners().address_of(session):
             return first.move_to(name, inherits=True)
     destination = first.follow_split()
     other = new if destination.policy.cluster.name == old else old
-    exchange.try_other_version = partial(_try_version, exchange, first, other)
+    exchange.other_version = OtherVersion(first, other, partial(_try_version, exchange, first, other))
     return destination
 
 
 def _try_version(exchange: Exchange, first: Destination, name: str, body: list[bytes]) -> None:
     """Send a request that no endpoint has processed to another service."""
-    exchange.try_other_version = None
+    exchange.other_version = None
     exchange.forward = None
     exchange.held_body = body
     destination = first.move_to(name, inherits=True)

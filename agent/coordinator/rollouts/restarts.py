@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from agent.coordinator.record import AgentRecord
 from agent.coordinator.rollouts.model import Restart, RestartPlan
+from agent.coordinator.workloads.replica import replica_of
 from agent.core.text import plural
 
 Agents = Mapping[str, AgentRecord]
@@ -54,8 +55,8 @@ class Watch:
 
     def track_readiness(self, name: str, record: AgentRecord | None, settle_s: float, now: float) -> bool:
         """Record the agent's state, and return whether it has been alive and ready for `settle_s`."""
-        state = record.sections.get("state") if record is not None else None
-        if record is None or record.state != "alive" or record.draining or not (isinstance(state, dict) and state.get("ready")):
+        replica = replica_of(record) if record is not None else None
+        if replica is None or not replica.is_reporting or replica.phase != "ready":
             self._ready_since.pop(name, None)
             return False
         return now - self._ready_since.setdefault(name, now) >= settle_s

@@ -83,9 +83,9 @@ class Workload:
         for replica in self.members:
             values = {target.metric: self._measured(replica, target.metric) for target in policy.metrics}
             known = {name: value for name, value in values.items() if value is not None}
-            found.append(
-                Reading(replica.is_serving, known, replica.is_failing, "cpu" in known and self._is_cpu_from_start_up(replica, wall))
-            )
+            is_cpu_from_start_up = "cpu" in known and self._is_cpu_from_start_up(replica, wall)
+            is_pending = replica.pod is not None and replica.pod.is_pending
+            found.append(Reading(replica.is_serving, known, replica.is_failing, is_cpu_from_start_up, is_pending))
         return tuple(found)
 
     def load(self, metric: str) -> float | None:

@@ -57,6 +57,10 @@ class Pod(Resource):
         return self.metadata.deletion_timestamp is not None
 
     @property
+    def is_pending(self) -> bool:
+        return self.status.phase == "Pending"
+
+    @property
     def has_ended(self) -> bool:
         return self.status.phase in ("Succeeded", "Failed")
 

@@ -5,7 +5,7 @@ behaviour of `replica_calculator.go`. A latency has a rule of its own, as it doe
 """
 
 from collections.abc import Mapping
-from math import ceil
+from math import ceil, floor
 from statistics import fmean, median
 from typing import Final, NamedTuple
 
@@ -21,6 +21,8 @@ CALM: Final = 0.5
 """A latency below this fraction of its objective allows a scale-down."""
 UTILIZATIONS: Final = ("cpu", "memory")
 """A replica that does not report one of these counts as fully used when scaling down. For other metrics it counts as on target."""
+WHOLE_PERCENT_FROM: Final = 0.1
+"""A whole percentage is too coarse for a lower target."""
 LATENCY_STEP_MAX: Final = 2.0
 """Maximum scale-up factor for a latency target, since the cause may be a dependency that more replicas cannot fix."""
 
@@ -35,6 +37,8 @@ class Reading(Struct, frozen=True):
     """It fails requests or health checks, so low values do not show spare capacity."""
     is_cpu_from_start_up: bool = False
     """It is ready, but its CPU sample covers some of its start-up."""
+    is_pending: bool = False
+    """Its containers have not started."""
 
     def is_ready_for(self, metric: str) -> bool:
         return self.ready and not (metric == "cpu" and self.is_cpu_from_start_up)
@@ -79,9 +83,11 @@ def want(target: Target, current: int, readings: tuple[Reading, ...], behavior: 
     if ratio < 1 and (failing := sum(reading.is_failing for reading in reporting)):
         ratio = min(fmean(_at_least_on_target(reading, target) for reading in reporting) / target.value, 1.0)
         note = f", counting {plural(failing, 'failing replica')} as on target"
-    starting = max(round(current - ready, 6), each * (len(readings) - len(serving)))
-    assumed = max(1 / target.value, 1.0) if name in UTILIZATIONS else 1.0
-    replicas, reason = _in_proportion(ratio, _Counts(known, ready - known, starting), assumed, current, behavior)
+    # The HPA asks whether a running pod is ready only once it has a sample.
+    running = [reading for reading in readings if not reading.ready and not reading.is_pending]
+    unsampled = each * sum(name not in reading.metrics for reading in running) if name in UTILIZATIONS else 0
+    starting = max(round(current - ready, 6), each * (len(readings) - len(serving))) - unsampled
+    replicas, reason = _in_proportion(ratio, _Counts(known, ready - known + unsampled, starting), target, current, behavior)
     explanation = f"{name}: {mean:.3g} on average, target {target.value:g}: {reason}{note}"
     return MetricRecommendation(name, target.value, mean, replicas, explanation, mean / target.value * known)
 
@@ -102,31 +108,41 @@ def _median_latency(target: Target, current: int, serving: list[Reading], behavi
 
 
 class _Counts(NamedTuple):
-    """Replicas: ready ones with the metric and without it, and the others."""
+    """Replicas: ready ones with the metric, silent ones, and starting ones."""
 
     known: float
     missing: float
     starting: float
 
 
-def _in_proportion(ratio: float, counts: _Counts, assumed: float, current: int, behavior: Behavior) -> tuple[int, str]:
-    """Apply the HPA formula. `ratio` is mean / target, and `assumed` the ratio of a silent replica when scaling down."""
+def _in_proportion(ratio: float, counts: _Counts, target: Target, current: int, behavior: Behavior) -> tuple[int, str]:
+    """Apply the HPA formula. `ratio` is mean / target."""
     known, missing, starting = counts
     up = ratio > 1
     if not missing and not (starting and up):
-        return (current, "within the tolerance") if tolerated(ratio, behavior) else (round_up(ratio * known), f"{known:g} × {ratio:.2f}")
+        if tolerated(_as_the_hpa_reads(ratio, target), behavior):
+            return current, "within the tolerance"
+        return round_up(ratio * known), f"{known:g} × {ratio:.2f}"
     # Dampen the change. Scaling up, silent and starting replicas count as 0.
     if up:
         counted, settled = known + missing + starting, ratio * known / (known + missing + starting)
     else:
+        assumed = max(1 / target.value, 1.0) if target.metric in UTILIZATIONS else 1.0
         counted, settled = known + missing, (ratio * known + assumed * missing) / (known + missing)
     silent = f"{missing:g} silent, {starting:g} starting"
-    if tolerated(settled, behavior) or up != (settled > 1):
+    if tolerated(_as_the_hpa_reads(settled, target), behavior) or up != (settled > 1):
         return current, f"no change with {silent}"
     wanted = round_up(settled * counted)
     if (wanted < current) if up else (wanted > current):
         return current, f"no change with {silent}"
     return wanted, f"{counted:g} × {settled:.2f}, with {silent}"
+
+
+def _as_the_hpa_reads(ratio: float, target: Target) -> float:
+    """The HPA rounds a utilization down to a whole percentage, which decides cases at the edge of the tolerance."""
+    if target.metric not in UTILIZATIONS or target.value < WHOLE_PERCENT_FROM:
+        return ratio
+    return floor(100 * ratio * target.value + ROUNDING) / 100 / target.value
 
 
 def tolerated(ratio: float, behavior: Behavior) -> bool:

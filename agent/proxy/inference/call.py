@@ -17,7 +17,7 @@ from agent.core.routing.table import RouteTarget
 from agent.proxy import flags
 from agent.proxy.callers import first_destination
 from agent.proxy.datapath import RoutePolicy
-from agent.proxy.exchange import Exchange
+from agent.proxy.exchange import Exchange, OtherVersion
 from agent.proxy.inference.accounting import error_type, has_token_limit
 from agent.proxy.inference.adapted_request import ask_for_model, ask_for_plain_response, ask_for_readable_response, retrieval_of
 from agent.proxy.inference.body_inspection import inspect_body
@@ -218,7 +218,13 @@ class ModelCall(ResponseSink):
 
     def _send(self, body: bytes, complete: bool) -> None:
         exchange, policy = self._exchange, self._policy
-        path = exchange.path
+        path, stored_id, other = exchange.path, self._request.stored_id, exchange.other_version
+        on_unknown: Callable[[list[bytes]], None] | None = None
+        if other is not None and stored_id and complete:
+            on_unknown = partial(self._on_unknown_response, other)
+            if other.name in path.clusters and path.clusters[other.name].state_owners().address_of(stored_id):
+                self._send_to_version(other, body)
+                return
         service = model_service(policy.cluster)
         self._enter(Phase.SENDING)
         service.used_at = path.now
@@ -230,7 +236,7 @@ class ModelCall(ResponseSink):
             ask_for_readable_response(exchange)
         wire = upstream_wire(exchange, policy, [], strip_conditionals=False)
         forward = self._forward = ModelForward(
-            path, policy, self, exchange.head, wire, self._request.prompt, self._on_cancelled, self._request.stored_id
+            path, policy, self, exchange.head, wire, self._request.prompt, self._on_cancelled, stored_id, on_unknown
         )
         exchange.attach(forward)
         exchange.epoch = path.store.epoch
@@ -244,7 +250,23 @@ class ModelCall(ResponseSink):
             exchange.connection.request_body_paused(paused=True)
         forward.start()
 
+    def _on_unknown_response(self, other: OtherVersion, pieces: list[bytes]) -> None:
+        self._forward = None  # it has ended
+        self._discard_attempt()
+        self._send_to_version(other, b"".join(pieces))
+
+    def _send_to_version(self, other: OtherVersion, body: bytes) -> None:
+        """During a rollout, follow a stored response to the version that the split did not choose."""
+        self._exchange.other_version = None
+        self._destination = other.first.move_to(other.name, inherits=True)
+        refusal = self._exchange.go_to(self._destination)
+        if refusal is not None:
+            self._refuse(refusal, may_fall_back=False)
+        else:
+            self._reserve_tokens(self._policy.target, body, partial(self._send, body, complete=True), may_fall_back=False)
+
     def _send_to(self, name: str, body: bytes, complete: bool) -> None:
+        self._exchange.other_version = None
         self._set_sent_model(self._chain.client_model)
         self._chain.tried.append(name)
         self._destination = self._destination.move_to(name, inherits=False)

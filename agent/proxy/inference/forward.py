@@ -154,9 +154,10 @@ class ModelForward(StickyForward):
         prompt: Prompt | None,
         on_cancelled: Callable[[], None],
         stored_id: bytes = b"",
+        on_unknown: Callable[[list[bytes]], None] | None = None,
     ) -> None:
         """`stored_id` names the stored response that the request refers to."""
-        super().__init__(path, policy, sink, head, wire, stored_id or state_id_of(head, policy.cluster))
+        super().__init__(path, policy, sink, head, wire, stored_id or state_id_of(head, policy.cluster), on_unknown)
         self.text: TextSize | None = None
         """Measures the rest of a body that was not read."""
         self.tokens = 0

@@ -5,6 +5,7 @@ an id to any request, so the request moves on only when the server's own respons
 learns that the id is unknown only if every endpoint has said so.
 """
 
+from collections.abc import Callable
 from typing import Final
 
 from agent.core.http.fields import MCP_SESSION, Field
@@ -47,10 +48,14 @@ def new_forward(path: DataPath, policy: RoutePolicy, sink: ResponseSink, head: R
     """A `StickyForward` if the request may need one, else a `Forward`."""
     cluster = policy.cluster
     if head.flags & MCP_SESSION or cluster.reads_prompts:
-        return StickyForward(path, policy, sink, head, wire, state_id_of(head, cluster))
+        return StickyForward(path, policy, sink, head, wire, state_id_of(head, cluster), _resender(sink))
     if head.has_body and query_session_of(head):
-        return StickyForward(path, policy, sink, head, wire, b"")
+        return StickyForward(path, policy, sink, head, wire, b"", _resender(sink))
     return Forward(path, policy, cluster, sink, head, wire)
+
+
+def _resender(sink: ResponseSink) -> Callable[[list[bytes]], None] | None:
+    return sink.other_version.resend if isinstance(sink, Exchange) and sink.other_version is not None else None
 
 
 class Refusal:
@@ -67,15 +72,25 @@ class Refusal:
 class StickyForward(Forward):
     """An ordinary `Forward` if `state_id` is empty, unless the request is a JSON-RPC message with a session in its query."""
 
-    def __init__(self, path: DataPath, policy: RoutePolicy, sink: ResponseSink, head: RequestHead, wire: bytes, state_id: bytes) -> None:
+    def __init__(
+        self,
+        path: DataPath,
+        policy: RoutePolicy,
+        sink: ResponseSink,
+        head: RequestHead,
+        wire: bytes,
+        state_id: bytes,
+        on_unknown: Callable[[list[bytes]], None] | None = None,
+    ) -> None:
+        """`on_unknown` takes over, with the body so far, if no endpoint knows the id. During a rollout, it tries the other version."""
         super().__init__(path, policy, policy.cluster, sink, head, wire)
         self._is_session = state_id == b"" or state_id == header_session_of(head)
         """Otherwise the id is that of a stored response."""
         self._confirmed = state_id != b"" and not (self._is_session and head.has_body)
         """Whether the id may refer to state. For a session, the body must show a JSON-RPC message."""
         self._body_tail = b""
-        self._try_other_version = sink.try_other_version if isinstance(sink, Exchange) else None
-        has_choice = len(self.cluster.endpoints) > 1 or self._try_other_version is not None
+        self._on_unknown = on_unknown
+        has_choice = len(self.cluster.endpoints) > 1 or on_unknown is not None
         self._state_id = (state_id or query_session_of(head)) if has_choice else b""
         self._owner: Endpoint | None = None
         self._asked: list[Endpoint] = []
@@ -207,12 +222,12 @@ class StickyForward(Forward):
             return True
         unasked = sum(1 for endpoint in self.cluster.endpoints if endpoint not in self._asked)
         now = self.path.clock()
-        try_other_version = self._try_other_version
-        if try_other_version is not None and self.body_kept and not unasked:
+        on_unknown = self._on_unknown
+        if on_unknown is not None and self.body_kept and not unasked:
             body = self.body
             self._discard_unprocessed(refusal, now)
             self._conclude(now, outcome.CANCELLED)
-            try_other_version(body)
+            on_unknown(body)
             return True
         if not unasked or len(self._asked) >= ASKED_MAX:
             return False
@@ -263,4 +278,5 @@ class StickyForward(Forward):
 
     def _conclude(self, now: float, code: int) -> None:
         self._current = self._unexplained = None
+        self._on_unknown = None
         super()._conclude(now, code)

@@ -1,6 +1,7 @@
 """What a rollout sees of its traffic, and where it sends sessions and discovered Services."""
 
 import asyncio
+import json
 from contextlib import ExitStack, suppress
 from itertools import count
 
@@ -34,14 +35,19 @@ def control(head):
 
 @pytest.fixture
 def serve():
-    """Starts a server that has MCP sessions, and fails in the way that a path names. Returns its address."""
+    """Starts a server that has MCP sessions and stored responses, and fails in the way that a path names. Returns its address."""
     thread, numbers = LoopThread(), count()
 
     def start(name):
         sessions = set()
 
         async def handle(request):
-            await request.read()
+            body = await request.read()
+            if request.path == "/v1/responses":
+                if json.loads(body).get("previous_response_id") not in (None, *sessions):
+                    return web.json_response({"error": {"code": "previous_response_not_found"}}, status=400)
+                sessions.add(stored := f"resp_{next(numbers)}")
+                return web.json_response({"id": stored, "object": "response", "model": name})
             if "Upgrade" in request.headers:
                 return await _socket(request)
             if request.path in ("/break", "/stream"):
@@ -158,6 +164,31 @@ def test_sessions_and_hash_keys_stay_on_their_version(head, serve):
 
         status, refusal = ask(head, "PUT", "/v1/rollouts/mcp-2", {"to": "mcp"})
         assert status == 400 and "through the rollout of mcp" in str(refusal)
+
+
+def test_a_conversation_stays_on_the_version_that_stores_its_responses(head, serve):
+    model_api = {}
+    services = {
+        "llm": {"hosts": ["*"], "endpoints": [serve("old")], "model_api": model_api},
+        "llm-2": {"endpoints": [serve("new")], "model_api": model_api},
+    }
+    with ExitStack() as stack:
+        agents = [
+            stack.enter_context(AgentProcess({"agent": {"id": name}, "control": control(head), "services": services})) for name in "cd"
+        ]
+        start_at_half(head, "llm", "llm-2")
+        http = stack.enter_context(httpx.Client(timeout=60, trust_env=False))
+
+        def respond(agent, **more):
+            return http.post(f"{agent.url}/v1/responses", json={"model": "m", "input": "hello", **more}).raise_for_status().json()
+
+        for agent in agents:
+            wait_until(lambda agent=agent: respond(agent)["model"] == "new", "the split")
+        begun = [respond(agents[0]) for _ in range(30)]
+        for agent in agents:  # the second has not seen the responses
+            assert [respond(agent, previous_response_id=one["id"])["model"] for one in begun] == [one["model"] for one in begun]
+        with pytest.raises(httpx.HTTPStatusError, match="400"):
+            respond(agents[0], previous_response_id="resp_unknown")
 
 
 def test_a_rollout_that_could_move_no_request_is_refused(head, serve):

@@ -19,6 +19,7 @@ CASES = {
     "half the target halves": (0.1, 4, cpu(0.05, 0.05, 0.05, 0.05), 2),
     # "skips any scaling action if the ratio is sufficiently close to 1.0 (within a configurable tolerance, 0.1 by default)"
     "within the tolerance": (0.5, 4, cpu(0.55, 0.55, 0.55, 0.55), 4),
+    "within it in whole percentages": (0.5, 20, cpu(*[0.555] * 20), 20),
     "over the tolerance": (0.5, 4, cpu(0.56, 0.56, 0.56, 0.56), 5),
     # "assuming those pods were consuming 100% of the desired value in case of a scale down, and 0% in case of a scale up"
     # For a utilization, the controller assumes 100% of the pod's capacity instead.
@@ -28,6 +29,9 @@ CASES = {
     # "if any not-yet-ready pods were present, … further dampening the magnitude of a scale up"
     "who starts dampens a scale up": (0.5, 4, cpu(1.0, 1.0) + cpu(None, None, ready=False), 4),
     "who starts says nothing of a scale down": (0.5, 4, cpu(0.25, 0.25) + cpu(0.9, 0.9, ready=False), 1),
+    "a starting pod without a sample dampens a scale down": (0.5, 3, cpu(0.1, 0.1) + cpu(None, ready=False), 3),
+    "a pending one does not": (0.5, 3, (*cpu(0.1, 0.1), Reading(False, {}, is_pending=True)), 1),
+    "a surge pod dampens a scale up": (0.5, 3, (*cpu(0.7, 0.7, 0.7), Reading(False, {}, is_pending=True)), 3),
     "who has never reported is starting": (0.5, 8, cpu(1.5, 1.5), 8),
     "floating point adds no replica": (0.1, 7, cpu(*[0.3] * 7), 21),
 }
