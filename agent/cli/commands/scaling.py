@@ -141,8 +141,9 @@ def _set(coordinator: Coordinator, args: argparse.Namespace) -> int:
     except (OSError, UnicodeDecodeError, yaml.YAMLError) as error:
         raise CoordinatorError(f"cannot read the policy: {error}") from None
     text.print_result(args.json, found, lambda: Text(json.dumps(found["policy"], indent=2)))
-    with suppress(CoordinatorError):
-        _warn_if_unreported(coordinator, args.service)
+    if not found["policy"].get("kubernetes"):  # its pods need not name the service
+        with suppress(CoordinatorError):
+            _warn_if_unreported(coordinator, args.service)
     return 0
 
 
@@ -150,8 +151,11 @@ def _warn_if_unreported(coordinator: Coordinator, service: str) -> None:
     reported: set[str] = set()
     for agent in coordinator.agents():
         sections = agent["sections"]
-        reported.update(sections.get("services") or ())
-        reported.add((sections.get("replica") or {}).get("service", ""))
+        replica = sections.get("replica") or {}
+        reported.update(name.partition(":")[0] for name in sections.get("services") or ())
+        reported.add(replica.get("service", ""))
+        if replica.get("service") and replica.get("namespace"):
+            reported.add(f"{replica['service']}.{replica['namespace']}")
         if service in reported:
             return
     warn("scaling set", with_nearest(f"the policy is set, but no agent reports a service {service!r}", service, reported - {""}))

@@ -58,7 +58,7 @@ class OwnedRequests:
     def _suspend(self, lapsed_s: float, reaches_coordinator: bool) -> None:
         """Nothing passes without a lease. A request without a response is cut unless an election is in sight, so its caller can retry."""
         for ticket in self._tickets():
-            may_wait = ticket.exchange.answered or ticket.is_suspended or reaches_coordinator
+            may_wait = ticket.exchange.answered or reaches_coordinator
             if may_wait and lapsed_s < SUSPENDED_S_MAX:
                 self._has_suspended = True
                 ticket.suspend()

@@ -2,6 +2,8 @@
 
 import asyncio
 import json
+import signal
+import time
 from contextlib import ExitStack, suppress
 from itertools import count
 
@@ -12,6 +14,7 @@ from aiohttp import web
 from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import connect
 
+from agent.features.control.feature import FIRST_DOCUMENTS_S
 from tests.harness.agent import AgentProcess
 from tests.harness.coordinator.processes import CoordinatorProcess, ask
 from tests.harness.kubernetes.discovery import Caller, Cluster, run_injector
@@ -189,6 +192,25 @@ def test_a_conversation_stays_on_the_version_that_stores_its_responses(head, ser
             assert [respond(agent, previous_response_id=one["id"])["model"] for one in begun] == [one["model"] for one in begun]
         with pytest.raises(httpx.HTTPStatusError, match="400"):
             respond(agents[0], previous_response_id="resp_unknown")
+
+
+def test_a_new_caller_is_ready_only_once_it_has_the_split(head, serve):
+    services = {"shop": {"hosts": ["*"], "endpoints": [serve("old")]}, "shop-2": {"endpoints": [serve("new")]}}
+    with AgentProcess({"agent": {"id": "before"}, "control": control(head), "services": services}):
+        start_at_half(head, "shop", "shop-2")
+        ask(head, "POST", "/v1/rollouts/shop/next")
+    late = AgentProcess({"agent": {"id": "after"}, "control": control(head), "services": services})
+    head.signal(signal.SIGSTOP)
+    began = time.monotonic()
+    with ExitStack() as stack:
+        try:
+            stack.enter_context(late)
+            is_ready = late.call("/readyz")[0] == 200
+            assert not is_ready or time.monotonic() - began >= FIRST_DOCUMENTS_S or late.get("/status")["control"]["last_error"]
+        finally:
+            head.signal(signal.SIGCONT)
+        wait_until(lambda: late.get("/status")["control"]["lease_s"], "its first lease")
+        assert (late.call("/readyz")[0], httpx.get(late.url, trust_env=False).text) == (200, "new")
 
 
 def test_a_rollout_that_could_move_no_request_is_refused(head, serve):

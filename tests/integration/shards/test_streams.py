@@ -1,12 +1,16 @@
 """Shards on pods that serve streams: planned stops, moves, crashes, namespaces and leader changes."""
 
 import signal
+from concurrent.futures import ThreadPoolExecutor
+from queue import SimpleQueue
 
 import pytest
 
 from agent.core.placement.slots import slot_of
+from tests.harness.agent import AgentProcess
 from tests.harness.coordinator.chat_pods import POISON, ChatFleet, EventStream, exchange
-from tests.harness.coordinator.processes import CoordinatorProcess, Coordinators
+from tests.harness.coordinator.processes import CoordinatorProcess, Coordinators, ask
+from tests.harness.proxy.grpc_server import GrpcServer, call, channel, drain
 from tests.harness.wait import wait_until
 
 pytestmark = pytest.mark.slow
@@ -136,3 +140,29 @@ def test_nothing_passes_without_a_lease():
         assert websocket.recv(60) == "only"
         pod.application.end_streams()
         assert reply.last() == "end"
+
+
+def test_a_grpc_stream_is_suspended_in_both_directions():
+    with CoordinatorProcess({}) as head, GrpcServer() as server:
+        wait_until(lambda: ask(head, "PUT", "/v1/shards/calls/policy", {"mode": "exclusive"})[0] == 200, "the policy")
+        control = {"coordinators": head.addresses["agents"], "security": {"plaintext": True}}
+        application = {"endpoints": [server.address], "shards": {"set": "calls", "key": ["client"]}}
+        config = {"control": control, "listen": {"ingress": "127.0.0.1:0"}, "application": application}
+        with AgentProcess(config) as owner, channel(owner.addresses["ingress"][0]) as stub, ThreadPoolExecutor(1) as executor:
+            wait_until(lambda: call(stub, "Name") == b"server", "the owner to serve")
+            requests = SimpleQueue()
+            responses = stub.stream_stream("/t.Test/Chat")(iter(requests.get, None), timeout=60)
+            requests.put(b"early")
+            assert next(responses) == b"EARLY"
+            unanswered = stub.unary_stream("/t.Test/Hang")(b"", timeout=60)
+            head.signal(signal.SIGSTOP)
+            try:
+                assert drain(unanswered) == ([], "UNAVAILABLE")
+                requests.put(b"late")
+                requests.put(None)
+                rest = executor.submit(drain, responses)
+                with pytest.raises(TimeoutError):
+                    rest.result(0.5)
+            finally:
+                head.signal(signal.SIGCONT)
+            assert rest.result(60) == ([b"LATE"], "OK")
