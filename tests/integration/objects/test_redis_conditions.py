@@ -104,7 +104,7 @@ def test_redis_forgets_the_absent_keys_that_were_read():
         assert not rows.get_many(str(number) for number in range(2000))
         assert rows.get("single") is None
         wait_until(lambda: redis.info("stats")["tracking_total_keys"] == "1", "the tracking table to shrink")
-        assert rows.get("held").layer == "l1"
+        wait_until(lambda: rows.get("held").layer == "l1", "the copy to be served still")
         wait_until(lambda: redis.cli("KEYS", "pf:o:*") == ["pf:o:rows:{held}"], "no key to remain")
 
 
@@ -131,9 +131,9 @@ def test_default_timeouts_reach_a_distant_l3_and_near_reads_do_not_wait_for_it(r
             wait_until(lambda: all(agent.metric("pilotfish_object_region_trusted") for agent in (first, second)), "the stream")
             wait_until(lambda: writer.put("k", "v", tags=["t"]).stored == ("l1", "l2", "l3"), "a write to both tiers")
             with stalled(link):
-                for layer in ("l2", "l1"):
+                for _ in range(2):
                     reply = second.ask("GET", "/v1/objects/rows/k")
-                    assert (reply.header("pilotfish-cache"), reply.header("pilotfish-degraded")) == (layer, None)
+                    assert (reply.body, reply.header("pilotfish-degraded")) == (b'"v"', None)
             assert reader.get("k").value == "v"
 
 

@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from agent.core.objects.config import NamespaceConfig
+from agent.core.objects.guards import Guard, Guards, TrackingToken
 from agent.core.peer_cache.purge_watermarks import FLOORS_MAX
 from agent.objects import write_behind
 from agent.objects.interfaces import Refused
@@ -156,6 +157,16 @@ def test_invalidations_are_repeated_after_a_failover(make, way):
 
     assert rig.run(fail_over()) == 0
     assert rig.get(rig.agent("b"), b"k") == MISS
+
+
+@pytest.mark.parametrize(("events", "confirmed_at"), [("", 5.0), ("lose", 5.0), ("flush", float("-inf")), ("flush lose", float("-inf"))])
+def test_a_closed_connection_still_vouches_for_the_time_before_its_last_heartbeat(events, confirmed_at):
+    guards, guard = Guards(2.0), Guard("redis")
+    guards.confirm(guard, 5.0)
+    token = TrackingToken(guard, guard.epoch)
+    for event in events.split():
+        getattr(guards, event)(guard)
+    assert guards.confirmed_at(token) == confirmed_at
 
 
 def test_moving_an_object_to_another_region_removes_the_writers_copy(make):

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from agent.core.objects import record as records
-from agent.core.objects.config import NamespaceConfig
+from agent.core.objects.config import CoherenceConfig, NamespaceConfig
 from agent.core.objects.guards import PendingRead, TrackingToken
 from agent.core.objects.version import Version, first, succeed
 from agent.objects.interfaces import Refused
@@ -66,7 +66,7 @@ def test_read_is_at_least_as_new_as_the_readers_version(make: Make) -> None:
 class Trust:
     """Tracking guarantees that the test grants and revokes."""
 
-    horizon = 2.0
+    horizon = 200.0
 
     def __init__(self) -> None:
         self.seals: Any = object()
@@ -90,7 +90,7 @@ class Trust:
 
 
 def test_cached_read_is_trusted_while_tracked(make: Make) -> None:
-    rig = make(default=NamespaceConfig(stale=60))
+    rig = make(default=NamespaceConfig(stale=60), coherence=CoherenceConfig(horizon=600))
     rig.put(rig.agent("a"), b"k", b"v")
     b = rig.agent("b")
     trust = b.warrants = Trust()
@@ -100,7 +100,7 @@ def test_cached_read_is_trusted_while_tracked(make: Make) -> None:
     rig.l2["eu"].failing = "timeout"
     assert rig.l3 is not None
     rig.l3.failing = "timeout"
-    rig.now += 3
+    rig.now += 250
     assert rig.get(b, b"k")[0] == "l1"  # within the horizon of its last heartbeat
     trust.confirmed = float("-inf")
     assert rig.get(b, b"k")[0] == "stale"
