@@ -1,7 +1,7 @@
 """Turns the agents' cumulative counters into recent counts by region."""
 
 from collections import Counter, defaultdict, deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from math import inf
 from typing import Final, NamedTuple
 
@@ -55,6 +55,8 @@ class Counts:
 class _Totals(NamedTuple):
     instance: int
     counts: dict[Series, int]
+    first_bytes: dict[str, Sequence[int] | None]
+    """By service. They stay packed, which takes no further memory."""
 
 
 class RecentTraffic:
@@ -75,16 +77,24 @@ class RecentTraffic:
     def read(self, record: AgentRecord, wall: float) -> None:
         if "services" not in record.sections:
             return
-        counts = {series: count for series, count in self._counters(record) if count}
-        self._current[record.id] = _Totals(record.instance, counts)
+        services = {name: traffic for name in services_of(record) if (traffic := traffic_of(record, name)) is not None}
+        counts = {series: count for series, count in self._counters(record, services) if count}
+        first_bytes = {name: traffic.packed_first_bytes for name, traffic in services.items()}
+        self._current[record.id] = _Totals(record.instance, counts, first_bytes)
         before = self._previous.get(record.id)
         if before is None or before.instance != record.instance:
             if wall - record.started_at > WINDOW_S:
                 return  # its totals include traffic from before the window
-            before = _Totals(record.instance, {})
+            before = _Totals(record.instance, {}, {})
         for series, count in counts.items():
             if (increase := count - before.counts.get(series, 0)) > 0:
-                self._increases[record.region, series] += increase
+                if series.kind != "latency" or before.first_bytes.get(series.service) is None:  # else these are its lifetime's durations
+                    self._increases[record.region, series] += increase
+        for service, packed in first_bytes.items():
+            earlier = before.first_bytes.get(service, ())
+            if packed is not None and earlier is not None and packed != earlier:
+                for bucket, increase in (Counter(latency.unpack(packed)) - Counter(latency.unpack(earlier))).items():
+                    self._increases[record.region, Series("latency", service, _VALUES_MS[bucket])] += increase
 
     def advance(self, now: float) -> None:
         self._samples.append((now, self._increases))
@@ -99,20 +109,14 @@ class RecentTraffic:
                 self.fleet.add(series, count)
                 self.regions[region].add(series, count)
 
-    def _latencies_ms(self, traffic: Traffic) -> Iterable[tuple[float, int]]:
-        """Return times to the first byte with their counts. Without those, return the upper bounds of the durations."""
-        if traffic.first_bytes is not None:
-            return ((_VALUES_MS[bucket], count) for bucket, count in traffic.first_bytes.items())
-        durations = traffic.report.latency
-        return zip(self._bounds_ms, durations, strict=True) if len(durations) == len(self._bounds_ms) else ()
-
-    def _counters(self, record: AgentRecord) -> Iterator[tuple[Series, int]]:
-        for service in services_of(record):
-            if (traffic := traffic_of(record, service)) is not None:
-                yield Series("requests", service), traffic.report.requests
-                yield Series("errors", service), traffic.report.errors
-                for value_ms, count in self._latencies_ms(traffic):
-                    yield Series("latency", service, value_ms), count
+    def _counters(self, record: AgentRecord, services: Mapping[str, Traffic]) -> Iterator[tuple[Series, int]]:
+        """For a service without times to the first byte, the upper bounds of its durations stand in."""
+        for service, traffic in services.items():
+            yield Series("requests", service), traffic.report.requests
+            yield Series("errors", service), traffic.report.errors
+            if traffic.packed_first_bytes is None and len(traffic.report.latency) == len(self._bounds_ms):
+                for bound_ms, count in zip(self._bounds_ms, traffic.report.latency, strict=True):
+                    yield Series("latency", service, bound_ms), count
         for _, caching in sections([record], "caching", CachingReport):
             yield Series("lookups"), sum(caching.responses.values()) + sum(caching.objects.values())
             yield Series("misses"), caching.responses.get("miss", 0) + caching.objects.get("miss", 0)

@@ -68,8 +68,8 @@ class CanaryAnalysis:
             return rollout.plan.slow
         first_bytes, answered = Counter[int](), 0
         for traffic in filter(None, (traffic_of(record, rollout.service) for record in fleet.agents.values())):
-            if traffic.first_bytes is not None:
-                first_bytes.update(traffic.first_bytes)
+            if (histogram := traffic.first_bytes) is not None:
+                first_bytes.update(histogram)
                 answered += not_sent(traffic.report)
         return max(late_after_s(first_bytes, answered), SLOW_MIN_S) if first_bytes.total() - answered >= BEGIN_REQUESTS else 0.0
 
@@ -136,8 +136,9 @@ class CanaryAnalysis:
         traffic = traffic_of(record, service)
         if traffic is None:
             return Window()
-        counts = totals(traffic.report, traffic.first_bytes or {}, self._slow(), self.late_s)
-        return meter.take(record.id, (record.instance, traffic.first_bytes is None), counts)
+        first_bytes = traffic.first_bytes
+        counts = totals(traffic.report, first_bytes or {}, self._slow(), self.late_s)
+        return meter.take(record.id, (record.instance, first_bytes is None), counts)
 
     def _add_evidence(self, rollout: Rollout, new: Window, old: Window, warm: bool) -> None:
         """Add one window of requests to the evidence. While the old version gets none, the new one is held to its earlier rates."""

@@ -5,7 +5,7 @@ subtracted. Agents report them by bucket number: changing the constants changes 
 """
 
 from bisect import bisect_left
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 GROWTH: Final = 1.08
@@ -16,6 +16,17 @@ BUCKETS: Final = len(BOUNDS_S) + 1
 
 Latencies = Mapping[int, int]
 """Request counts by bucket."""
+
+
+def pack(latencies: Latencies) -> tuple[int, ...]:
+    """Return the number of the first bucket in use, followed by the counts from there to the last."""
+    used = [bucket for bucket, count in latencies.items() if count]
+    return (min(used), *(latencies.get(bucket, 0) for bucket in range(min(used), max(used) + 1))) if used else ()
+
+
+def unpack(packed: Sequence[int]) -> dict[int, int]:
+    """Undo `pack`, ignoring buckets that do not exist."""
+    return {bucket: count for bucket, count in enumerate(packed[1:], packed[0]) if count and 0 <= bucket < BUCKETS} if packed else {}
 
 
 def bucket_of(latency_s: float) -> int:

@@ -66,8 +66,8 @@ class ServiceReport(Struct, frozen=True, kw_only=True):
     """WebSockets that the upstream ended first."""
 
 
-FirstBytes = dict[Annotated[int, Meta(ge=0, lt=BUCKETS)], int]
-"""One service's entry in section `first_bytes`: requests by the time to their first byte (`agent.core.control.latency`)."""
+FirstBytes = Annotated[tuple[int, ...], Meta(max_length=BUCKETS + 1)]
+"""One service's entry in section `first_bytes`: requests by the time to their first byte (`agent.core.control.latency.pack`)."""
 
 
 class CacheReport(Struct, frozen=True, kw_only=True):
@@ -155,7 +155,7 @@ def misread(picture: dict[str, Any]) -> dict[str, str]:
     for name, kind in KINDS.items():
         if name in picture:
             try:
-                msgspec.convert(picture[name], kind, str_keys=True)
+                msgspec.convert(picture[name], kind)
             except msgspec.ValidationError as error:
                 found[name] = str(error)
     return found

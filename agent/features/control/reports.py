@@ -7,7 +7,7 @@ from typing import Final
 
 from agent.core.control.components import CachingReport
 from agent.core.control.health import PerformanceTargets
-from agent.core.control.latency import quantile_s
+from agent.core.control.latency import Latencies, pack, quantile_s
 from agent.core.control.sections import CacheReport, Configuration, FirstBytes, ReplicaReport, ServiceReport, State, Vitals
 from agent.core.routing.cluster import Cluster
 from agent.features.control.caching import caching_report, usable_layers
@@ -35,7 +35,7 @@ class _Totals:
 
     def __init__(self, counters: ServiceCounters | None = None) -> None:
         self.requests = self.errors = self.asked = self.answered = self.own = self.started = 0
-        self.first_bytes: FirstBytes = {}
+        self.first_bytes: Latencies = {}
         self.duration_s = 0.0
         self.latency = [0] * (len(LATENCY_BOUNDS_S) + 1)
         if counters is None:
@@ -110,7 +110,7 @@ class Reports:
         found = {}
         buckets_left = BUCKETS_MAX
         for name in self._busiest:
-            histogram = self._before[name].first_bytes
+            histogram = pack(self._before[name].first_bytes)
             buckets_left -= len(histogram)
             if buckets_left < 0:
                 break
@@ -194,7 +194,7 @@ def _service_report(now: _Totals, before: _Totals, elapsed_s: float, cluster: Cl
     )
 
 
-def _quantile_ms(latencies: FirstBytes, share: float) -> float | None:
+def _quantile_ms(latencies: Latencies, share: float) -> float | None:
     found_s = quantile_s(latencies, share)
     return None if found_s is None else _rounded(1000 * found_s)
 

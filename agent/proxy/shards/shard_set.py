@@ -85,7 +85,7 @@ class ShardSet:
         if before is not None and self.exclusive:
             for ticket in list(self.tickets):
                 old, new = before.of_slot[ticket.slot], table.of_slot[ticket.slot]
-                may_have_been_away = ticket.is_suspended and new.generation != old.generation and not new.leaving
+                may_have_been_away = ticket.is_suspended and (not new.mine or (new.generation != old.generation and not new.leaving))
                 if may_have_been_away or (not new.mine and not old.leaving):
                     ticket.cut("the shard was reassigned because this agent was unreachable for too long")
         for number, request in enumerate(list(self.in_flight)):

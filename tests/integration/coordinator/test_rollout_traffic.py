@@ -137,7 +137,7 @@ def test_agents_report_real_outcomes(head, serve):
             next(pieces)
 
             def first_bytes():
-                return sum(ask(head, "GET", "/v1/agents/reporter")[1]["sections"]["first_bytes"]["http"].values())
+                return sum(ask(head, "GET", "/v1/agents/reporter")[1]["sections"]["first_bytes"]["http"][1:])
 
             wait_until(lambda: first_bytes() == 6, "the open stream's first byte")
 

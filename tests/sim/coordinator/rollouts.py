@@ -19,7 +19,7 @@ from agent.coordinator.fleet import Fleet
 from agent.coordinator.record import AgentRecord
 from agent.coordinator.rollouts.analysis import CanaryAnalysis
 from agent.coordinator.rollouts.model import Rollout, RolloutEvent
-from agent.core.control.latency import BOUNDS_S, BUCKETS, value_s
+from agent.core.control.latency import BOUNDS_S, BUCKETS, pack, value_s
 from agent.core.control.lease import Timings
 from agent.core.rollout.steps import RolloutPlan, judge
 from agent.proxy.telemetry.counters import LATENCY_BOUNDS_S
@@ -84,14 +84,14 @@ class Version:
         self._random = random
         self.requests = self.errors = 0
         self.latency = [0] * (len(LATENCY_BOUNDS_S) + 1)
-        self.first_bytes = Counter[str]()
+        self.first_bytes = Counter[int]()
 
     def serve(self, count: int, factor: float, stalls: float, failing: float) -> None:
         """Requests of one window."""
         held = count // 3 if self._random.random() < stalls else 0
         for some, slower in ((count - held, factor), (held, factor * STALL)):
             for place, found in Counter(self._random.choices(PLACES, cum_weights=weights(slower), k=some)).items():
-                self.first_bytes[str(place)] += found
+                self.first_bytes[place] += found
                 self.latency[bisect_left(LATENCY_BOUNDS_S, value_s(place))] += found
         self.requests += count
         self.errors += sum(self._random.random() < failing for _ in range(count))
@@ -116,7 +116,8 @@ def play(seed: int, world: World, plan: RolloutPlan) -> tuple[str, float, str]:
         factor = (4.0 if busy else 1.0) * (3.0 if step_s < world.cold_s else 1.0) * (world.slower if bad else 1.0)
         old.serve(count - over, 4.0 if busy else 1.0, world.stalls, world.errors)
         new.serve(over, factor * (world.full if share == 1.0 else 1.0), world.stalls, world.errors + (world.failing if bad else 0.0))
-        return {"services": {"web": old.stats(), "web-2": new.stats()}, "first_bytes": {"web": old.first_bytes, "web-2": new.first_bytes}}
+        first_bytes = {"web": pack(old.first_bytes), "web-2": pack(new.first_bytes)}
+        return {"services": {"web": old.stats(), "web-2": new.stats()}, "first_bytes": first_bytes}
 
     return run_rollout(plan, serve)
 

@@ -13,6 +13,7 @@ from random import Random
 
 from msgspec import Struct
 
+from agent.core.control.latency import pack
 from agent.core.rollout.steps import RolloutPlan
 from agent.proxy import flags
 from agent.proxy.telemetry.counters import PASS, ServiceCounters
@@ -62,7 +63,7 @@ class Caller:
         every = [counters for _, counters in self._versions.values()]
         return {
             "services": {counters.name: _report(counters) for counters in every},
-            "first_bytes": {one.name: {str(bucket): found for bucket, found in enumerate(one.first_byte) if found} for one in every},
+            "first_bytes": {one.name: pack(dict(enumerate(one.first_byte))) for one in every},
         }
 
     def _request(self, started, replies, counters):

@@ -1,6 +1,5 @@
 """Agent report sections fit their limits and decode in the coordinator."""
 
-from agent.core.control.latency import BUCKETS
 from agent.core.control.messages import SECTION_BYTES_MAX, encode
 from agent.core.control.report_delta import plain
 from agent.core.control.sections import ServiceReport, misread
@@ -33,7 +32,7 @@ def test_the_busiest_services_fit_their_section() -> None:
 
 
 def test_the_latency_histograms_fit_their_section():
-    each = dict.fromkeys(range(BUCKETS - BUCKETS_MAX // SERVICES_MAX, BUCKETS), 10**12)
+    each = (10**12,) * (BUCKETS_MAX // SERVICES_MAX)
     histograms = plain({f"service-{number:055}": each for number in range(SERVICES_MAX)})
     assert len(encode(histograms)) <= SECTION_BYTES_MAX
     assert misread({"first_bytes": histograms}) == {}

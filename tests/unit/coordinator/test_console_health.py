@@ -10,6 +10,7 @@ from agent.coordinator.config import CoordinatorConfig
 from agent.coordinator.console.health import HealthMonitor
 from agent.coordinator.console.overview import FleetHealth
 from agent.coordinator.record import AgentRecord
+from agent.core.control.latency import bucket_of, pack
 from agent.core.schema import response_schema
 
 
@@ -114,3 +115,15 @@ def test_a_component_whose_agents_have_died_is_not_off(agent_state, state):
     health = sample(monitor(), 1, lost, agent("us", commands=commands()))
     states = {one["name"]: one["state"] for one in health["components"]}
     assert (states["replication"], states["consensus"], states["caching"]) == (state, "healthy", "off")
+
+
+def test_latency_is_the_recent_time_to_the_first_byte():
+    def streaming(**counts):
+        first_bytes = pack({bucket_of(seconds): counts.get(name, 0) for name, seconds in (("fast", 0.12), ("slow", 9.0))})
+        return agent(services={"web": calls(endless=sum(counts.values()))}, first_bytes={"web": first_bytes})
+
+    watcher = monitor(performance_targets={"max_latency_ms": 130})
+    sample(watcher, 100, streaming(slow=500))
+    health = sample(watcher, 110, streaming(slow=500, fast=100))
+    assert column(health, "latency_ms")["eu"] == pytest.approx(120, rel=0.04)
+    assert health["status"] == "healthy"

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -10,6 +11,9 @@ from agent.coordinator.shards.policy import OperatorOverrides, PlacementHistory,
 from agent.core.placement.document import ShardMap
 from agent.core.placement.handover import HeldSlots
 from agent.core.placement.model import Loads, Member
+from agent.core.placement.slots import SLOTS
+from agent.core.placement.table import Shard, SlotTable
+from agent.proxy.shards.shard_set import ShardSet
 
 NAMES = tuple(f"web-{number}" for number in range(6))
 
@@ -119,3 +123,17 @@ def test_a_set_keeps_the_namespaces_of_its_owners_and_admits_no_other():
     assert planner.bind_namespaces(reported | staging)
     assert planner.remembered.namespaces == ("shop-a", "shop-b")
     assert not look(planner, reported | staging, 1.0)
+
+
+@pytest.mark.parametrize(
+    ("mine", "leaving", "generation", "is_cut"),
+    [(True, False, 1, False), (True, True, 2, False), (True, False, 3, True), (False, True, 3, True)],
+    ids=["stayed", "is about to move", "was away", "is moving on"],
+)
+def test_a_suspended_request_continues_only_if_its_slice_had_no_other_owner(mine, leaving, generation, is_cut):
+    shards, ticket = ShardSet("carts"), Mock(slot=0, is_suspended=True)
+    shards.exclusive = True
+    shards.install(SlotTable(1, [Shard(0, SLOTS, [], [], 1, leaving=not mine, mine=True)]))
+    shards.tickets[ticket] = None
+    shards.install(SlotTable(3, [Shard(0, SLOTS, [], [], generation, leaving, mine)]))
+    assert ticket.cut.called == is_cut
