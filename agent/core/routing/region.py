@@ -23,7 +23,7 @@ PROBE_PAUSE_MAX_S: Final = 30.0
 
 
 class RegionCall:
-    """One attempt, from its start until its response head or its failure."""
+    """One attempt, from its start until its response head, a stream's first event, or its failure."""
 
     def __init__(self, region: "Region", endpoint: Endpoint, target: bytes, now: float) -> None:
         self.region = region
@@ -78,6 +78,8 @@ class Region:
         self.has_answered_since_trial = False
         # While it is ejected:
         self.is_ejected = False
+        self.has_failed_probe = False
+        """Until it has, the run of failures may have been the fault of those requests."""
         self.probe: RegionCall | None = None
         self.probe_schedule = Schedule(PROBE_PAUSE_MAX_S)
         self.probe_index = 0
@@ -91,6 +93,7 @@ class Region:
     def inherit(self, old: "Region") -> None:
         """Keep an ejection and the measurements across a reload."""
         self.is_ejected = old.is_ejected
+        self.has_failed_probe = old.has_failed_probe
         self.probe_schedule = old.probe_schedule
         self.failure_share = old.failure_share
         self.usual_s = old.usual_s

@@ -5,7 +5,8 @@ Outlier detection compares endpoints, so it cannot act when all that get traffic
 1. A region is *suspect* after a run of failed or hung requests, on enough endpoints that no single replica or zone explains it.
 2. Requests like those then go to the next region as *trials*. If a trial fails too, the cause is not regional, and the traffic stays.
 3. A trial that succeeds, while the suspect has answered nothing, *ejects* the suspect.
-4. An ejected region gets one request now and then as a *probe*. A few responses in a row restore it.
+4. An ejected region gets the next request as a *probe*. A response restores it, because the failed requests were then at fault.
+5. Otherwise it gets a probe now and then, and a few responses in a row restore it.
 
 No request is sent twice for this, so it also works for POSTs.
 """
@@ -167,10 +168,11 @@ class RegionFailover:
         region.probe_schedule.reset()
         if not region.is_ejected:
             return
+        is_false_alarm = region.probe is call and not region.has_failed_probe
         region.probe = None
         region.successes += 1
         do_others_fail = region.failures_elsewhere > SHARED_FAILURE_SHARE * region.calls_elsewhere
-        if region.successes >= RESTORE_SUCCESSES or do_others_fail:
+        if region.successes >= RESTORE_SUCCESSES or do_others_fail or is_false_alarm:
             self._restore(now, region)
 
     def _forget(self, now: float, call: RegionCall, outcome: int) -> None:
@@ -231,6 +233,7 @@ class RegionFailover:
 
     def _probe_failed(self, now: float, region: Region) -> None:
         region.probe = None
+        region.has_failed_probe = True
         region.successes = 0
         region.probe_index += 1
         region.probe_schedule.postpone(now)
@@ -242,7 +245,9 @@ class RegionFailover:
         region.trial_schedule.reset()
         region.calls_elsewhere = 0
         region.failures_elsewhere = 0
-        self._probe_failed(now, region)
+        region.has_failed_probe = False
+        region.successes = 0
+        region.probe_schedule.reset()
         self._on_change(now, region)
 
     def _restore(self, now: float, region: Region) -> None:

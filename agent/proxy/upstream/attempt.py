@@ -101,6 +101,8 @@ class Attempt(AttemptHandler):
         self.prediction: Prediction | None = None
         self.region_call: RegionCall | None = None
         """Set if the service has several regions."""
+        self.awaits_first_event = False
+        """Whether its region has yet to show that it can produce the stream that the response head announced."""
 
     def _report_to_region(self, now: float, code: int) -> None:
         call = self.region_call
@@ -132,7 +134,8 @@ class Attempt(AttemptHandler):
             self.answered = True
             self.endpoint.answered(now, self.head_latency_s)
             cluster.answered(now, self.head_latency_s, target)
-            self._report_to_region(now, outcome.OK)
+            if not self.awaits_first_event:
+                self._report_to_region(now, outcome.OK)
 
     def abandon(self, now: float) -> None:
         """Cancel the attempt."""
@@ -149,6 +152,8 @@ class Attempt(AttemptHandler):
                 self.multiplexer.forget(self)
         if self.prediction is not None:
             self.prediction.first_byte(now, outcome.CANCELLED)
+        if self.awaits_first_event:
+            self._report_to_region(now, outcome.CANCELLED)
         self.finish(now, outcome.CANCELLED if self.head_latency_s < 0.0 else self.code)
 
     # -- Try
@@ -215,6 +220,9 @@ class Attempt(AttemptHandler):
     def on_body(self, piece: bytes) -> None:
         forward = self.forward
         if forward.winner is self:
+            if self.awaits_first_event:
+                self.awaits_first_event = False
+                self._report_to_region(forward.path.clock(), outcome.OK)
             if self.prediction is not None and self.prediction.waiting:
                 self.prediction.first_byte(forward.path.clock(), self.code)
             forward.sink.on_body(piece)

@@ -509,6 +509,9 @@ class Forward(AttemptOwner):
         if attempt.number > 1 and status < 500 and not self.maybe_processed and attempt.endpoint in self.failed_endpoints:
             attempt.endpoint.redial_helps_until = now + REDIAL_HELPS_S
         self.winner = attempt
+        if attempt.region_call is not None and status == 200 and self.head.method == b"POST":
+            # A model server sends this head even if its engine hangs. A GET's stream is a subscription, which may well be silent.
+            attempt.awaits_first_event = (head.get(b"content-type") or b"").startswith(b"text/event-stream")
         attempt.answer(self.cluster, now, self.head.target)
         self.upstream = attempt.endpoint.address
         self._settle(now, latency, attempt.code)

@@ -158,6 +158,20 @@ def test_an_error_in_every_region_sends_only_trials_abroad(policy, layout, kind)
     assert rig.run(60, behaviours[kind], (b"/messages", b"/other"))["us"] <= 0.015 * 60 * RATE
 
 
+@pytest.mark.parametrize("layout", ["a", "abc"])
+def test_a_repeated_bad_request_sends_only_a_trial_abroad(layout):
+    """A client's retries look like an outage, and the next request would have succeeded anywhere."""
+    rig = Rig(layout)
+    outcomes = iter([SERVER_ERROR] * 3)
+    assert rig.run(10, lambda *_: next(outcomes, OK))["us"] <= 3
+
+
+def test_a_region_that_fails_most_requests_stays_ejected():
+    rig = Rig()
+    seen = rig.run(120, lambda endpoint, _: SERVER_ERROR if endpoint.region == "eu" and rig.random.random() < 0.8 else OK)
+    assert seen["failed"] <= 0.03 * 120 * RATE
+
+
 def test_an_outage_soon_after_a_failed_trial_is_noticed():
     rig = Rig()
     rig.run(1, failing("eu", "us"))
