@@ -1,5 +1,6 @@
 """Serializes outgoing heads: removes hop-by-hop fields, and adds Via and forwarding fields (RFC 9110 section 7.6)."""
 
+from ipaddress import ip_address
 from typing import Final
 
 from agent.core.http import fields as f
@@ -171,7 +172,10 @@ def _forwarded(lines: list[bytes], head: RequestHead, policy: HeaderPolicy, clie
     """Append the de facto standard X-Forwarded-* fields and Forwarded (RFC 7239)."""
     mode = policy.forwarded
     keep = policy.trust_forwarded and head.flags & f.FORWARDED != 0
-    if keep and mode != "both":
+    claimed = head.get(b"forwarded") if keep and mode == "x-forwarded" else None
+    if claimed and _is_public(client):
+        lines.append(b"Forwarded: " + _with_client(claimed, client))
+    elif keep and mode != "both":
         for field in head.fields:
             if field.flags & f.FORWARDED and _passes_unchanged(field.name, mode):
                 lines.append(field.line)
@@ -186,12 +190,32 @@ def _forwarded(lines: list[bytes], head: RequestHead, policy: HeaderPolicy, clie
         if host:
             lines.append(b"X-Forwarded-Host: " + host)
     if mode == "forwarded" or mode == "both":
-        node = b'"[%b]"' % client if b":" in client else client or b"unknown"
-        own = b"for=%b;proto=%b" % (node, scheme)
+        own = b"for=%b;proto=%b" % (_node(client), scheme)
         if head.authority:
             own += b';host="%b"' % head.authority
         earlier = head.get(b"forwarded") if keep else None
         lines.append(b"Forwarded: " + (earlier + b", " + own if earlier else own))
+
+
+def _node(client: bytes) -> bytes:
+    return b'"[%b]"' % client if b":" in client else client or b"unknown"
+
+
+def _is_public(client: bytes) -> bool:
+    try:
+        return ip_address(client.decode("latin-1")).is_global
+    except ValueError:
+        return False
+
+
+def _with_client(claimed: bytes, client: bytes) -> bytes:
+    """Return a `Forwarded` value that ends with the client's real address.
+
+    Rack prefers this header to `X-Forwarded-For`, and trusts it from loopback and private addresses, but not from public ones.
+    """
+    own = b"for=" + _node(client)
+    may_hide_the_rest = claimed.count(b'"') % 2 == 1 or b"\\" in claimed
+    return own if may_hide_the_rest else claimed + b", " + own
 
 
 def _passes_unchanged(name: bytes, mode: str) -> bool:
