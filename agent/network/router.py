@@ -75,6 +75,10 @@ class Router:
     def unread_segments(self) -> int:
         return sum(receive_budget.segments for _, receive_budget in self.budgets.values())
 
+    def limit_windows(self, ceiling: int) -> None:
+        for _, receive_budget in self.budgets.values():
+            receive_budget.window_ceiling = ceiling
+
     def tick(self, now: float) -> None:
         self.transport.recheck()
         self.transport.want({name: place for name, place in self._addresses.items() if not self.links[name].claim_redial(now)})

@@ -6,6 +6,7 @@ from time import monotonic
 from typing import Final
 
 from agent.core.network.limits import GatewayLimits
+from agent.core.network.windows import window_ceiling
 from agent.network.router import Router
 from agent.network.stream import Stream
 from agent.runtime.log import Logger
@@ -74,8 +75,13 @@ class StreamTable:
         return {stream for stream in found if stream is not None}
 
     def _limit_unread_data(self) -> None:
-        """Data that a window has admitted cannot be given back, so the last resort is to reset the readers that have paused longest."""
-        excess = self.router.unread_segments() - self.limits().unread_segments_max
+        """Shrink the windows as memory fills.
+
+        Data that a window has admitted cannot be given back, so the last resort is to reset the readers that have paused longest.
+        """
+        unread, unread_max = self.router.unread_segments(), self.limits().unread_segments_max
+        self.router.limit_windows(window_ceiling(unread, unread_max))
+        excess = unread - unread_max
         if excess <= 0:
             return
         paused = [stream for stream in self.by_id.values() if stream.paused_at is not None and stream.unread_segments]

@@ -7,6 +7,8 @@ from typing import Final
 from agent.core.token_bucket import TokenBucket
 
 BURST_S: Final = 0.005
+CATCH_UP_S: Final = 0.1
+"""A sender with a backlog may make up for this much time that it lost to a busy event loop, a CPU quota or a retransmission."""
 QUEUE_BYTES_MAX: Final = 32 * 1024 * 1024
 
 
@@ -21,6 +23,9 @@ class Pacer:
         if self._bucket.rate:
             self._bucket.take(size, now)
             self.ready_at = self._bucket.empty_at
+
+    def set_backlog(self, *, has_backlog: bool) -> None:
+        self._bucket.burst = self._bucket.rate * (CATCH_UP_S if has_backlog else BURST_S)
 
 
 class ClassQueue:
@@ -82,4 +87,5 @@ class FairQueue:
         queue.start_tag = self._virtual_time + len(packet) / queue.weight
         queue.pacer.charge(len(packet), now)
         self.pacer.charge(len(packet), now)
+        self.pacer.set_backlog(has_backlog=any(other.queued_bytes and other.pacer.ready_at <= now for other in eligible))
         return packet

@@ -9,6 +9,19 @@ WINDOW_START: Final = 8
 BUDGET_SEGMENTS: Final = 4096
 LONG_PAUSE_S: Final = 0.1
 """Even a fast reader pauses briefly when a burst arrives."""
+THROTTLE_SHARE: Final = 0.75
+"""Windows are at their minimum once unread data takes this share of its limit. The rest is for data in flight and further readers."""
+ROOM_PER_WINDOW: Final = 32
+"""Below that, one window may take this fraction (1/N) of the remaining room."""
+
+
+def window_ceiling(unread: int, unread_max: int) -> int:
+    """Return the largest window that a gateway with this many unread segments may grant.
+
+    Slowing all readers is better than resetting some.
+    """
+    room = int(unread_max * THROTTLE_SHARE) - unread
+    return max(WINDOW_MIN, min(room // ROOM_PER_WINDOW, WINDOW_MAX))
 
 
 class BufferBudget:
@@ -16,6 +29,8 @@ class BufferBudget:
 
     def __init__(self) -> None:
         self.segments = 0
+        self.window_ceiling = WINDOW_MAX
+        """Limits the receive windows once the budget is spent."""
 
     @property
     def is_spent(self) -> bool:
@@ -40,7 +55,8 @@ class ReceiveWindow:
         self._earned = WINDOW_START
 
     def size(self) -> int:
-        return self._earned if self._budget.is_spent else WINDOW_MAX
+        budget = self._budget
+        return min(self._earned, budget.window_ceiling) if budget.is_spent else WINDOW_MAX
 
     def on_read(self) -> None:
         if self._earned < WINDOW_MAX:

@@ -8,7 +8,8 @@ import pytest
 from agent.core.network.http_tracker import HttpTracker, Phase
 from agent.core.network.limits import GatewayLimits
 from agent.core.network.paths import CLEAN_SEGMENTS, LossWatch, TcpSample
-from agent.core.network.windows import BUDGET_SEGMENTS, WINDOW_MAX, WINDOW_START, BufferBudget, ReceiveWindow
+from agent.core.network.queuing import ClassQueue, FairQueue
+from agent.core.network.windows import BUDGET_SEGMENTS, WINDOW_MAX, WINDOW_START, BufferBudget, ReceiveWindow, window_ceiling
 from agent.network.router import Route
 from agent.network.stream_table import StreamTable
 from agent.runtime.log import Logger
@@ -81,6 +82,20 @@ def test_a_reader_earns_the_full_window_beside_paused_ones():
     assert window.size() == WINDOW_MAX // 2
 
 
+def test_thousands_of_paused_readers_fit_without_a_reset():
+    budget, unread_max = BufferBudget(), GatewayLimits(20_000, 2**30).unread_segments_max
+    sizes = []
+    for _ in range(4096):
+        budget.window_ceiling = window_ceiling(budget.segments, unread_max)
+        window = ReceiveWindow(budget)
+        for _ in range(WINDOW_MAX):
+            window.on_read()
+        sizes.append(window.size())
+        budget.segments += window.size()
+    assert sizes[:150] == [WINDOW_MAX] * 150
+    assert budget.segments <= unread_max
+
+
 def test_limits_follow_files_and_memory():
     assert GatewayLimits(20_000, 0).admits(15_000, 15_000)
     assert GatewayLimits(1_000_000, 2**30).connections_max == 43_690
@@ -100,6 +115,25 @@ def test_a_link_is_lossy_from_its_first_retransmission_until_a_long_clean_run():
     assert seen == [False, True, True, False]
 
 
+def test_a_paced_link_makes_up_for_late_wake_ups_but_not_for_idle_time():
+    bulk = ClassQueue(1, 0)
+    queue = FairQueue({"bulk": bulk}, 1_000_000)
+
+    def fill():
+        for sequence in range(2000):
+            bulk.push(1, sequence, bytes(1000))
+
+    def packets_sent_at(now):
+        return len(list(iter(lambda: queue.pop(now), None)))
+
+    fill()
+    assert 990 <= sum(packets_sent_at(0.05 * step) for step in range(21)) <= 1010
+    for step in range(21, 50):
+        packets_sent_at(0.05 * step)
+    fill()
+    assert packets_sent_at(10.0) <= 7
+
+
 def test_beyond_the_memory_limit_the_longest_paused_readers_are_reset():
     class Paused:
         tunnel = export = "files"
@@ -115,7 +149,7 @@ def test_beyond_the_memory_limit_the_longest_paused_readers_are_reset():
         def abort(self, reason):
             table.forget(self, reason)
 
-    router = SimpleNamespace(unread_segments=lambda: WINDOW_MAX * len(table))
+    router = SimpleNamespace(unread_segments=lambda: WINDOW_MAX * len(table), limit_windows=lambda ceiling: None)
     table = StreamTable(router, lambda: GatewayLimits(1000, 40 * 2**20), Logger("error"))
     for number in range(12, 0, -1):
         table.add(Paused(number))
