@@ -5,7 +5,7 @@ from typing import Final
 from msgspec import Struct
 
 from agent.core.security import PeerTls
-from agent.core.units import Positive, Size
+from agent.core.units import Duration, Positive, Size
 
 
 class TrafficClass(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -84,3 +84,6 @@ class NetworkConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     """Adds to or replaces the classes `interactive`, `replication` and `bulk`."""
     redirects: dict[str, str] = {}
     """Maps the advertised `ip:port` of a document or consensus replica to the `redirected` tunnel to dial first."""
+    unready_timeout: Duration = 30.0
+    """Longest time for which `/readyz` fails after every tunnel has lost its path. Set 0, for no limit, only if other gateways can reach
+    `bind` while this one is not ready."""

@@ -39,7 +39,7 @@ class Gateway:
         self._pathless_ticks: Counter[str] = Counter()
         self._reached: set[str] = set()
         """The tunnels that have had a path."""
-        self._started_at = monotonic()
+        self._started_at = self._useful_at = monotonic()
         self._tasks = TaskSet()
         router.on_packet = self._receive
         router.exports_for = self._exports_for
@@ -85,15 +85,24 @@ class Gateway:
             link.clear()
 
     def not_ready(self) -> str:
-        """Why callers should use another gateway: this one is of no use to any region.
+        """Why callers should use another gateway: this one is of no use to any region."""
+        return "" if self._is_useful() or self._may_block_links() else "no tunnel has a path to its region"
 
-        One that has never had a path is ready, because the other regions may not be installed yet.
-        """
+    def _is_useful(self) -> bool:
+        """One that has never had a path counts as useful, because the other regions may not be installed yet."""
         tunnels, router = self.config.tunnels, self.router
         if self._reached.isdisjoint(tunnels) or not self.closed_tunnels.keys() >= tunnels.keys():
-            return ""
+            return True
         callers = [name for name, link in router.links.items() if link.quality is not None and not router.is_region_draining(name)]
-        return "" if any(map(self._exports_for, callers)) else "no tunnel has a path to its region"
+        return any(map(self._exports_for, callers))
+
+    def _may_block_links(self) -> bool:
+        """Whether being unready may be what keeps the links down, because a load balancer in front of `bind` checks readiness too."""
+        timeout_s, router = self.config.unready_timeout, self.router
+        if timeout_s == 0:
+            return False
+        is_one_way = any(link.quality is None and router.transport.connected(name) for name, link in router.links.items())
+        return is_one_way or monotonic() - self._useful_at > timeout_s
 
     def routes(self) -> dict[str, Route]:
         """By tunnel, with the restrictions that applied to its latest connection."""
@@ -137,6 +146,8 @@ class Gateway:
             now = monotonic()
             self.router.tick(now)
             self._close_tunnels(now)
+            if self._is_useful():
+                self._useful_at = now
             self.streams.tick(now)
             await asyncio.sleep(PROBE_INTERVAL_S)
 

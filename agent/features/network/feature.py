@@ -61,9 +61,7 @@ class NetworkFeature(Feature):
         return GatewayLimits(2 * (path.limiter.clients_max - len(path.connections)), self.agent.memory.limit_bytes)
 
     def not_ready(self) -> str:
-        """An agent that also serves an application or services of its own must keep their traffic."""
-        settings = self.agent.settings
-        if self._gateway is None or settings.application is not None or settings.services:
+        if self._gateway is None or _has_other_traffic(self.agent.settings):
             return ""
         return self._gateway.not_ready()
 
@@ -85,3 +83,11 @@ class NetworkFeature(Feature):
         REDIRECTS.clear()
         if self._gateway is not None:
             await self._gateway.stop()
+
+
+def _has_other_traffic(settings: Settings) -> bool:
+    """Whether the agent is more than a gateway. A lost region must not take its other roles out of service."""
+    is_proxy = settings.application is not None or bool(settings.services) or bool(settings.listen.transparent)
+    stores = (settings.consensus, settings.objects, settings.documents, settings.cells, settings.rooms, settings.database)
+    servers = (settings.completions, settings.coordinator, settings.injector)
+    return is_proxy or any(section is not None for section in (*stores, *servers))

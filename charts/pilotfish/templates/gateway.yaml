@@ -55,6 +55,7 @@
     "gateways" $remotes
     "exports" ($g.exports | default dict)
     "classes" $classes
+    "unready_timeout" "0s"
     "tunnels" $tunnels)
 }}
 {{- if $secret }}{{ $_ := set $config.network "keyring_file" "/etc/pilotfish/gateway-keys/keyring.json" }}{{ end }}
@@ -198,6 +199,8 @@ metadata:
   labels: {{- include "pilotfish.labels" . | nindent 4 }}
 spec:
   minAvailable: {{ sub $replicas 1 }}
+  # No gateway is ready while the region is cut off, which must not block node drains.
+  unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels: {{- include "pilotfish.selector" (list . "gateway") | nindent 6 }}
 {{- end }}

@@ -522,6 +522,8 @@ def test_each_gateway_links_to_its_counterpart() -> None:
     configs = [yaml.safe_load(objects["ConfigMap", name]["data"]["gateway.yaml"]) for name in ("pilotfish-gateway", "pilotfish-gateway-1")]
     assert [one["network"]["gateways"]["us"]["address"] for one in configs] == ["us.example:7960", "us.example:7961"]
     assert objects["Service", "pilotfish-gateway-link"]["spec"]["publishNotReadyAddresses"]  # or no link could make one ready
+    assert [one["network"]["unready_timeout"] for one in configs] == ["0s", "0s"]
+    assert objects["PodDisruptionBudget", "pilotfish-gateway"]["spec"]["unhealthyPodEvictionPolicy"] == "AlwaysAllow"
     coordinator = yaml.safe_load(objects["ConfigMap", "pilotfish-coordinator"]["data"]["coordinator.yaml"])
     assert coordinator["cluster"]["wan"]["seeds"] == ["ap.example:7947", "us.example:7947"]
 

@@ -68,7 +68,8 @@ def post(agent, body):
 @pytest.mark.slow
 def test_a_tunnel_without_a_path_refuses_until_it_has_one():
     with echo_server() as server, Pair() as pair:
-        pair.start(server).far.stop()
+        reload(pair.start(server).near, unready_timeout="0s")
+        pair.far.stop()
         wait_until(lambda: refuses(pair.tunnel) and not is_ready(pair.near), "the gateway to withdraw")
         for services in ({"chat": {"hosts": ["chat"], "endpoints": [server]}}, {}):
             pair.near.config["services"] = services
@@ -82,6 +83,21 @@ def test_a_tunnel_without_a_path_refuses_until_it_has_one():
         for tunnel in (pair.tunnel, pair.second_tunnel):
             with connect(tunnel) as sock:
                 ping(sock)
+
+
+@pytest.mark.slow
+def test_a_load_balancer_that_checks_readiness_cannot_keep_the_links_down():
+    with echo_server() as server, Pair() as pair:
+        reload(pair.start(server).near, unready_timeout="1h")
+        pair.far.stop()
+        wait_until(lambda: not is_ready(pair.near), "the gateway to withdraw")
+        restarted = pair.gateway("us", {}, gateways={"eu": {"address": closed_address()}})
+        wait_until(lambda: is_ready(pair.near), "readiness for a gateway that cannot connect back")
+        restarted.stop()
+        wait_until(lambda: not is_ready(pair.near), "the gateway to withdraw again")
+        reload(pair.near, unready_timeout="100ms")
+        wait_until(lambda: is_ready(pair.near), "readiness after the timeout")
+        assert refuses(pair.tunnel)
 
 
 @pytest.mark.slow
@@ -126,6 +142,7 @@ def test_a_stopping_gateway_waits_for_a_silent_reply_and_no_longer(stopped):
             accepted.recv(1000)
             accepted.sendall(head)
             assert reply.read(len(head)) == head
+            reload(pair.near, unready_timeout="0s")
             gateway.signal(signal.SIGTERM)
             wait_until(lambda: not is_ready(pair.near), "the tunnels to close")
             with pytest.raises(subprocess.TimeoutExpired):
