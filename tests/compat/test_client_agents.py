@@ -42,7 +42,7 @@ def test_client_agent_reads_waits_and_watches(release, released, tmp_path):
         leaders = sidecar.election("e").observe()
         assert next(leaders) is None
         sidecar.election("e", ttl_s=BOUND_S).campaign("here")
-        assert next(leaders).value == b"here"
+        assert next(leaders).value == "here"
 
         parties = [threads.submit(sidecar.barrier("b", 2, ttl_s=BOUND_S).enter) for _ in range(2)]
         assert len({party.result(BOUND_S) for party in parties}) == 1
