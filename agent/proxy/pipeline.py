@@ -66,7 +66,7 @@ def plan_for(listener_context: ListenerContext, head: RequestHead) -> RequestPla
             listener_context.plans_authority = head.authority
         # The parser has already hashed the request line, so the first authority seen uses that alone as its key.
         key = head.line if head.authority == listener_context.plans_authority else b"%b %b" % (head.line, head.authority)
-        if head.flags & f.FORWARDED:
+        if head.flags & f.SITE:
             key += site_key_suffix(head)
         known = listener_context.plans.get(key)
         if known is None:

@@ -59,7 +59,7 @@ VERDICTS: Final = (
 def primary_key(service: str, head: RequestHead, policy: CachePolicy) -> bytes:
     """Return the key of service, authority, normalized target and forwarded site. GET and HEAD share it (RFC 9111 section 2)."""
     key = key_of(service, head.authority, head.target, policy)
-    return key + site_key_suffix(head) if head.flags & f.FORWARDED else key
+    return key + site_key_suffix(head) if head.flags & f.SITE else key
 
 
 def site_key_suffix(head: RequestHead) -> bytes:
@@ -77,7 +77,7 @@ def site_fields(head: RequestHead) -> list[tuple[bytes, bytes]]:
     """
     found: list[tuple[bytes, bytes]] = []
     for field in head.fields:
-        if not field.flags & f.FORWARDED or field.name == b"x-forwarded-for":
+        if not field.flags & f.SITE or field.name == b"x-forwarded-for":
             continue
         value = field.value.lower()
         if field.name == b"forwarded":

@@ -52,6 +52,8 @@ UNDELIVERED: Final = 1 << 33
 """X-Pilotfish-Undelivered (`agent.core.http.undelivered`)."""
 PROXY_ONLY: Final = 1 << 34
 """A header that servers accept only from a trusted address (`agent.core.http.proxy_only`)."""
+SITE: Final = FORWARDED | PROXY_ONLY
+"""The headers from which a server may learn its public URL."""
 
 FLAGS: Final[dict[bytes, int]] = {
     b"host": HOST,
@@ -171,7 +173,7 @@ class Name:
         self.lower: bytes = raw.lower()
         self.flags = FLAGS.get(self.lower, 0)
         if b"_" in raw:  # CGI, WSGI and PHP map X_Forwarded_For and X-Forwarded-For to one variable
-            self.flags |= FLAGS.get(self.lower.replace(b"_", b"-"), 0) & (FORWARDED | PROXY_ONLY)
+            self.flags |= FLAGS.get(self.lower.replace(b"_", b"-"), 0) & SITE
         self.kept = self.lower not in NEVER_KEPT
         self.short_lived = self.lower in SHORT_LIVED
 

@@ -67,7 +67,7 @@ def after_response(path: DataPath, policy: RoutePolicy, head: RequestHead, respo
             # With a normalized query, several targets share one key.
             shaped = key_of(policy.key_prefix, host, target, policy.cache)
             path.store.purge_key(shaped)
-            if head.flags & f.FORWARDED:
+            if head.flags & f.SITE:
                 path.store.purge_key(shaped + site_key_suffix(head))
 
 

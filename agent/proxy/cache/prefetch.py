@@ -108,7 +108,7 @@ class ServicePlan:
         if request is None:
             if len(requests) >= KEYS_MAX:
                 del requests[next(iter(requests))]
-            request = RequestTemplate(head.authority, head.target, tuple(site_fields(head)) if head.flags & f.FORWARDED else ())
+            request = RequestTemplate(head.authority, head.target, tuple(site_fields(head)) if head.flags & f.SITE else ())
         requests[key] = request
         # A response that was never stored gets zero cost and is not prefetched: it may be uncacheable.
         cost_ms = max(entry.cost - BASE_MS, 0.0) if entry is not None else 0.0

@@ -132,6 +132,15 @@ def test_forwarded_headers_cannot_poison_the_cache(rig: Rig, host: str) -> None:
     assert rig.agent.post("/cache/purge", {"url": f"http://{name}{other}"})["purged"] == 4
 
 
+@pytest.mark.parametrize("name", ["X-Forwarded-Prefix", "X-Forwarded-Scheme", "X-Forwarded-Ssl", "X_Forwarded_Protocol"])
+def test_other_proxy_headers_cannot_poison_the_cache(rig: Rig, name: str) -> None:
+    target = rig.script(lambda request: answer("Cache-Control: max-age=60", body=f"{request.header(name.lower())}"))
+    for _ in range(2):
+        assert rig.get(target, f"{name}: http").body == b"http"
+        assert rig.get(target).body == b"None"
+    assert rig.count(target) == 2
+
+
 def test_stripped_header_does_not_select_the_variant(rig: Rig) -> None:
     fields = ["Cache-Control: max-age=60", "Vary: X-Tenant"]
     target = rig.script(lambda request: answer(*fields, body=request.header("x-tenant") or "nobody"))
