@@ -64,7 +64,7 @@ class ScalingPart(Part):
         """Decision counts by service."""
         self.failures: dict[str, int] = {}
         self._stored = StoredStatuses()
-        self._waking: dict[str, float] | None = None
+        self._waking: dict[str, topics.Waking] | None = None
         """As last published."""
         self._rollouts: list[Rollout] = []
         self._read_slots = asyncio.Semaphore(AT_ONCE)
@@ -200,8 +200,11 @@ class ScalingPart(Part):
     def _publish_waking(self) -> None:
         """Tell callers' agents which services have no replica yet, so that they hold requests."""
         now = self.context.now()
-        holds = ((autoscaler.scope(), autoscaler.hold_s(now)) for autoscaler in (self.autoscalers or {}).values())
-        waking = {name: hold_s for scope, hold_s in holds if hold_s for name in sorted(scope.called_as())}
+        waking: dict[str, topics.Waking] = {}
+        for autoscaler in (self.autoscalers or {}).values():
+            if autoscaler.workload is not None and (hold_s := autoscaler.hold_s(now)):
+                state = topics.Waking(hold_s, is_starting=bool(autoscaler.workload.members))
+                waking |= dict.fromkeys(sorted(autoscaler.scope().called_as()), state)
         if waking != self._waking:
             self._waking = waking
             self.context.fleet.publish(topics.WAKING, msgspec.json.encode(waking))

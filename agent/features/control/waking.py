@@ -27,16 +27,16 @@ class WakingServices:
     def __init__(self, agent: AgentContext, control: ControlClient) -> None:
         self._agent = agent
         self._control = control
-        self._declared: dict[str, float] = {}
+        self._declared: dict[str, topics.Waking] = {}
         self._watched: set[str] = set()
         self.tasks = TaskSet()
         control.follow(topics.WAKING, self._apply)
 
     def _apply(self, document: bytes) -> None:
-        before, self._declared = self._declared, msgspec.json.decode(document, type=dict[str, float])
+        before, self._declared = self._declared, msgspec.json.decode(document, type=dict[str, topics.Waking])
         waking = self._agent.path.waking
         for name in self._declared.keys() - before.keys():
-            waking.setdefault(name, HeldRequests(self._declared[name], partial(self._watch, name)))
+            waking.setdefault(name, HeldRequests(self._declared[name].hold_s, partial(self._watch, name)))
         for name in waking.keys() - self._declared.keys() - self._watched:
             del waking[name]
 
@@ -49,7 +49,7 @@ class WakingServices:
         waking = self._agent.path.waking
         held = waking[name]
         self._control.report_now()  # so that the coordinator sees the demand at once
-        is_released = False
+        is_released = await self._is_served_otherwise(name, service)
         declared_at = self._agent.loop.time()
         while held.requests and not is_released:
             if name in self._declared:
@@ -66,6 +66,11 @@ class WakingServices:
                 if held.requests:  # one may have ended another
                     next(iter(held.requests.values()))()
             await asyncio.sleep(0)
+
+    async def _is_served_otherwise(self, name: str, service: str) -> bool:
+        """Whether an endpoint accepts connections although the scaled resource has no replica."""
+        declared, cluster = self._declared.get(name), self._agent.path.clusters.get(service)
+        return declared is not None and not declared.is_starting and cluster is not None and await any_passes(self._agent.path, cluster)
 
     async def _is_awake(self, name: str, service: str) -> bool:
         """A discovered Service accepts connections once a pod is ready. Any other endpoint may be a sidecar whose application starts."""

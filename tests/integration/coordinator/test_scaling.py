@@ -259,6 +259,10 @@ def test_idle_service_scales_to_zero_and_wakes(stage: Stage) -> None:
                 return impatient.get("/", "batch", "X-Request-Timeout-Ms: 200").status >= 503 and time.monotonic() - began >= 0.19
 
         wait_until(is_held, "the caller to hold requests until their deadline", WAIT_S)
+        served = {"batch": {"hosts": ["batch"], "endpoints": [stage.owners[0].address]}}
+        with AgentProcess({"agent": {"id": "other"}, "control": control, "services": served}) as other, RawClient(other.egress) as client:
+            wait_until(lambda: other.get("/status")["control"]["lease_s"], "its documents", WAIT_S)
+            assert client.get("/", "batch").status == 200, "an endpoint that works is not waited for"
         with RawClient(caller.egress) as client:
             client.send(b"POST / HTTP/1.1\r\nHost: batch\r\nContent-Length: 2\r\n\r\nhi")
             wait_until(lambda: stage.kube.replicas[BATCH] == 1, "a request to wake it", WAIT_S)
