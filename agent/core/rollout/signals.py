@@ -14,6 +14,8 @@ SLOW_WINDOWS: Final = 8
 """Windows of evidence needed to call a version slow. Slow requests come in bursts, after a process pause or a load spike."""
 HOST_SLOW_SHARE: Final = 0.25
 """Fraction of slow requests attributed to the host once the old version has no traffic. An overloaded version is slow on nearly all."""
+HOST_LATE_SHARE: Final = 0.5
+"""The same for the first byte. Its threshold is not rounded up to a coarse bucket, so a busy host exceeds it more often."""
 
 
 class Signal(NamedTuple):
@@ -44,7 +46,7 @@ FAILURES: Final = (
     Signal("rejected", _EXPOSED, "refuses requests more often", 0.1, windows_min=3, rate_min=0.4, is_compared=False),
 )
 SLOW: Final = Signal("slow", attrgetter("requests"), "is slow more often", 0.5, SLOW_WINDOWS, HOST_SLOW_SHARE)
-LATE: Final = Signal("late", attrgetter("responded"), "is slow to begin its responses more often", 0.5, SLOW_WINDOWS, HOST_SLOW_SHARE)
+LATE: Final = Signal("late", attrgetter("responded"), "is slow to begin its responses more often", 0.5, SLOW_WINDOWS, HOST_LATE_SHARE)
 DELAYS: Final = (SLOW, LATE)
 
 
