@@ -22,6 +22,8 @@ from agent.runtime.task_set import TaskSet
 PROBE_INTERVAL_S: Final = 0.25
 PATHLESS_TICKS_MAX: Final = 2
 """A tunnel stays open for this many ticks without a path, which covers a reconnection or a stall of this process."""
+SILENT_TICKS_MAX: Final = 20
+"""Replaces that while the direct link is connected but silent. Such gaps often pass, and a caller may have no other gateway."""
 
 
 class Gateway:
@@ -179,7 +181,8 @@ class Gateway:
             return "the remote gateway is shutting down" if self.router.is_region_draining(tunnel.region) else ""
         self._pathless_ticks[name] += 1
         is_starting = name not in self._reached and now - self._started_at < OPEN_TIMEOUT_S
-        is_brief = self._pathless_ticks[name] <= PATHLESS_TICKS_MAX and name not in self.closed_tunnels
+        ticks_max = SILENT_TICKS_MAX if self.router.transport.connected(tunnel.region) else PATHLESS_TICKS_MAX
+        is_brief = self._pathless_ticks[name] <= ticks_max and name not in self.closed_tunnels
         return "" if is_starting or is_brief else "no permitted path to the region"
 
     # -- connections

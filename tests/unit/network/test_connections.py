@@ -10,6 +10,8 @@ from agent.core.network.limits import GatewayLimits
 from agent.core.network.paths import CLEAN_SEGMENTS, LossWatch, TcpSample
 from agent.core.network.queuing import ClassQueue, FairQueue
 from agent.core.network.windows import BUDGET_SEGMENTS, WINDOW_MAX, WINDOW_START, BufferBudget, ReceiveWindow, window_ceiling
+from agent.network.config import NetworkConfig, NetworkTunnel
+from agent.network.gateway import PROBE_INTERVAL_S, Gateway
 from agent.network.router import Route
 from agent.network.stream_table import StreamTable
 from agent.runtime.log import Logger
@@ -155,3 +157,20 @@ def test_beyond_the_memory_limit_the_longest_paused_readers_are_reset():
         table.add(Paused(number))
     table.tick(20.0)
     assert sorted(table.by_id) == list(range(3, 13))
+
+
+@pytest.mark.parametrize(("is_connected", "held_s"), [(True, 5.0), (False, 0.5)], ids=["silent", "closed"])
+def test_a_tunnel_holds_callers_longer_through_silence_than_after_its_link_closes(is_connected, held_s):
+    hops = ["us"]
+    transport = SimpleNamespace(connected=lambda region: is_connected)
+    router = SimpleNamespace(transport=transport, is_draining=False, is_region_draining=lambda region: False)
+    router.route, router.next_hop = Route, lambda route: hops[-1]
+    config = NetworkConfig(tunnels={"chat": NetworkTunnel(listen="127.0.0.1:7001", region="us")})
+    gateway = Gateway(config, router, lambda: GatewayLimits(1000, 0), Logger("error"))
+    gateway._close_tunnels(0.0)
+    hops.append(None)
+    open_ticks = 0
+    for tick in range(100):
+        gateway._close_tunnels(tick * PROBE_INTERVAL_S)
+        open_ticks += not gateway.closed_tunnels
+    assert open_ticks * PROBE_INTERVAL_S == held_s
