@@ -158,6 +158,7 @@ def test_watch_reports_a_gap(backend: Backend) -> None:
     async def test() -> None:
         async with opened(backend) as store:
             start = await store.commit({"w/0": b"0"})
+            await store.commit({"w/0": b"missed"})
             await backend.forget(store)
             with pytest.raises(Compacted):
                 await taken(store, "w/", start, 1)
