@@ -284,12 +284,13 @@ def test_cached_memories_are_recalled_like_stored_ones(tmp_path, monkeypatch):
                 return [(memory.id, memory.score) for memory in response["memories"]]
 
             for _ in range(40):
-                name = f"m{random.randrange(15)}"
+                number = random.randrange(15)
+                name = f"m{number}"
                 if random.random() < 0.15:
                     await chats.personas.forget(with_query(call("mira"), id=name))
                 else:
                     fields = {"content": " ".join(random.choices(nouns, k=3)), "metadata": {"kind": random.randrange(2)}}
-                    await chats.personas.remember(call("mira", id=name, user=random.choice(["ann"] * 4 + ["bob"]), **fields))
+                    await chats.personas.remember(call("mira", id=name, user="ann" if number % 5 else "bob", **fields))
                 query = {"query": random.choice(nouns), "where": random.choice([{}, {"kind": 1}])}
                 with monkeypatch.context() as patch:
                     patch.setattr(memory_cache.MemoryCache, "__contains__", lambda *_: False)
