@@ -7,6 +7,7 @@ Each cell remembers the others' births. A cell that is younger than another reme
 import asyncio
 from contextlib import suppress
 from functools import partial
+from itertools import count
 from math import inf
 from typing import Final
 
@@ -21,6 +22,8 @@ from agent.runtime.api.errors import ApiError
 from agent.runtime.ticks import next_tick
 
 INTERVAL_S: Final = 1.0
+AGREEMENT_TICKS: Final = 10
+"""How long an agreement holds. The other cell may not know this one's birth after an upgrade from 0.7, or after a restore."""
 CALL_S: Final = 2.0
 _PARTITION: Final = 0
 
@@ -62,8 +65,10 @@ class Births:
 
     async def run(self) -> None:
         """Runs until cancelled."""
-        while True:
+        for tick in count(1):
             await next_tick(INTERVAL_S)
+            if tick % AGREEMENT_TICKS == 0:
+                self._agreeing.clear()
             if self._cell.service.has_joined:
                 await self.check()
                 await self.forget_removed()

@@ -1,5 +1,7 @@
 """A cell that comes back without its store says so, and serves nobody until an operator has decided."""
 
+from functools import partial
+
 import pytest
 
 from agent.cells.directory import births
@@ -49,6 +51,21 @@ def test_an_operator_can_give_the_data_up(world, ap, name):
     world.tick(births)
     assert problems(ap) == []
     assert not ap.request("POST", f"cells/{name}/accept-empty")["was_empty"]
+
+
+def test_a_cell_repeats_its_birth_to_those_that_lack_it(world, eu, ap):
+    """As after they were upgraded from 0.7, or restored from an older backup."""
+    eu.request("PUT", "users/ann/cell", {"cell": "us"})
+    eu.say("ann/1", "her story")
+    world.tick(births)
+    for other in (eu, ap):
+        world.run(other.cell.commit(0, partial(births._store_births, {})))
+    for _ in range(births.AGREEMENT_TICKS):
+        world.tick(births, 0.1)
+
+    world.start("us", b"")
+    assert read_error(world["us"]) == "cell_unavailable"
+    forget_errors(world, "us")
 
 
 def test_a_removed_cell_can_return_empty(world, eu, ap):
