@@ -18,7 +18,7 @@ def find(name: str) -> tzinfo | None:
         return UTC
     try:
         return ZoneInfo(name)
-    except (ZoneInfoNotFoundError, ValueError, OSError):
+    except (ZoneInfoNotFoundError, ValueError, OSError, TypeError):  # TypeError: the name leads to a module of `tzdata`
         return None
 
 
