@@ -70,6 +70,8 @@ class ReplicaStatus(TypedDict):
     replicas: list[PeerStatus]
     format: NotRequired[Count]
     joining: NotRequired[bool]
+    recovering: NotRequired[bool]
+    """After a restore or a failover, no document expires until this replica has the writes of every other."""
     partitions: NotRequired[dict[str, Count]]
     servers: NotRequired[list[Count]]
     upgrade: NotRequired[float | None]

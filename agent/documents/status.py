@@ -17,7 +17,7 @@ from agent.documents.replication.streams import region_of
 from agent.documents.service import DocumentService
 from agent.documents.stats import SHOWN_MAX, CatchUp, PeerStatus, ReplicaStatus
 from agent.documents.storage.database import READ_ONLY
-from agent.documents.store import JOINING
+from agent.documents.store import JOINING, RECOVERING
 
 DISCOVERING: Final = "replicas that are still being discovered"
 DISCOVERY_S: Final = 5.0
@@ -228,6 +228,7 @@ class Status:
             "replicas": self.peers(),
             "format": state.format,
             "joining": JOINING in state.flags,
+            "recovering": RECOVERING in state.flags,
             "partitions": dict(sorted(Counter(state.owners.names).items())) if state.has_partitions else {},
             "servers": [servers[index] for index in range(len(service.config.servers))] if servers else [],
             "upgrade": upgrade.progress(state.flags[upgrade.UPGRADE]) if upgrading else None,

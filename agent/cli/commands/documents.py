@@ -295,6 +295,8 @@ def _storage_lines(status: dict[str, Any]) -> list[str]:
         lines.append(f"embeddings   {_embedding_progress(embeddings)}")
     if status.get("joining"):
         lines.append("state        new or restored: requests wait until it has caught up with another replica")
+    elif status.get("recovering"):
+        lines.append("state        recovering: no document expires until every other replica has been heard from, or is retired")
     if copied := status.get("catch_up"):
         lines.append(f"copied       {copied['received']:.0%} received, {copied['applied']:.0%} applied")
     lines += [f"partitions   {count} at {owner or 'NO OWNER'}" for owner, count in status.get("partitions", {}).items()]
