@@ -13,12 +13,17 @@ from typing import Final, cast
 
 from pilotfish.address import Address
 from pilotfish.http_wire import Answer, ResponseReader
+from pilotfish.portal import Interrupted
 from pilotfish.process import native
 
 CONNECTIONS_MAX: Final = 256
 IDLE_S: Final = 15.0
 """A connection that was idle for longer is not used again, since a proxy may be about to close it."""
 RECEIVE_BYTES: Final = 65_536
+SOCKET_TIMEOUT_S_MAX: Final = 2_000_000.0
+"""The longest wait that `poll` supports."""
+TIMER_SLACK_S: Final = 0.25
+"""How early a socket's timeout may fire."""
 
 
 class NotSent(OSError):
@@ -79,6 +84,10 @@ class _Connection(asyncio.Protocol):
             self.data_received(b"")
         else:
             self._fail(ConnectionResetError(str(error)))
+
+    def abort(self) -> None:
+        if not self._loop.is_closed():
+            self.transport.abort()
 
     def _fail(self, error: Exception | type[Exception]) -> None:
         if self._response is not None and not self._response.done():
@@ -161,7 +170,7 @@ class AsyncConnections:
     async def close(self) -> None:
         self._is_closed = True
         for connection in (*self._idle, *self._busy):
-            connection.transport.abort()
+            connection.abort()
         self._idle.clear()
         await asyncio.sleep(0)  # lets the loop close the sockets
 
@@ -183,7 +192,7 @@ class _BlockingConnection:
         if len(request) <= RECEIVE_BYTES:
             self.socket.sendall(request)
         else:
-            with suppress(BrokenPipeError, ConnectionResetError):  # the agent may refuse it before it has read it all
+            with suppress(ConnectionError, ssl.SSLError):  # the agent may refuse it before it has read it all
                 self.socket.sendall(request)
             self._set_timeout(deadline - time.monotonic())
         while (answer := reader.feed(self.socket.recv(RECEIVE_BYTES))) is None:
@@ -221,7 +230,18 @@ class BlockingConnections:
         return len(self._busy) < CONNECTIONS_MAX
 
     def exchange(self, request: bytes, reader: ResponseReader, tls: ssl.SSLContext | None, timeout_s: float) -> Answer:
-        """Raises OSError."""
+        """Raises OSError, or Interrupted."""
+        timeout_s = min(timeout_s, SOCKET_TIMEOUT_S_MAX)
+        earliest_timeout = time.monotonic() + timeout_s - TIMER_SLACK_S
+        try:
+            return self._exchange(request, reader, tls, timeout_s)
+        except (TimeoutError, NotSent) as failure:
+            error = failure.__cause__ if isinstance(failure, NotSent) else failure
+            if isinstance(error, TimeoutError) and error.errno is None and time.monotonic() < earliest_timeout:
+                raise Interrupted(error) from None  # neither the kernel nor the socket has raised it
+            raise
+
+    def _exchange(self, request: bytes, reader: ResponseReader, tls: ssl.SSLContext | None, timeout_s: float) -> Answer:
         connection = self._take_idle(tls) or self._connect(tls, timeout_s)
         self._busy.add(connection)
         try:

@@ -78,7 +78,17 @@ def encode_request(method: str, target: str, common_fields: str, headers: Mappin
         head += f"{name}: {value}\r\n"
     if body is None and method == "GET":
         return f"{head}\r\n".encode()
-    return f"{head}Content-Length: {len(body or b'')}\r\n\r\n".encode() + (body or b"")
+    payload = _as_bytes(body)
+    return f"{head}Content-Length: {len(payload)}\r\n\r\n".encode() + payload
+
+
+def _as_bytes(body: bytes | bytearray | memoryview | str | None) -> bytes:
+    """An application's codec may return text, or a buffer whose items are wider than a byte."""
+    if body is None:
+        return b""
+    if isinstance(body, str):
+        return body.encode()
+    return body if isinstance(body, bytes) else memoryview(body).tobytes()
 
 
 class ResponseReader:

@@ -23,6 +23,13 @@ INLINE_CALLER: Final[ContextVar["Portal | None"]] = ContextVar("pilotfish_inline
 """Set while a coroutine runs inline. It must then use `sleep` and `on_loop` in place of anything that needs an event loop."""
 
 
+class Interrupted(BaseException):
+    """Carries an exception of the application's signal handler past the retries, which would take it for a failed attempt."""
+
+    def __init__(self, error: Exception) -> None:
+        self.error = error
+
+
 async def sleep(seconds: float) -> None:
     if INLINE_CALLER.get() is None:
         await asyncio.sleep(seconds)
@@ -61,6 +68,10 @@ class Portal:
                 self._thread = LoopThread()
             return self._thread
 
+    def start(self) -> None:
+        """Raises RuntimeError if the thread is not running and the interpreter refuses to start it."""
+        self._running()
+
     def _refuse_own_thread(self, work: Coroutine[Any, Any, Any]) -> None:
         if self._thread is not None and self._thread.is_current:
             work.close()
@@ -80,6 +91,8 @@ class Portal:
         except StopIteration as end:
             result: T = end.value
             return result
+        except Interrupted as interrupted:
+            raise interrupted.error from None
         finally:
             INLINE_CALLER.reset(token)
         work.close()

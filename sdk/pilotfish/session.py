@@ -121,9 +121,10 @@ class Sessions:
 
     async def close(self) -> None:
         """End the session if the agent is reachable."""
-        if self._keeper is not None:
-            self._keeper.cancel()
-            await asyncio.gather(self._keeper, return_exceptions=True)
+        keeper, self._keeper = self._keeper, None
+        if keeper is not None:
+            keeper.cancel()
+            await asyncio.gather(keeper, return_exceptions=True)
         numbers, self._now = self._now, None
         if numbers is not None:
             await self._end(numbers.session)

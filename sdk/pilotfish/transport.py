@@ -42,6 +42,8 @@ ANSWER_S: Final = 1.0
 ATTEMPT_S_MIN: Final = 0.05
 SERVER_TIMEOUT_S_MAX: Final = 60.0
 CLOSE_S: Final = 1.0
+NOT_MODIFIED: Final = 304
+"""The only 3xx status of the agent. A redirect comes from a proxy, and is an error."""
 FAST_WINDOW: Final = 1024
 """The smallest deduplication window with which the agent lets a session use the fast path."""
 
@@ -82,7 +84,7 @@ class Transport:
         self._credentials = credentials or Credentials.from_environment()
         self.timeout_s = TIMEOUT_S if timeout_s is None else timeout_s
         self._fails_fast = timeout_s is None
-        self._common_fields = f"Host: {address.authority}\r\n"
+        self._common_fields = f"Host: {address.authority}\r\nUser-Agent: pilotfish-python\r\n"
         self._has_token = bool(self._credentials.token or self._credentials.token_file)
         self._has_tls = address.base.startswith("https:")
         self._common_query = ""
@@ -219,7 +221,7 @@ class Transport:
                 unknown = True
                 last = OutcomeUnknown(f"no response from the agent at {self.address}: {type(error).__name__} {error}".rstrip(), "no_answer")
             else:
-                if answer.status < 400 or answer.status in call.expect:
+                if answer.status < 300 or answer.status == NOT_MODIFIED or answer.status in call.expect:
                     return answer
                 body = _parsed(answer.body)
                 last = error_of(answer.status, body, Item.of)
