@@ -2,6 +2,8 @@
 
 The agent follows the log of each namespace that it uses, so it can judge a record in memory if it has seen every purge since that
 record's stamp. For an older record, it looks the tags up in the tier.
+
+After a gap in the log, the agent looks up every tag in L1. That can take many round trips, so reads from the tier do not wait for it.
 """
 
 import asyncio
@@ -37,6 +39,14 @@ class _Subscription:
         self._checked: set[bytes] = set()
         """Tags that were looked up while the newest unknown purge was `_checked_below`."""
         self._checked_below = 0
+        self._needs_recheck = False
+        """Whether L1 may hold objects that an undelivered purge covers."""
+        self._rechecking: asyncio.Task[None] | None = None
+
+    def stop(self) -> None:
+        self.follower.stop()
+        if self._rechecking is not None:
+            self._rechecking.cancel()
 
     def on_purge(self, purge: Purge) -> None:
         self._store.purge(self._namespace, purge.tag.encode("latin-1", "replace"), purge.stamp)
@@ -45,9 +55,28 @@ class _Subscription:
         self._unseen = max(self._unseen + 1, make(int(self._wall_s() * 1000) + SKEW_MAX_MS))
         if self.follower.has_tried:  # reads wait for the first attempt
             self._store.doubt_reads()
-        await self._look_up([b"", *self._namespace.tags.names()])
+        self._needs_recheck = True
+        await self._look_up([b""])
 
     def on_caught_up(self, read_at: float) -> None:
+        if self._rechecking is not None and not self._rechecking.done():
+            return
+        tags = list(self._namespace.tags.names()) if self._needs_recheck else []
+        self._needs_recheck = False
+        if tags:
+            self._rechecking = asyncio.get_running_loop().create_task(self._recheck_l1(tags, read_at))
+        else:
+            self._confirm_l1(read_at)
+
+    async def _recheck_l1(self, tags: list[bytes], read_at: float) -> None:
+        try:
+            await self._look_up(tags)
+        except TierError:
+            self._needs_recheck = True  # after the next read of the log
+        else:
+            self._confirm_l1(read_at)
+
+    def _confirm_l1(self, read_at: float) -> None:
         if self._is_nearest:
             self._namespace.purges_read_at = read_at
 
@@ -157,7 +186,7 @@ class Purges:
             writer.stop()
         for subscriptions in self._subscriptions.values():
             for subscription in subscriptions.values():
-                subscription.follower.stop()
+                subscription.stop()
 
     def _of(self, namespace: Namespace) -> dict[str, _Subscription]:
         subscriptions = self._subscriptions.get(namespace.name)

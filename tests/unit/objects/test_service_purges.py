@@ -1,10 +1,11 @@
 """The object cache over in-memory tiers: purges and negative entries."""
 
+import asyncio
 from collections.abc import Callable
 
 from agent.core.objects.config import NamespaceConfig
 from agent.core.objects.record import NEGATIVE
-from agent.runtime.redis.interfaces import Key
+from agent.runtime.redis.interfaces import LOG_END, Key, Purge, TierError
 from tests.harness.objects.services import ObjectsRig, space
 
 Make = Callable[..., ObjectsRig]
@@ -74,6 +75,44 @@ def test_purge_is_resent_after_tier_data_loss(make: Make) -> None:
     rig.follow_purges(a)
     rig.run(a.purges.drain(5))
     assert rig.get(rig.agent("b"), b"k1") == ("miss", None) and rig.get(rig.agent("b"), b"k2") == ("l2", b"v")
+
+
+def test_reads_do_not_wait_for_the_recheck_of_l1_after_a_gap(make: Make) -> None:
+    rig = make(l3=False, default=NamespaceConfig(coherence="ttl"))
+    a, b, tier = rig.agent("a"), rig.agent("b"), rig.l2["eu"]
+    namespace = space(rig, "b")
+    for key in (b"held", b"kept", b"purged", b"valid"):
+        rig.put(a, key, b"v", tags=(key,))
+    assert rig.get(b, b"held")[0] == rig.get(b, b"kept")[0] == "l2"
+    stamp = a.writer.stamp()
+    rig.run(tier.append_purges("n", [Purge("held", stamp), Purge("purged", stamp)], 60_000))
+    read_purges, last_purges = tier.read_purges, tier.last_purges
+    may_answer = asyncio.Event()
+    failures = [TierError("timeout")]
+
+    async def skip_entries(name, position):
+        tier.read_purges = read_purges
+        return await read_purges(name, LOG_END)
+
+    async def hold_the_recheck(name, tags):
+        if "kept" in tags:
+            await may_answer.wait()
+            if failures:
+                raise failures.pop()
+        return await last_purges(name, tags)
+
+    tier.read_purges, tier.last_purges = skip_entries, hold_the_recheck
+    b.purges.horizon_s = -1.0  # so that each read from the tier reads the log first
+    confirmed_at = namespace.purges_read_at = float("-inf")
+    assert rig.run(asyncio.wait_for(b.get(namespace, b"valid"), 30)).layer == "l2"
+    assert rig.get(b, b"purged")[0] == "miss"
+    assert namespace.purges_read_at == confirmed_at
+
+    may_answer.set()
+    for _ in range(10):  # the first attempt fails
+        rig.follow_purges(b)
+    assert not failures and namespace.purges_read_at > confirmed_at
+    assert rig.get(b, b"held")[0] == "miss" and rig.get(b, b"kept")[0] == "l1"
 
 
 def test_negative_entry_lasts_for_its_ttl(make: Make) -> None:
