@@ -171,6 +171,13 @@ def test_stale_value_is_returned_and_reloaded_in_background(sidecar: Sidecar) ->
     wait_until(is_new, "the new value")
 
 
+def test_fresh_loads_instead_of_returning_a_stale_value(sidecar: Sidecar) -> None:
+    space = sidecar.objects.namespace("stale")
+    space.put("refused", "old")
+    assert space.get_or_load("refused", lambda: "new", ttl_s=600, fresh=True) == "new"
+    assert space.get_or_load("refused", lambda: "loaded twice", fresh=True) == "new"
+
+
 def test_a_loader_that_fails_lets_the_next_try(sidecar: Sidecar, api: ObjectsThread) -> None:
     space = sidecar.objects.namespace("n")
 

@@ -137,6 +137,15 @@ test("concurrent misses load once, and a failed load frees the fill lease", asyn
   assert.equal(await cards.getOrLoad("absent", load, options), null);
 });
 
+test("fresh loads instead of returning a stale value", async () => {
+  const cards = sidecar.objects.namespace<string>("cards");
+  const options = { timeout_s: 60, lease_s: 60, ttl_s: 600, fresh: true };
+  await cards.put("stale", "old", { timeout_s: 60, ttl_s: 0, stale_s: 600 });
+  assert.equal((await cards.get("stale", { timeout_s: 60 }))?.value, "old");
+  assert.equal(await cards.getOrLoad("stale", () => "new", options), "new");
+  assert.equal(await cards.getOrLoad("stale", () => "loaded twice", options), "new");
+});
+
 test("without an agent, calls fail and loaders still run", async () => {
   const alone = new Sidecar({ api: `unix:${process.cwd()}/missing.sock`, timeout_s: 0.1 });
   await assert.rejects(alone.kv.put("a", "b"), AgentUnreachable);
