@@ -69,15 +69,16 @@ def test_stalled_uploads_are_counted_and_released_when_the_clients_reset(stack, 
         wait_until(lambda agent=agent: buffered(agent) == 0 == agent.metric("pilotfish_connections"), "the agent to notice the resets")
 
 
-@pytest.mark.parametrize(("method", "kept"), [(b"PUT", 40_000), (b"POST", 0)])
-def test_request_body_is_kept_only_while_it_could_be_resent(stack, deaf, method, kept):
+@pytest.mark.parametrize("method", [b"PUT", b"POST"])
+def test_request_body_is_kept_only_while_it_could_be_resent(stack, deaf, method):
+    """Even a single endpoint can return a POST undelivered, if it is a gateway or a sidecar."""
     agent = stack.enter_context(AgentProcess({"services": {"app": {"hosts": ["*"], "endpoints": [address(deaf)]}}}))
     client = stack.enter_context(socket.create_connection(agent.egress, 60))
     client.sendall(method + b" / HTTP/1.1\r\nHost: a\r\nContent-Length: 40000\r\n\r\n" + bytes(39_999) + b"!")
     server = stack.enter_context(deaf.accept()[0])
     while not server.recv(65_536).endswith(b"!"):
         pass
-    assert buffered(agent) == kept
+    assert buffered(agent) == 40_000
     server.sendall(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
     assert client.recv(12) == b"HTTP/1.1 200"
     assert buffered(agent) == 0
