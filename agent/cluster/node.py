@@ -92,7 +92,7 @@ class ClusterNode(ClusterState):
         self.on_invalidation: Callable[[Invalidation], None] = lambda invalidation: None
         self.passes_fences = False
         """Whether `on_invalidation` also receives fences."""
-        self.on_mark_stale: Callable[[float, tuple[bytes, ...]], None] = lambda older_than, hosts: None
+        self.on_mark_stale: Callable[[float, tuple[bytes, ...], bool], None] = lambda older_than, hosts, is_join: None
         """Revalidate entries requested from upstream before this `time.perf_counter` value, for the given hosts or, if none, for all."""
         self.on_endpoint_reports: Callable[[dict[str, dict[str, EndpointReports]]], None] = lambda judgements: None
         self.on_loads: Callable[[dict[str, ReportedLoad]], None] = lambda loads: None
@@ -382,7 +382,7 @@ class ClusterNode(ClusterState):
         elif isinstance(effect, gossip.MarkStale):
             self.stats.marked_stale += 1
             self.log.info("cluster_marked_stale", origin=format_origin(effect.origin), reason=format_origin(effect.reason))
-            self.on_mark_stale(effect.older_than + time.perf_counter() - time.monotonic(), effect.hosts)
+            self.on_mark_stale(effect.older_than + time.perf_counter() - time.monotonic(), effect.hosts, effect.is_join)
         elif isinstance(effect, gossip.PurgeAnswer):
             self.purges.on_answer(effect)
 

@@ -34,6 +34,9 @@ if TYPE_CHECKING:
 
 FLOOR_MS: Final = 10_000
 """TTL of a version floor in L2. It must outlast any in-flight promotion of an older value from L3."""
+NEW_AGENT_S: Final = 30.0
+"""A later join may end a partition, in which the peers have missed invalidations too."""
+
 GOSSIP: Final = "gossip"
 TRACKING: Final = "tracking"
 STREAM: Final = "stream"
@@ -69,6 +72,7 @@ class Coherence:
         self._broadcast = broadcast
         self._outbox = WrittenOutbox()
         self._loop = asyncio.get_running_loop()
+        self._started_at = self._loop.time()
         self._timer: asyncio.TimerHandle | None = None
         self._marks: dict[PendingRead, tuple[Watch, bool]] = {}
         service.on_written = self.on_written
@@ -222,19 +226,22 @@ class Coherence:
         elif _relies_on_gossip(namespace):
             self._mark_stale([namespace], self._loop.time())
 
-    def missed(self, older_than: float) -> None:
+    def missed(self, older_than: float, is_join: bool = False) -> None:
         """Handle gossip that may have been missed before `older_than` (`time.perf_counter`)."""
         service = self.service
         without_log = [namespace for namespace in service.store.namespaces.values() if not service.stores(namespace)]  # for purges
         affected = {*without_log, *filter(_relies_on_gossip, service.store.namespaces.values())}
-        self._mark_stale(affected, older_than - perf_counter() + self._loop.time())
+        # A new agent warms its cache from its peers, which have applied the invalidations from before it joined.
+        is_new = is_join and self._loop.time() - self._started_at < NEW_AGENT_S
+        self._mark_stale(affected, older_than - perf_counter() + self._loop.time(), doubts_peers=not is_new)
 
-    def _mark_stale(self, namespaces: Iterable[Namespace], older_than: float) -> None:
-        """Mark the objects, loads and peers' copies from before this time for revalidation."""
+    def _mark_stale(self, namespaces: Iterable[Namespace], older_than: float, *, doubts_peers: bool = True) -> None:
+        """Mark the objects, loads and optionally peers' copies from before this time for revalidation."""
         store = self.service.store
         for namespace in namespaces:
             namespace.missed_before = max(namespace.missed_before, older_than)
-            store.writes.forgotten = max(store.writes.forgotten, make(int(self.service.wall_s() * 1000)))
+            if doubts_peers:
+                store.writes.forgotten = max(store.writes.forgotten, make(int(self.service.wall_s() * 1000)))
             for item in namespace.items.values():
                 if item.request_started_at <= older_than:
                     item.fresh_until = 0.0

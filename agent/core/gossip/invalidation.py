@@ -263,7 +263,7 @@ class Invalidator:
             stream = self.stream(position.origin, position.generation, now)
             if stream is not None:
                 stream.adopt(position.sequence, now)
-        self.effects.append(MarkStale(now, "", "joined: earlier invalidations are unknown"))
+        self.effects.append(MarkStale(now, "", "joined: earlier invalidations are unknown", is_join=True))
         self._complete_early_acks(now)
 
     def _restart_stream(self, generation: int, now: float) -> None:

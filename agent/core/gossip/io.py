@@ -121,6 +121,8 @@ class MarkStale(Struct, frozen=True, gc=False):
     origin: str
     reason: str
     hosts: tuple[bytes, ...] = ()
+    is_join: bool = False
+    """The invalidations are from before this member joined."""
 
 
 class Issued(Struct, frozen=True):

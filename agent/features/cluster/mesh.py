@@ -46,7 +46,7 @@ class MeshNode(Protocol):
 
     on_endpoints: Callable[[dict[str, tuple[AnnouncedEndpoint, ...]]], None]
     on_invalidation: Callable[[Invalidation], None]
-    on_mark_stale: Callable[[float, tuple[bytes, ...]], None]
+    on_mark_stale: Callable[[float, tuple[bytes, ...], bool], None]
     on_loads: Callable[[dict[str, ReportedLoad]], None]
     on_endpoint_reports: Callable[[dict[str, dict[str, EndpointReports]]], None]
     facts: Callable[[], LocalFacts]
@@ -89,7 +89,7 @@ class Mesh:
         self.stale_marks = 0
         self.on_objects: Callable[[str, bytes, bytes], None] = lambda kind, host, value: None
         """Receives peers' object invalidations. Set by the object cache, if there is one."""
-        self.on_objects_missed: Callable[[float], None] = lambda older_than: None
+        self.on_objects_missed: Callable[[float, bool], None] = lambda older_than, is_join: None
         """Called when object invalidations before the given time (`time.perf_counter`) may have been missed."""
         self.refused = 0
         """Count of unusable announcements, such as those without an IP address or weight."""
@@ -325,10 +325,10 @@ class Mesh:
         self.received[kind] = self.received.get(kind, 0) + 1
         purge(self.agent.path, item.kind, item.host, item.value, item.soft, heard=True)
 
-    def on_mark_stale(self, older_than: float, hosts: tuple[bytes, ...]) -> None:
+    def on_mark_stale(self, older_than: float, hosts: tuple[bytes, ...], is_join: bool = False) -> None:
         """Mark entries stale after missing purges that can no longer be recovered."""
         self.stale_marks += 1
-        self.on_objects_missed(older_than)
+        self.on_objects_missed(older_than, is_join)
         if hosts:
             for host in hosts:
                 purge(self.agent.path, "host", host, b"", soft=True, heard=True)

@@ -61,7 +61,7 @@ class LinkedNode:
         self.facts: Callable[[], LocalFacts] = LocalFacts
         self.on_endpoints: Callable[[Any], None] = lambda endpoints: None
         self.on_invalidation: Callable[[Invalidation], None] = lambda item: None
-        self.on_mark_stale: Callable[[float, tuple[bytes, ...]], None] = lambda older_than, hosts: None
+        self.on_mark_stale: Callable[[float, tuple[bytes, ...], bool], None] = lambda older_than, hosts, is_join: None
         self.on_loads: Callable[[dict[str, ReportedLoad]], None] = lambda loads: None
         self.on_endpoint_reports: Callable[[dict[str, dict[str, EndpointReports]]], None] = lambda judgements: None
         self._endpoints: dict[str, tuple[AnnouncedEndpoint, ...]] = {}
