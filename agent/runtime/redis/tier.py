@@ -175,7 +175,10 @@ class RedisTier:
 
     async def read_purges(self, namespace: str, position: int) -> PurgePage:
         args = (position, purge_ledger.PAGE_ENTRIES_MAX, purge_ledger.member(purge_ledger.ANY))
-        named, flat = await self._timed("tag", self.run_script(purge_ledger.READ, self.names.purge_ledger(namespace), args, write=False))
+        (named, flat), marked_ms = await asyncio.gather(
+            self._timed("tag", self.run_script(purge_ledger.READ, self.names.purge_ledger(namespace), args, write=False)),
+            self._last_marked_ms(namespace),
+        )
         head, start, trimmed_ms, relayed, unlogged_ms = named
         entries, positions = flat[::2], flat[1::2]
         if position in (head, start) or positions[:1] == [position]:
@@ -187,7 +190,16 @@ class RedisTier:
         purges = [_purge(entry) for entry, at in zip(entries, positions, strict=True) if at != position]
         reached = positions[-1] if positions else head
         trimmed_stamp = _last_stamp(trimmed_ms) if trimmed_ms else 0
-        return PurgePage(purges, reached, continuity, reached >= head, trimmed_stamp, relayed, unlogged_ms)
+        return PurgePage(purges, reached, continuity, reached >= head, trimmed_stamp, relayed, unlogged_ms, marked_ms)
+
+    async def _last_marked_ms(self, namespace: str) -> int:
+        """Return the time in the key that every purge of objects raises, or 0 if it is absent or unreadable."""
+        if namespace.startswith(RESERVED):
+            return 0
+        [value] = await get_each(self.client, [self.names.tag(namespace, purge_ledger.ANY)], remember=False)
+        if isinstance(value, bytes) and len(value) == layout.STAMP_BYTES:
+            return physical_ms(int.from_bytes(value, "big"))
+        return 0
 
     async def last_purges(self, namespace: str, tags: Sequence[str]) -> LastPurges:
         members = (purge_ledger.GENERATION, purge_ledger.FLOOR, *map(purge_ledger.member, tags))
