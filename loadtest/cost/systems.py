@@ -83,6 +83,10 @@ class OneRegion(UserFleet):
         return config
 
 
+def owner_names(count: int) -> list[str]:
+    return [OWNERS[0], *(f"eu-{number}" for number in range(2, count + 1))]
+
+
 class Pilotfish(System):
     """Two client agents and their owners. Every room has participants at both client agents."""
 
@@ -93,7 +97,7 @@ class Pilotfish(System):
         self.databases = {region: stack.enter_context(database_server()) for region in ("eu", *self.backup_regions)}
         self.database = self.databases["eu"]
         urls = {region: server.url() for region, server in self.databases.items()}
-        names = *OWNERS[:owners], *self.backup_regions, "eu-0-client", "eu-1-client"
+        names = *owner_names(owners), *self.backup_regions, "eu-0-client", "eu-1-client"
         sections: dict[str, Any] = {"documents": {"history": f"{history_s}s"}}
         fleet_class = UserFleet if self.backup_regions else OneRegion
         fleet = self.fleet = fleet_class(folder, *names, postgres=urls, relayed=False, **sections)
@@ -102,7 +106,7 @@ class Pilotfish(System):
         clients = fleet.client_names
         pids = {
             "client agents": [fleet.agents[client].pid for client in clients],
-            "owners": [fleet.agents[owner].pid for owner in OWNERS[:owners]],
+            "owners": [fleet.agents[owner].pid for owner in owner_names(owners)],
             "PostgreSQL": [self.database.process.pid],
         }
         for region in self.backup_regions:

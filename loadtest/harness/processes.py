@@ -10,6 +10,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+import psutil
+
 _ALLOWED = sorted(os.sched_getaffinity(0))
 PROXY_CORE = _ALLOWED[0]
 CLIENT_CORE = _ALLOWED[1 % len(_ALLOWED)]
@@ -217,3 +219,13 @@ def _holds(condition: Callable[[], bool]) -> bool:
         return condition()
     except (OSError, ValueError):
         return False
+
+
+def core_wait_s(pid: int) -> float:
+    """Return how long the present threads of a process and its children have waited for a core, although they could run."""
+    waited_ns = 0
+    for process in (psutil.Process(pid), *psutil.Process(pid).children(recursive=True)):
+        for stats in Path(f"/proc/{process.pid}/task").glob("*/schedstat"):
+            with suppress(OSError):  # it has exited
+                waited_ns += int(stats.read_text().split()[1])
+    return waited_ns / 1e9

@@ -26,6 +26,7 @@ from tests.compat.builds import Build
 AGENT_ROWS = ("cost", "delay", "users", "overload")
 CELL_ROWS = ("cell", "cell-users", "disk")
 FIRST_RATE = 10.0
+DISK_S = 20.0
 PEER_FACTOR = 3
 """The hand-built server needs this many more users to reach its capacity."""
 
@@ -59,18 +60,18 @@ async def measure_agents(builds: dict[str, Build], rows: Rows, options: argparse
 
 
 async def measure_cells(builds: dict[str, Build], rows: Rows, options: argparse.Namespace) -> None:
-    if "cell" not in options.rows and "disk" not in options.rows:
-        builds = {THIS_BUILD: builds[THIS_BUILD]}
     async with AsyncExitStack() as stack:
-        trials = [Trial(Cell(name, stack, build), options.users // 3) for name, build in builds.items()]
+        cells = [Cell(name, stack, build, owners) for name, build in builds.items() for owners in options.owners]
+        trials = [Trial(cell, options.cell_users) for cell in cells]
         await asyncio.gather(*(trial.seed() for trial in trials))
         if "cell" in options.rows:
             await rows.cost(dict.fromkeys(trials, options.cell_rate))
         if "cell-users" in options.rows:
-            await rows.users(trials[0], options.cell_rate / 2)
+            for trial in trials:
+                await rows.users(trial, options.cell_rate)
         if "disk" in options.rows:
             for trial in trials:
-                await report_disk_use(trial, options.cell_rate, 2 * options.seconds)
+                await report_disk_use(trial, options.cell_rate, min(DISK_S, 2 * options.seconds))
         await asyncio.gather(*map(rows.checks.check_storage, trials))
 
 
@@ -79,12 +80,21 @@ def main() -> int:
     every_row = (*AGENT_ROWS, *CELL_ROWS)
     parser.add_argument("--rows", nargs="+", choices=every_row, default=every_row, help="what to measure (default: all)")
     parser.add_argument("--rounds", type=int, default=3, help="windows for each median (default: %(default)s)")
-    parser.add_argument("--seconds", type=float, default=10, help="the length of a window (default: %(default)s)")
-    parser.add_argument("--users", type=int, default=180, help="users of an agent; a cell has a third as many (default: %(default)s)")
+    parser.add_argument("--seconds", type=float, default=60, help="the length of a window (default: 60, so that each has an autovacuum)")
+    parser.add_argument("--users", type=int, default=180, help="users of an agent (default: %(default)s)")
+    parser.add_argument("--cell-users", type=int, default=360, help="users of a cell (default: %(default)s)")
+    parser.add_argument("--owners", type=int, nargs="+", default=[1], help="measure a cell with each of these numbers of owners")
     parser.add_argument("--capacity", type=float, default=0, help="take this many turns a second as every system's capacity")
-    parser.add_argument("--cell-rate", type=float, default=9, help="turns a second in a whole cell (default: %(default)s)")
+    parser.add_argument(
+        "--cell-rate",
+        type=float,
+        default=18,
+        help="turns a second in a cell, at first (default: %(default)s)",
+    )
     add_build_options(parser)
     options = parser.parse_args()
+    if "cell-users" in options.rows and options.owners != [1]:
+        parser.error("the row cell-users sizes one owner; use --owners with --rows cell")
     builds = chosen_builds(options)
     files_allowed()
     gc.set_threshold(50_000, 1000)  # a long collection would count as delay

@@ -7,9 +7,9 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from time import monotonic
 
-from loadtest.cost.systems import Pilotfish
+from loadtest.cost.systems import Pilotfish, owner_names
 from loadtest.cost.workload import Workload
-from loadtest.documents.fleet import SENTENCE, Client, total_cpu_s
+from loadtest.documents.fleet import SENTENCE, Client
 from loadtest.turn.systems import OWNER, System
 from loadtest.turn.workload import PERSONA, PREFILL_S, TOKENS_PER_S, Message, Turn, User
 from loadtest.users.crowd import EDIT_S, TURN_S
@@ -50,10 +50,11 @@ class _Watcher(LiveReader):
 class Cell(System):
     """A backend takes each turn with the SDK through one client agent, and the user watches through the other."""
 
-    def __init__(self, name: str, stack: AsyncExitStack, build: Build) -> None:
-        self.name = f"{name}, whole cell"
+    def __init__(self, name: str, stack: AsyncExitStack, build: Build, owners: int = 1) -> None:
+        self.name = f"{name}, whole cell" if owners == 1 else f"{name}, whole cell with {owners} owners"
+        self._owners = owners
         folder = Path(stack.enter_context(TemporaryDirectory()))
-        self._regions = _Regions(name, stack, folder, build, owners=1, history_s=HISTORY_S)
+        self._regions = _Regions(name, stack, folder, build, owners=owners, history_s=HISTORY_S)
         self._fleet = self._regions.fleet
         self._rooms = Workload(self._regions)
         self._watchers: dict[User, _Watcher] = {}
@@ -73,14 +74,14 @@ class Cell(System):
         await backup.catch_up()
         backup.close()
 
-    def cpu_s(self) -> dict[str, float]:
-        agents = {name: total_cpu_s(agent.pid) for name, agent in self._fleet.agents.items()}
+    def pids(self) -> dict[str, list[int]]:
+        agents = self._fleet.agents
         return {
-            "client agents": sum(agents[name] for name in self._fleet.client_names),
-            OWNER: agents["eu"],
-            "PostgreSQL": total_cpu_s(self.databases["home"].process.pid),
-            "backup's owner": agents["us"],
-            "backup's PostgreSQL": total_cpu_s(self.databases["backup"].process.pid),
+            "client agents": [agents[name].pid for name in self._fleet.client_names],
+            OWNER: [agents[name].pid for name in owner_names(self._owners)],
+            "PostgreSQL": [self.databases["home"].process.pid],
+            "backup's owner": [agents["us"].pid],
+            "backup's PostgreSQL": [self.databases["backup"].process.pid],
         }
 
     async def connect(self, user: User) -> None:

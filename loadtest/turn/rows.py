@@ -13,8 +13,10 @@ from loadtest.users.crowd import TURN_S
 PLANNED_LOAD = 0.6
 PLANNED_USERS = 100_000
 P99_MS_MAX = 100
-RATE_STEP = 1.4
-STEPS_MAX = 4
+RATE_STEP = 1.25
+STEPS_MAX = 6
+IDLE_S = 10.0
+OWNERS_PER_CELL = 32
 OVERLOAD_WAIT_S = 1.5
 """Under overload, there are enough users for every turn to wait this long."""
 REFUSE_WHEN_OVERLOADED: dict[str, object] = {"require_storage": True}
@@ -48,11 +50,17 @@ class Rows:
         self.checks.check_prompts(trial, turns)
 
     async def cost(self, rates: dict[Trial, float]) -> None:
+        idle = {trial: sum((await trial.measure_idle(min(IDLE_S, self._seconds))).values()) for trial in rates}
         windows = await self._repeat(rates, self._seconds)
         _print_row("CPU ms per turn", {trial: [one.cpu_ms for one in own] for trial, own in windows.items()})
+        marginal = {trial: [one.cpu_ms - 1000 * idle[trial] / one.rate for one in own] for trial, own in windows.items()}
+        _print_row("The same without the idle load", marginal)
+        for title, share in (("p50", 0.5), ("p99", 0.99)):
+            delays = {trial: [one.first_token_ms(share) for one in own] for trial, own in windows.items()}
+            _print_row(f"First token's {title} in ms", delays)
 
     async def delay(self, trials: list[Trial]) -> None:
-        windows = await self._repeat({trial: PLANNED_LOAD * trial.capacity for trial in trials}, 1.5 * self._seconds)
+        windows = await self._repeat({trial: PLANNED_LOAD * trial.capacity for trial in trials}, self._seconds)
         delays = {trial: [one.first_token_ms(0.99) for one in own] for trial, own in windows.items()}
         _print_row("First token's p99 in ms, at 60% of capacity", delays)
 
@@ -75,10 +83,11 @@ class Rows:
 
     async def users(self, trial: Trial, rate: float) -> None:
         """Step the rate up or down until the p99 crosses its limit, and size a fleet for the highest that has held."""
+        idle = await trial.measure_idle(min(IDLE_S, self._seconds))
         held: Window | None = None
         has_failed = False
         for _ in range(STEPS_MAX):
-            window = await trial.measure(rate, self._rounds * self._seconds)
+            window = await trial.measure(rate, self._seconds)
             holds = window.first_token_ms(0.99) <= P99_MS_MAX
             held = window if holds else held
             has_failed |= not holds
@@ -90,14 +99,21 @@ class Rows:
             print(f"{title} no rate that was tried |", flush=True)
             return
         self._check(trial, [held])
-        print(f"{title} {'' if has_failed else 'at least '}{_sizing(held)} |", flush=True)
+        print(f"{title} {'' if has_failed else 'at least '}{_sizing(held, idle)} |", flush=True)
 
 
-def _sizing(window: Window) -> str:
-    """Multiply a measurement. An owner gets a whole core, and other processes use `PLANNED_LOAD` of theirs."""
+def _sizing(window: Window, idle: dict[str, float]) -> str:
+    """Multiply the cost of the turns, and add the idle load once for each cell.
+
+    An owner gets a whole core, and other processes use `PLANNED_LOAD` of theirs.
+    """
     users = window.rate * TURN_S
-    per_owner = {kind: 1 if kind == OWNER else cores / PLANNED_LOAD for kind, cores in window.cores.items()}
-    fleet = {kind: ceil(cores * PLANNED_USERS / users) for kind, cores in per_owner.items()}
+    owners = ceil(PLANNED_USERS / users)
+    cells = ceil(owners / OWNERS_PER_CELL)
+    fleet = {}
+    for kind, cores in window.cores.items():
+        busy_cores = owners * (cores - idle[kind]) + cells * idle[kind]
+        fleet[kind] = owners if kind == OWNER else ceil(busy_cores / PLANNED_LOAD)
     total = sum(fleet.values())
     shares = ", ".join(f"{kind} {cores}" for kind, cores in fleet.items())
     return f"{users:.0f} users per owner, {PLANNED_USERS / total:.0f} per core | {total} cores for {PLANNED_USERS:,} ({shares})"

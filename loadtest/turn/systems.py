@@ -12,7 +12,7 @@ from urllib.parse import urlencode
 
 from loadtest.documents.fleet import Client, database_server, total_cpu_s
 from loadtest.harness.builds import ROOT
-from loadtest.harness.processes import Process, free_port
+from loadtest.harness.processes import Process, core_wait_s, free_port
 from loadtest.turn.streams import StreamClient
 from loadtest.turn.workload import PERSONA, Message, Turn, User
 from tests.compat.builds import KEY, Build
@@ -46,8 +46,16 @@ class System(ABC):
         """Kill the owner, and start it again."""
 
     @abstractmethod
+    def pids(self) -> dict[str, list[int]]:
+        """By kind of process."""
+
     def cpu_s(self) -> dict[str, float]:
         """Return the CPU time so far, by kind of process."""
+        return {kind: sum(map(total_cpu_s, pids)) for kind, pids in self.pids().items()}
+
+    def core_wait_s(self) -> dict[str, float]:
+        """Return the time spent waiting for a core so far, by kind of process."""
+        return {kind: sum(map(core_wait_s, pids)) for kind, pids in self.pids().items()}
 
     @abstractmethod
     async def take(self, turn: Turn, earlier: list[Message]) -> None:
@@ -101,8 +109,8 @@ class OneServer(System):
         except TimeoutError:
             raise RuntimeError(f"{self.name} has not started: {self._process.tail()}") from None
 
-    def cpu_s(self) -> dict[str, float]:
-        return {OWNER: total_cpu_s(self._process.pid), "PostgreSQL": total_cpu_s(self._database.process.pid)}
+    def pids(self) -> dict[str, list[int]]:
+        return {OWNER: [self._process.pid], "PostgreSQL": [self._database.process.pid]}
 
     async def take(self, turn: Turn, earlier: list[Message]) -> None:
         await StreamClient(turn).run(self._address, earlier)

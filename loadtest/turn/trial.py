@@ -99,6 +99,14 @@ class Trial:
             self.report(f"{skipped} turns found no free user; raise --users")
         return window
 
+    async def measure_idle(self, seconds: float) -> dict[str, float]:
+        """Return the cores that each kind of process uses without a turn, which is the system's fixed cost."""
+        before = self.system.cpu_s()
+        await asyncio.sleep(seconds)
+        cores = {kind: (total_s - before[kind]) / seconds for kind, total_s in self.system.cpu_s().items()}
+        self.report("idle, CPU ms per second: " + ", ".join(f"{kind} {1000 * share:.0f}" for kind, share in cores.items()))
+        return cores
+
     async def find_capacity(self, rate: float) -> None:
         """Approach it from a guess. Turns may queue sooner, as when the machine runs out of cores first."""
         async with asyncio.timeout(DRAIN_S), asyncio.TaskGroup() as tasks:
@@ -114,6 +122,7 @@ class Trial:
     async def _play(self, tasks: asyncio.TaskGroup, rate: float, seconds: float) -> Window:
         """Begin turns at random times, whether or not earlier ones have ended."""
         before = self.system.cpu_s()
+        waited_before = self.system.core_wait_s()
         ended_before = len(self.ended)
         start = monotonic()
         turns = []
@@ -126,8 +135,9 @@ class Trial:
         await asyncio.sleep(start + seconds - monotonic())
         elapsed_s = monotonic() - start
         cores = {kind: (total_s - before[kind]) / elapsed_s for kind, total_s in self.system.cpu_s().items()}
+        waits = {kind: max(total_s - waited_before[kind], 0) / elapsed_s for kind, total_s in self.system.core_wait_s().items()}
         ended = len(self.ended) - ended_before
-        return Window(turns, max(len(turns) + ended, 1) / 2 / elapsed_s, cores)
+        return Window(turns, max(len(turns) + ended, 1) / 2 / elapsed_s, cores, waits)
 
     async def _take(self, turn: Turn) -> None:
         user = turn.user

@@ -7,7 +7,7 @@ from pathlib import Path
 from loadtest.harness.builds import build, installed_release
 from tests.compat.builds import CURRENT, Build
 
-RELEASE = "0.6.0"
+RELEASE = "0.7.0"
 THIS_BUILD = "this build"
 
 

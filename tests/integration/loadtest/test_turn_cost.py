@@ -13,7 +13,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.mark.parametrize(("row", "system"), [("cost", "hand-built"), ("cell", "this build, whole cell")])
 def test_every_system_passes_the_benchmarks_checks(row, system):
-    small = ["--users=12", "--rounds=1", "--seconds=2", "--capacity=1", "--cell-rate=0.5"]
+    small = ["--users=12", "--cell-users=4", "--rounds=1", "--seconds=2", "--capacity=1", "--cell-rate=0.5"]
     assert f"| CPU ms per turn | {system} |" in CURRENT.run("-m", "loadtest.turn", "--interpreted", "--rows", row, *small)
 
 
