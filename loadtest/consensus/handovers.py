@@ -6,6 +6,7 @@ Each worker keeps one lease and one connection. etcd is called through its JSON 
 import base64
 import http.client
 import json
+import sys
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -20,6 +21,7 @@ from loadtest.proxy.tables import markdown
 
 WORKERS: Final = 8
 LEASE_S: Final = 600
+STALL_S: Final = 5.0
 FOLLOWER: Final = "a following voter"
 CLIENT: Final = "a client agent"
 Request = Callable[[str, str, dict[str, Any]], Any]
@@ -32,21 +34,21 @@ class Sample:
     rate: float
 
 
-def _pilotfish_turn(request: Request) -> Callable[[], None]:
+def _pilotfish_turn(request: Request, lock: str) -> Callable[[], None]:
     lease = request("POST", "/v1/leases", {"ttl": f"{LEASE_S}s"})["lease"]
 
     def take_turn() -> None:
-        request("POST", "/v1/locks/bench", {"lease": lease, "wait": "30s"})
-        request("DELETE", "/v1/locks/bench", {"lease": lease})
+        request("POST", f"/v1/locks/{lock}", {"lease": lease, "wait": "30s"})
+        request("DELETE", f"/v1/locks/{lock}", {"lease": lease})
 
     return take_turn
 
 
-def _etcd_turn(request: Request) -> Callable[[], None]:
+def _etcd_turn(request: Request, lock: str) -> Callable[[], None]:
     lease = request("POST", "/v3/lease/grant", {"TTL": LEASE_S})["ID"]
 
     def take_turn() -> None:
-        held = request("POST", "/v3/lock/lock", {"name": base64.b64encode(b"bench").decode(), "lease": lease})
+        held = request("POST", "/v3/lock/lock", {"name": base64.b64encode(lock.encode()).decode(), "lease": lease})
         request("POST", "/v3/lock/unlock", {"key": held["key"]})
 
     return take_turn
@@ -62,9 +64,12 @@ def _request(connection: http.client.HTTPConnection, method: str, path: str, bod
 
 
 def _rate(api: str, port: int, seconds: float) -> float:
+    """Raises TimeoutError if the lock stalls."""
+    lock = f"bench-{time.monotonic_ns()}"  # a stalled round leaves its lock held
+
     def work(worker: int) -> int:
-        with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=60)) as connection:
-            take_turn = (_etcd_turn if api == "etcd" else _pilotfish_turn)(partial(_request, connection))
+        with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=STALL_S)) as connection:
+            take_turn = (_etcd_turn if api == "etcd" else _pilotfish_turn)(partial(_request, connection), lock)
             turns = 0
             while time.perf_counter() < began + seconds:
                 take_turn()
@@ -88,7 +93,13 @@ def measure(groups: list[Group | Nginx], rounds: int, seconds: float) -> list[Sa
         if isinstance(group, Pilotfish):
             ports[CLIENT] = group.start_client_agent()
         for _ in range(rounds):
-            samples += [Sample(group.name, place, _rate(group.api, port, seconds)) for place, port in ports.items()]
+            for place, port in ports.items():
+                try:
+                    samples.append(Sample(group.name, place, _rate(group.api, port, seconds)))
+                except TimeoutError:
+                    if isinstance(group, Pilotfish):
+                        raise
+                    print(f"{group.name}'s lock stalled for {STALL_S:.0f} s, so this round is left out", file=sys.stderr)
         group.stop()
     return samples
 
