@@ -15,7 +15,9 @@ def margin(health: GroupHealthStatus) -> str:
 
 
 def impairment(member: ImpairedMemberStatus) -> str:
-    return f"{'voter' if member['voter'] else 'learner'} {member['name']} {_PROBLEMS.get(member['problem'], member['problem'])}"
+    role = "voter" if member["voter"] else "learner"
+    problem = _PROBLEMS.get(member["problem"], member["problem"])
+    return f"{role} {member['name']} {problem}"
 
 
 def lasting_impairments(health: GroupHealthStatus) -> list[tuple[ImpairedMemberStatus, str]]:

@@ -357,7 +357,8 @@ class Consensus(GroupState):
             elif (host := self.host()) is None or self.leaving:
                 self.query_server.answer_probe(name, "", "stopped")
             else:
-                self.query_server.answer_probe(name, self.name if host.leads else self.messenger.name_of(host.leader), "")
+                leader = self.name if host.leads else self.messenger.name_of(host.leader)
+                self.query_server.answer_probe(name, leader, "")
 
     def _take_query_results(self, name: str, results: tuple[messages.CommandResult, ...]) -> None:
         if results and results[0].ticket == messages.PROBE_TICKET:

@@ -87,7 +87,10 @@ def _sets(found: dict[str, Any]) -> RenderableType:
         table.add_row(Text(text.plain(row["name"])), row["mode"], *map(str, values))
     overrides = [f"{kind}: {', '.join(map(text.plain, found[kind]))}" for kind in ("drained", "buried") if found[kind]]
     warnings = [text.plain(f"{row['name']}: {warning}") for row in found["sets"] for warning in row.get("warnings", ())]
-    return Group(table, Text("\n".join(overrides + warnings) or ("" if found["sets"] else "no agent has registered a shard set yet")))
+    notes = overrides + warnings
+    if not notes and not found["sets"]:
+        notes = ["no agent has registered a shard set yet"]
+    return Group(table, Text("\n".join(notes)))
 
 
 def _key(found: dict[str, Any]) -> RenderableType:

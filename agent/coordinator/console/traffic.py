@@ -88,7 +88,8 @@ class RecentTraffic:
             before = _Totals(record.instance, {}, {})
         for series, count in counts.items():
             if (increase := count - before.counts.get(series, 0)) > 0:
-                if series.kind != "latency" or before.first_bytes.get(series.service) is None:  # else these are its lifetime's durations
+                has_first_byte_times = before.first_bytes.get(series.service) is not None
+                if series.kind != "latency" or not has_first_byte_times:  # those replace the durations of whole requests
                     self._increases[record.region, series] += increase
         for service, packed in first_bytes.items():
             earlier = before.first_bytes.get(service, ())

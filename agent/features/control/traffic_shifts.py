@@ -96,7 +96,7 @@ class TrafficShifts:
             self._look_up(shift.to)
 
     def _look_up(self, name: str) -> bool:
-        """Have discovery install the service, if it is a Kubernetes Service. Return False while that is under way."""
+        """Have discovery install the service, if it is a Kubernetes Service. Return False while that is in flight."""
         discover = self._agent.path.discover
         if discover is None or not is_discovered(name) or name in self._agent.settings.services:
             return True
