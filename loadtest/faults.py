@@ -16,7 +16,7 @@ from tests.harness.faults.cell import Cell, Measurement
 from tests.harness.faults.isolated import run_isolated
 from tests.harness.faults.table import BESIDE_RELEASE, OF_DOCUMENTS, TABLE, UNDER_STRICT_MTLS
 
-PAGE = ROOT / "docs" / "benchmarks" / "faults.md"
+PAGE = ROOT / "docs" / "benchmarks" / "fleet.md"
 ALL_RESULTS = ROOT / "loadtest" / "faults.md"
 FAILED = "**failed**"
 SUMMARY_HEADER = ("Dependency", "Faults with an alternative", "Of those, without disruption", "Longest disruption", "Its cause")

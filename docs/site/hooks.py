@@ -88,7 +88,6 @@ USER_SECTIONS = {
     "Benchmarks": (
         "benchmarks/README",
         "benchmarks/turns",
-        "benchmarks/completions",
         "benchmarks/documents",
         "benchmarks/performance",
         "benchmarks/*",

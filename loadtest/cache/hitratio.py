@@ -1,4 +1,4 @@
-"""Compares every policy's hit ratio with Belady's on public and seeded synthetic traces, for docs/benchmarks/caching.md.
+"""Compares every policy's hit ratio with Belady's on public and seeded synthetic traces, for docs/benchmarks/performance.md.
 
 A full replay takes minutes with compiled policies and an hour without.
 
@@ -43,7 +43,7 @@ TRACES = {
 }
 REQUESTS = 200_000
 BEGIN, END = "<!-- hitratio: begin -->", "<!-- hitratio: end -->"
-PAGE = ROOT / "docs" / "benchmarks" / "caching.md"
+PAGE = ROOT / "docs" / "benchmarks" / "performance.md"
 ALL_RESULTS = Path(__file__).with_suffix(".md")
 """The results for each cache size. The page has only their means."""
 
@@ -211,7 +211,7 @@ def _costs_table(rows: list[dict[str, object]]) -> list[str]:
 def add(commands: Any) -> None:
     """Register the command."""
     ratio = commands.add_parser("hitratio", help="hit ratios of the eviction policies on public and synthetic traces, beside Belady")
-    ratio.add_argument("--docs", action="store_true", help="also write the tables into docs/benchmarks/caching.md")
+    ratio.add_argument("--docs", action="store_true", help="also write the tables into docs/benchmarks/performance.md")
     ratio.add_argument("--only", default="", help="replay these policies, and copy the others' results from loadtest/cache/hitratio.md")
     ratio.set_defaults(run=lambda given: main(given.docs, tuple(given.only.split(",")) if given.only else ()))
 

@@ -1,4 +1,7 @@
-"""`python -m loadtest.database`: the shard router beside PgBouncer, one server and release 0.2.0. See docs/benchmarks/postgresql.md."""
+"""`python -m loadtest.database`: the shard router beside PgBouncer, one server and release 0.2.0.
+
+See docs/benchmarks/performance.md#the-sql-router.
+"""
 
 import argparse
 import itertools

@@ -48,7 +48,7 @@ _WEIGHTS: Final = {
     "length": -0.85,
     "depth": -0.15,
 }
-"""A linear model of a quote's worth for its size. See docs/benchmarks/completions.md."""
+"""A linear model of a quote's worth for its size. See docs/benchmarks/documents.md#recall."""
 _MEANING_WEIGHTS: Final = {"meaning": 1.0, "nearby_meaning": 2.0}
 _WORD_FEATURES: Final = ("words", "roots", "topic", "has_word", "answers_match")
 _WORD_SHARE: Final = 0.35
