@@ -1,4 +1,11 @@
-"""What both storage formats share: the replica's identity, and the transactions that the storage thread runs. All calls block."""
+"""What both storage formats share: the replica's identity, and the transactions that the storage thread runs. All calls block.
+
+A store must never reuse a sequence number. It takes a new ID when its file, agent name or PostgreSQL timeline changes, and then catches up
+before it serves. Where a managed service hides the timeline, every server restart counts as such a change. Elsewhere a restart may be a
+restore that kept the timeline, so it too gives a new ID, but the store serves at once. The ID stays if an owner that outlived the restart
+finds every commit that it had seen, so that routine restarts do not lengthen the vectors. A restarted SQLite store may have been reverted
+in place, so its first write waits up to two seconds to sync with all peers, and takes a new ID if it cannot.
+"""
 
 import time
 from abc import ABC, abstractmethod

@@ -95,7 +95,6 @@ USER_SECTIONS = {
 }
 CONTRIBUTOR_SECTIONS = {
     "Internals": ("architecture", "internals/*"),
-    "Design": ("design/*",),
 }
 PARENT_LINK = re.compile(r"\]\((\.\./[^)#\s]+)(?:#[^)]*)?\)")
 

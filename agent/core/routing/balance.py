@@ -1,6 +1,10 @@
 """Load-balancing policies, one `Chooser` class each.
 
 A chooser is rebuilt when the set of usable endpoints changes, so that a pick never iterates over all of them.
+
+An untried endpoint starts with zero cost, as in Finagle. With a decaying 30 ms estimate, it would lose to a 1 ms endpoint for half a
+minute. Weights apply to the random draw and the in-flight count, because dividing the whole cost by weight would starve the lighter of two
+idle endpoints.
 """
 
 from bisect import bisect_left

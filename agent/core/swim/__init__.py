@@ -19,4 +19,11 @@ Limits on input:
 - A map has 32 fields, a list 64 items, and a push/pull 65,536 members.
 - There are 128 inbound streams (16 per address), with 32 MiB in total and 10 s each, and 64 outbound ones.
 - The keyring has 8 keys, of 16, 24 or 32 bytes.
+
+Pilotfish user data starts with `f5 01`, a kind (0 gossip, 1 request, 2 response) and an 8-byte clock. Serf logs and drops it. Agents
+rebroadcast Serf's own messages once, use its delegate versions (2–5) and tag format, and send its leave intent. Serf agents rotate keys
+separately, with `serf keys`.
+
+`phi_threshold` derives the probe timeout from past round trips. It is off by default because it saves little: most of the detection time is
+the refutation period.
 """

@@ -37,8 +37,7 @@ class WalConfig(Struct, frozen=True):
     """WAL sizes and retention.
 
     - `segment_bytes`: the size at which the next write starts a new segment. Compaction deletes whole segments.
-    - `fill_bytes`: how far ahead to zero-fill. Writing into allocated space needs no file system journal commit, so fdatasync is faster
-      (docs/design/consensus.md).
+    - `fill_bytes`: how far ahead to zero-fill. Writing into allocated space needs no file system journal commit, so fdatasync is faster.
     - `snapshots_kept`: snapshots to retain. The log is kept back to the oldest, so that each remains usable.
     """
 

@@ -1,4 +1,12 @@
-"""Presence: the Yjs awareness protocol. Each client publishes a JSON state with a clock, and renews it every 15 seconds."""
+"""Presence: the Yjs awareness protocol. Each client publishes a JSON state with a clock, and renews it every 15 seconds.
+
+Presence is relayed like an edit, but never stored. An agent queries the other agents' states once, when it loads the room.
+
+A y-websocket client accepts a state only if its clock is higher than the last one that it saw. It keeps those clocks when it disconnects,
+so after a reconnect it ignores unchanged states, as it does with the reference server. The agent has no safe remedy. If it raised the
+clocks, each participant's next update would be ignored. If it sent participants their own departure, applications would see their own user
+leave.
+"""
 
 import json
 from collections.abc import Collection

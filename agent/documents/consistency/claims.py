@@ -5,6 +5,9 @@ A claim is a consensus register that names its holder's partition. The holder ta
 A claim that is not released may hide a write that is still on its way to the database, or that was never published. Another agent may
 take it over at any time, but only after revoking it: it fences the holder's partition, and publishes whatever was committed before the
 fence. Timeouts only decide when that is worth trying.
+
+The register is the key `pilotfish/documents/COLLECTION/N/claim`. Agents of 0.3.0 have no fences. While one holds the claim or owns the
+partition, a takeover waits 15 seconds instead.
 """
 
 import asyncio

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 
 SWITCH_S: Final = 0.0005
 """GIL switch interval, so the log writer does not wait long for a busy event loop. Python's default of 5 ms would dominate commit latency:
-this raised write throughput with 64 clients by a third (docs/design/consensus.md).
+this raised write throughput with 64 clients by a third.
 """
 
 

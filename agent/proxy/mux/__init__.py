@@ -1,4 +1,4 @@
-"""Carries many HTTP/1 connections over one mTLS connection between two sidecars (docs/internals/multiplexing.md).
+"""Carries many HTTP/1 connections over one mTLS connection between two sidecars (docs/internals/proxy.md).
 
 The client opens another connection at 1,024 streams, and closes one after 30 seconds without streams. A connection takes no new streams
 once either end has reloaded its certificate or CAs, the peer's certificate has expired, the server has closed its listeners, or it is
@@ -15,4 +15,14 @@ On a lossy link, a busy stream moves to a connection of its own, which closes wi
 
 The server's greeting is `STREAMS_MAX HOST:PORT NUMBER` and a newline; release 0.3 sends no number. Stream ids increase, the client waits
 for ACCEPT under `timeouts.connect`, and frames of unknown types are ignored.
+
+The client offers the ALPN protocols `pilotfish-mux/1` and `pilotfish-mtls`; an older server selects the second, and gets a connection of
+its own. So do HTTP/2, relayed TCP, CONNECT and TLS inside mTLS. The framing is not HTTP/2, because libnghttp2 would split each body into 16
+KiB frames, which costs further copies.
+
+Each stream has its own window, so a stalled one never holds up the others. It starts at 64 KiB, or at 16 KiB beyond 128 streams, and grows
+within the buffer budget. Streams that wait for the socket take turns, but writes of up to 2 KiB, such as a model's tokens, go first.
+
+A link counts as distant and lossy if its round trip exceeds 2 ms and a packet was lost in the last 10 s. An agent moves at most 128
+streams, which needs Linux 5.4. `upstream.liveness` detects flows that a NAT or firewall has dropped.
 """

@@ -5,6 +5,10 @@ go unanswered is suspect, and takes no new streams. It is dead only if a new con
 retransmissions still do not. So a slow link, a stalled peer or an outage of the whole path breaks nothing that TCP would have kept.
 
 The calling end makes that new connection itself. The called end cannot, so it waits for one from the caller's host.
+
+After about 1 s without acknowledgements (3 s if idle), new requests take a new connection. The open streams are reset after 7 s, but only
+if a new connection to that address gets through. Otherwise they wait for up to 90 s, as they would without the agent. Both ends count in
+`pilotfish_sidecar_flows_dropped_total`.
 """
 
 import asyncio

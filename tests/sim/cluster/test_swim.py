@@ -1,4 +1,4 @@
-"""Membership guarantees in small simulated clusters. The command runs larger ones (docs/internals/membership.md)."""
+"""Membership guarantees in small simulated clusters. The command runs larger ones (docs/internals/cluster.md)."""
 
 import os
 import subprocess

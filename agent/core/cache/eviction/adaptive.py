@@ -2,12 +2,15 @@
 
 Shadow caches (`agent.core.cache.eviction.shadow`) simulate ten shapes on a sample of the keys. The cache adopts a shape whose lead exceeds
 both noise and the cost of switching. Nothing is flushed: the queues converge as entries are inserted and evicted. docs/concepts/eviction.md
-has hit ratios, and docs/design/caching.md the alternatives.
+has hit ratios.
 
 The most important parameter is the length of the ghost list, which remembers the keys of recently evicted entries. A key that returns while
 it is listed goes straight to the main queue. Suppose that a key comes back after 3,000 other evictions: a ghost list of 5,000 keys
 recognizes it, and one of 1,000 treats it as new. The best length depends on the traffic and the cache size. Only a significant lead counts,
 because following short bursts evicts entries that are needed again.
+
+Two alternatives were rejected. GDSF saves more waiting time, but needs a heap. Time-based ghost lists improve some traces, but worsen the
+worst case.
 """
 
 from typing import Final
