@@ -1,4 +1,8 @@
-"""Counts and lists each cell's users, and chooses the cell of a new one."""
+"""Counts and lists each cell's users, and chooses the cell of a new one.
+
+The count includes inactive users, and every other prefix of IDs like `NAME/…`. It leaves out chats, documents, rooms and scenes without a
+slash in their name. A placed user counts until their erasure.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
