@@ -24,8 +24,8 @@ class ScaleClient:
     def __init__(self, config: KubernetesApi, environment: Mapping[str, str] = os.environ) -> None:
         self._server = config.server or own_cluster(environment)
         self._cluster = Kubernetes(self._server, config.token_file, config.authorities, TIMEOUT_S)
-        self._versions = {"apps": "v1"}
-        """The preferred version of each API group that has been used."""
+        self._versions: dict[tuple[str, str], str] = {}
+        """The API version of each resource that has been used, by group and plural name."""
         self._throttled_until = 0.0
 
     async def close(self) -> None:
@@ -45,12 +45,13 @@ class ScaleClient:
             raise KubernetesError("no Kubernetes API: not running in a pod, and coordinator.scaling.kubernetes.server is not set")
         resource, _, group = scaled.kind.partition(".")
         group = group or SHORT_KINDS[resource]
-        path = f"/apis/{group}/{await self._version(group)}/namespaces/{scaled.namespace}/{resource}/{name}/scale"
+        version = "v1" if group == "apps" else await self._version(group, resource)
+        path = f"/apis/{group}/{version}/namespaces/{scaled.namespace}/{resource}/{name}/scale"
         try:
             found: dict[str, Any] = await self._ask(method, path, body)
         except KubernetesError as error:
-            if error.status == 404 and group != "apps":
-                self._versions.pop(group, None)  # an upgrade may have removed that version
+            if error.status == 404:
+                self._versions.pop((group, resource), None)  # an upgrade may have removed that version
             raise
         if (
             not isinstance(found, dict)
@@ -60,14 +61,25 @@ class ScaleClient:
             raise KubernetesError(f"{method} {path}: the response is not a Scale object")
         return found
 
-    async def _version(self, group: str) -> str:
-        if group not in self._versions:
-            found = await self._ask("GET", f"/apis/{group}")
-            version = str(found.get("preferredVersion", {}).get("version", "")) if isinstance(found, dict) else ""
-            if not _VERSION.fullmatch(version):
-                raise KubernetesError(f"GET /apis/{group}: the response names no preferred version")
-            self._versions[group] = version
-        return self._versions[group]
+    async def _version(self, group: str, resource: str) -> str:
+        if (group, resource) not in self._versions:
+            self._versions[group, resource] = await self._discover_version(group, resource)
+        return self._versions[group, resource]
+
+    async def _discover_version(self, group: str, resource: str) -> str:
+        """Return the first version that can scale the resource. The group's preferred one, which is listed first, may lack it."""
+        for version in await self._listed(f"/apis/{group}", "versions", "version"):
+            if _VERSION.fullmatch(version) and f"{resource}/scale" in await self._listed(f"/apis/{group}/{version}", "resources", "name"):
+                return version
+        raise KubernetesError(f"no version of the API group {group} has the subresource {resource}/scale")
+
+    async def _listed(self, path: str, member: str, key: str) -> list[str]:
+        """Return one field of each entry in a discovery document's list."""
+        found = await self._ask("GET", path)
+        entries = found.get(member) if isinstance(found, dict) else None
+        if not isinstance(entries, list):
+            raise KubernetesError(f"GET {path}: the response lists no {member}")
+        return [str(entry.get(key, "")) for entry in entries if isinstance(entry, dict)]
 
     async def _ask(self, method: str, path: str, body: Any = None) -> Any:
         if monotonic() < self._throttled_until:

@@ -7,6 +7,12 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
 TOKEN = "service-account-token"
+DISCOVERY: dict[str, dict[str, Any]] = {
+    "/apis/argoproj.io": {"versions": [{"version": "v1"}, {"version": "v1alpha1"}], "preferredVersion": {"version": "v1"}},
+    "/apis/argoproj.io/v1": {"resources": [{"name": "workflows"}]},
+    "/apis/argoproj.io/v1alpha1": {"resources": [{"name": "rollouts"}, {"name": "rollouts/scale"}]},
+}
+"""A group whose preferred version lacks the scaled resource."""
 
 
 class KubeScale:
@@ -50,8 +56,8 @@ class KubeScale:
             return self._refuse(401, "Unauthorized")
         if path == "/apis/metrics.k8s.io/v1beta1/namespaces/shop/pods":
             return 200, {"kind": "PodMetricsList", "items": self.pod_metrics}
-        if path == "/apis/argoproj.io":
-            return 200, {"kind": "APIGroup", "preferredVersion": {"groupVersion": "argoproj.io/v1alpha1", "version": "v1alpha1"}}
+        if path in DISCOVERY:
+            return 200, DISCOVERY[path]
         if not path.endswith("/scale") or resource not in self.replicas:
             return self._refuse(404, f"{path} not found")
         if method == "PUT":
