@@ -22,6 +22,8 @@ UNKNOWN: Final = -1
 NO_FLOOR: Final = ReplicaFloor(0, "")
 WAKE_MARGIN_S: Final = 30.0
 """Callers hold requests for `start_up` and this long, which covers reporting, deciding and scheduling."""
+REPORT_S: Final = 5.0
+"""The default interval over which an agent counts requests."""
 HOURS_MAX: Final = 48
 """Maximum hours of load history per commit."""
 
@@ -176,7 +178,8 @@ class Autoscaler:
         if now - self._grew_at > 2 * self.policy.start_up:  # replicas that would have started by now run without an agent
             readings += (Reading(ready=True, metrics={}),) * unseen
         minimum = current if floor.least is None else floor.least
-        seen = Observation(current, readings, load, now - self._active_at, silent, each, has_demand, minimum, floor.why)
+        counted_s = REPORT_S if self.policy.forecast.metric == "requests" else 0.0
+        seen = Observation(current, readings, load, now - self._active_at, silent, each, has_demand, minimum, floor.why, counted_s)
         decision = self.engine.decide(now, wall, seen)
         return replace(decision, reasons=(*decision.reasons, *workload.caveats(self.policy), *self._namespace_notes(workload)))
 

@@ -70,7 +70,7 @@ class Observations:
     def _add_calls(self, record: AgentRecord, namespace: str) -> None:
         for name, stats in record.sections.get("services", {}).items():
             uncached_per_s = stats.get("requests_per_s", 0.0) * (1 - (stats.get("hit_ratio") or 0.0))
-            demand = Demand(max(uncached_per_s, 0.0), max(stats.get("in_flight", 0), 0))
+            demand = Demand(max(uncached_per_s, 0.0), max(stats.get("in_flight", 0), 0), stats.get("tunnels_per_s", 0.0))
             self._calls.setdefault(without_port(name), []).append(_Calls(namespace, demand))
 
     def namespaces(self, name: str) -> tuple[str, ...]:
@@ -110,7 +110,7 @@ class Observations:
             for calls in self._calls.get(name, ())
             if name != scope.name or calls.namespace not in outside
         ]
-        return Demand(sum(one.requests_per_s for one in found), sum(one.in_flight for one in found)) if found else None
+        return Demand(*map(sum, zip(*found, strict=True))) if found else None
 
 
 def without_port(name: str) -> str:

@@ -20,6 +20,8 @@ class Demand(NamedTuple):
 
     requests_per_s: float
     in_flight: int
+    tunnels_per_s: float = 0.0
+    """The part of `requests_per_s` that were WebSockets."""
 
 
 class UsageSample(NamedTuple):
@@ -89,17 +91,25 @@ class Workload:
         return tuple(found)
 
     def load(self, metric: str) -> float | None:
-        """Sum a metric over the replicas. `requests` is at least the callers' uncached request rate, which works with zero replicas."""
-        values = [self._measured(replica, metric) for replica in self._all if replica.phase not in ("starting", "gone")]
-        known = [value for value in values if value is not None]
-        if metric != "requests" or self._demand is None:
+        """Sum a metric over the replicas. `requests` is at least the callers' uncached request rate, which works with zero replicas.
+
+        It leaves out WebSockets: they reconnect together whenever a pod comes or goes, which would look like a surge.
+        """
+        known = [value for replica in self._started() if (value := self._measured(replica, metric)) is not None]
+        if metric != "requests":
             return sum(known) if known else None
-        return max(sum(known), self._demand.requests_per_s)
+        if not known and self._demand is None:
+            return None
+        upgrades = sum(replica.metric("replica.upgrades_per_s") or 0.0 for replica in self._started() if replica.is_reporting)
+        sent = self._demand.requests_per_s - self._demand.tunnels_per_s if self._demand is not None else 0.0
+        return max(sum(known) - upgrades, sent, 0.0)
 
     def has_demand(self) -> bool:
         """Whether requests arrive, or any request or stream is open."""
-        has_open_calls = self._demand is not None and self._demand.in_flight > 0
-        return bool(self.load("requests")) or has_open_calls or any(replica.metric("in_flight") for replica in self._reporting())
+        if self._demand is not None and (self._demand.requests_per_s or self._demand.in_flight):
+            return True
+        has_arrivals = any(self._measured(replica, "requests") for replica in self._started())
+        return has_arrivals or any(replica.metric("in_flight") for replica in self._reporting())
 
     def may_be_in_use(self, policy: Policy) -> bool:
         """Whether a replica is busy, or may get requests that no agent sees."""
@@ -121,6 +131,9 @@ class Workload:
     def measured_namespaces(self) -> set[str]:
         """Return the namespaces whose pod metrics are needed."""
         return {replica.namespace for replica in self.members if any(_is_sidecars(replica, metric) for metric in UTILIZATIONS)}
+
+    def _started(self) -> list[Replica]:
+        return [replica for replica in self._all if replica.phase not in ("starting", "gone")]
 
     def _reporting(self) -> list[Replica]:
         return [replica for replica in self._all if replica.is_reporting]

@@ -64,6 +64,8 @@ class ServiceReport(Struct, frozen=True, kw_only=True):
     """Requests whose client gave up while the upstream was silent."""
     dropped: int = 0
     """WebSockets that the upstream ended first."""
+    tunnels_per_s: float = 0.0
+    """The part of `requests_per_s` that were WebSockets or other tunnels."""
 
 
 FirstBytes = Annotated[tuple[int, ...], Meta(max_length=BUCKETS + 1)]
@@ -111,6 +113,8 @@ class ReplicaReport(Struct, frozen=True, kw_only=True):
     """cpu and memory (fractions, for the agent's container unless the application reports its own); requests (per second), in_flight,
     queue, p50_s and p99_s if requests pass through the ingress; and any metrics from `POST /load`.
     """
+    upgrades_per_s: float = 0.0
+    """The part of the metric `requests` that opened a WebSocket or another tunnel."""
 
 
 Slot = Annotated[int, Meta(ge=0, lt=SLOTS)]

@@ -4,7 +4,7 @@ It takes the larger of current demand (`targets`) and the demand expected once a
 policy's rate limits and bounds.
 """
 
-from math import ceil, inf
+from math import ceil, inf, sqrt
 from typing import Final
 
 from msgspec import Struct
@@ -25,6 +25,9 @@ IDLE: Final = 0.01
 """Below this fraction of its target, a metric is too idle to estimate capacity from."""
 SATURATED: Final = 1.3
 """Above this multiple of the target, replicas are too saturated to estimate capacity from."""
+SPIKE_SIGMAS: Final = 4.0
+SPIKE_ARRIVALS: Final = 2
+"""Random arrivals rarely exceed their mean by this many standard deviations, plus this many arrivals."""
 
 
 class Observation(Struct, frozen=True):
@@ -38,6 +41,7 @@ class Observation(Struct, frozen=True):
     - `each`: mean capacity of a reporting replica, which exceeds 1 with larger pools.
     - `asked`: whether the service has any demand, regardless of the forecast's metric.
     - `least`, `because`: an imposed minimum count and its reason.
+    - `counted_s`: the time over which arrivals were counted to get `load`, or 0 if it is not such a sample.
     """
 
     replicas: int
@@ -49,6 +53,7 @@ class Observation(Struct, frozen=True):
     asked: bool = False
     least: int = 0
     because: str = ""
+    counted_s: float = 0.0
 
 
 class Decision(Struct, frozen=True):
@@ -80,6 +85,8 @@ class Engine:
         self.forecaster = forecaster or Seasonal(horizon(policy), (policy.forecast.quantile,))
         self.carried = 0.0
         """The learned load per replica at its targets, or 0 if unknown."""
+        self._capacity_weight = CAPACITY_DECAY
+        """Of the next sample. It falls from 1, so that the first samples count equally."""
         self.pace = Stabilizer()
         self._latency_steps = {target.metric: LatencySteps() for target in policy.metrics if target.metric in LATENCIES}
         self._minute = -1
@@ -171,6 +178,11 @@ class Engine:
         self._minute = minute
         self._loads.append(load)
 
+    def _learn_capacity(self, load_per_replica: float) -> None:
+        weight = self._capacity_weight if self.carried else 1.0
+        self.carried += (load_per_replica - self.carried) * weight
+        self._capacity_weight = max(weight / (1 + weight), CAPACITY_DECAY)
+
     def _ahead(self, seen: Observation, wants: tuple[MetricRecommendation, ...], reasons: list[str]) -> tuple[int, float, float] | None:
         """Replicas for the expected load, that load, and the replicas before rounding. Capacity per replica is learned while no metric
         is saturated, so a spike counts at once, however little of it a saturated processor shows."""
@@ -179,15 +191,22 @@ class Engine:
             return None
         ready = seen.each * sum(reading.ready for reading in seen.readings)
         if IDLE * ready <= needed <= SATURATED * ready:
-            per_replica = seen.load / needed
-            self.carried += (per_replica - self.carried) * (CAPACITY_DECAY if self.carried else 1.0)
+            self._learn_capacity(seen.load / needed)
         if not self.carried:
             return None
         predicted = self.forecaster.ahead(self.policy.forecast.quantile)
-        load = max(predicted or 0.0, seen.load)
+        load = max(predicted or 0.0, _without_noise(seen.load, needed * self.carried, seen.counted_s))
         exact = min(load / self.carried, needed * self.policy.forecast.growth_max)
         current = seen.replicas
         replicas = current if current and tolerated(exact / current, self.policy.behavior) else round_up(exact)
         forecast_text = "no forecast yet" if predicted is None else f"{predicted:.3g} in {horizon(self.policy)} minutes"
         reasons.append(f"{self.policy.forecast.metric}: {seen.load:.3g} now, {forecast_text}, {self.carried:.3g} per replica: {exact:.1f}")
         return replicas, load, exact
+
+
+def _without_noise(load: float, expected: float, counted_s: float) -> float:
+    """Return the load, or else the one that the metrics imply if chance explains the excess. Few arrivals make a noisy rate."""
+    if not counted_s:
+        return load
+    noise = (SPIKE_SIGMAS * sqrt(expected * counted_s) + SPIKE_ARRIVALS) / counted_s
+    return min(load, expected) if load <= expected + noise else load

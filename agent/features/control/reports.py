@@ -31,11 +31,24 @@ APPLICATION: Final = "application"
 class _Totals:
     """One service's counters since the agent started."""
 
-    __slots__ = ("answered", "asked", "duration_s", "errors", "first_bytes", "latency", "own", "requests", "started")
+    __slots__ = (
+        "answered",
+        "asked",
+        "duration_s",
+        "errors",
+        "first_bytes",
+        "latency",
+        "own",
+        "requests",
+        "started",
+        "tunnels_ended",
+        "tunnels_opened",
+    )
 
     def __init__(self, counters: ServiceCounters | None = None) -> None:
         self.requests = self.errors = self.asked = self.answered = self.own = self.started = 0
         self.first_bytes: Latencies = {}
+        self.tunnels_opened = self.tunnels_ended = 0
         self.duration_s = 0.0
         self.latency = [0] * (len(LATENCY_BOUNDS_S) + 1)
         if counters is None:
@@ -53,6 +66,7 @@ class _Totals:
             for bucket, count in enumerate(series.buckets):
                 self.latency[bucket] += count
         self.errors += counters.failed_late
+        self.tunnels_opened, self.tunnels_ended = counters.tunnels_opened, counters.tunnels_ended
         self.started = self.requests + counters.in_flight
         if self.started:
             self.first_bytes = {bucket: count for bucket, count in enumerate(counters.first_byte) if count}
@@ -70,6 +84,7 @@ class Reports:
         """The application's stats in the last report, if its requests pass through the ingress."""
         self._arrivals_per_s = 0.0
         """Of the application. A stream counts when it opens, and a request that waits counts too."""
+        self._upgrades_per_s = 0.0
         self._busiest: list[str] = []
         self._read_at = perf_counter()
         self._settings: Settings | None = None
@@ -101,8 +116,9 @@ class Reports:
         }
         self._application = stats.get(APPLICATION)
         if APPLICATION in totals:
-            arrivals = totals[APPLICATION].started - (before.get(APPLICATION) or _Totals()).started
-            self._arrivals_per_s = _rounded(max(arrivals, 0) / elapsed_s)
+            after, earlier = totals[APPLICATION], before.get(APPLICATION) or _Totals()
+            self._arrivals_per_s = _rounded(max(after.started - earlier.started, 0) / elapsed_s)
+            self._upgrades_per_s = _rounded(max(after.tunnels_opened - earlier.tunnels_opened, 0) / elapsed_s)
         return stats
 
     def first_bytes(self) -> dict[str, FirstBytes]:
@@ -139,6 +155,7 @@ class Reports:
             pod=os.environ.get("POD_NAME", ""),
             application=control.application_state() if control is not None else "healthy",
             metrics=metrics,
+            upgrades_per_s=self._upgrades_per_s,
         )
 
     def cache(self) -> CacheReport:
@@ -191,6 +208,7 @@ def _service_report(now: _Totals, before: _Totals, elapsed_s: float, cluster: Cl
         rejected=counters.rejected if counters is not None else 0,
         abandoned=counters.abandoned if counters is not None else 0,
         dropped=counters.dropped if counters is not None else 0,
+        tunnels_per_s=_rounded((now.tunnels_ended - before.tunnels_ended) / elapsed_s),
     )
 
 

@@ -92,6 +92,8 @@ class ServiceCounters:
         """An upstream's 4xx responses, and their gRPC counterparts."""
         self.abandoned = 0
         """Requests whose client gave up while the upstream was silent."""
+        self.tunnels_opened = 0
+        self.tunnels_ended = 0
         self.dropped = 0
         """WebSockets and other upgraded connections that the upstream ended first."""
         self.grpc_calls: dict[int, int] = {}

@@ -1,5 +1,6 @@
 """Scaling judges a Deployment by its pods, and adds replicas for latency only while that helps."""
 
+from random import Random
 from types import SimpleNamespace
 
 import msgspec
@@ -24,8 +25,9 @@ def policy(metric="cpu", value=0.5, **more):
     return msgspec.convert({"max_replicas": 40, "metrics": [{"metric": metric, "value": value}], **more}, ScalingPolicy)
 
 
-def agent(name, namespace="shop", application="healthy", ingress=None, **metrics):
+def agent(name, namespace="shop", application="healthy", ingress=None, upgrades_per_s=0.0, **metrics):
     replica = {"service": "web", "namespace": namespace, "pod": name, "application": application, "metrics": {"requests": 0, **metrics}}
+    replica["upgrades_per_s"] = upgrades_per_s
     return AgentRecord(f"{name}.{namespace}", sections={"replica": replica, "services": {"application": ingress or {}}})
 
 
@@ -124,6 +126,7 @@ def test_another_namespace_does_not_count():
         ([agent("a", cpu=0.0)], 0),
         ([agent("a", cpu=0.0, in_flight=20)], 1),
         ([agent("a", cpu=0.45)], 1),
+        ([agent("a", cpu=0.0, requests=1, upgrades_per_s=1)], 1),
         ([agent("a", cpu=0.0), caller("web.shop:80", in_flight=1)], 1),
         ([agent("a", cpu=0.0), caller("web.test:80", in_flight=1)], 0),
     ],
@@ -131,6 +134,29 @@ def test_another_namespace_does_not_count():
 def test_only_a_service_that_is_not_in_use_is_scaled_to_zero(agents, expected):
     autoscaler = Autoscaler("web", policy(min_replicas=0, idle=60.0, kubernetes=WEB), NOTHING, 0.0)
     assert autoscaler.decide(100.0, WALL, Observations(agents), 1).replicas == expected
+
+
+def replicas_wanted(fleets):
+    """The most that four replicas with ten open streams each are asked to become. `fleets` has the agents at each decision."""
+    autoscaler = Autoscaler("web", policy("in_flight", 10), NOTHING, 0.0)
+    return max(autoscaler.decide(5.0 * number, WALL, Observations(agents), 4).asked for number, agents in enumerate(fleets))
+
+
+def streaming(requests_per_s, upgrades_per_s=0.0):
+    replicas = [agent(name, in_flight=10, requests=requests_per_s / 4, upgrades_per_s=upgrades_per_s / 4) for name in "abcd"]
+    return [*replicas, caller("web", requests_per_s=requests_per_s, tunnels_per_s=upgrades_per_s)]
+
+
+@pytest.mark.parametrize(("upgrades_per_s", "expected"), [(38, 4), (0, 12)])
+def test_reconnecting_websockets_are_no_surge(upgrades_per_s, expected):
+    assert replicas_wanted([streaming(2)] * 50 + [streaming(40, upgrades_per_s)]) == expected
+
+
+@pytest.mark.parametrize("requests_per_s", [0.05, 1, 10])
+def test_random_arrivals_are_no_surge(requests_per_s):
+    random = Random(1)
+    counts = [sum(random.random() < requests_per_s / 200 for _ in range(1000)) for _ in range(200)]
+    assert replicas_wanted(streaming(count / 5) for count in counts) == 4
 
 
 def test_a_woken_service_has_time_to_start_and_its_callers_hold_requests():
