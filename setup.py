@@ -78,6 +78,7 @@ REQUESTS = (
             "buffer_budget",
             "error_responses",
             "cache/serve",
+            "shards/reconnect",
             "shards/shard_set",
             "shards/suspension",
             "shards/ticket",

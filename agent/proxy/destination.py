@@ -5,6 +5,8 @@ and then `take_limits`. So a request gets the access rules, headers and limits o
 it reaches, and no credentials that were meant for another.
 """
 
+from typing import Final
+
 from agent.core.http.fields import Field
 from agent.core.http.head import RequestHead
 from agent.core.inference import credentials
@@ -19,8 +21,23 @@ from agent.proxy import flags
 from agent.proxy.datapath import DataPath, RoutePolicy
 from agent.proxy.plugins.changes import Decision
 from agent.proxy.plugins.host import RequiredPluginFault, Rewritten
+from agent.proxy.shards.shard_set import ShardUse
 from agent.proxy.sink import Failure
 from agent.proxy.telemetry.request_record import RequestRecord
+
+_LOW_BITS: Final = 0xFFFFFFFF
+"""Ring hashing uses the high bits. Sharing them would put a share's callers on few endpoints."""
+
+
+def keyed_draw(split_on: str, head: RequestHead, shards: ShardUse | None, caller: bytes) -> int:
+    """Return the number by which a split assigns every request with this key, or -1 without a key."""
+    value: bytes | None
+    if split_on == BY_SHARD and shards is not None:
+        slot = shards.slot(head, caller)
+        value = b"%d" % slot if slot >= 0 else None
+    else:
+        value = hash_source(split_on, head, caller)
+    return hash_of(value) & _LOW_BITS if value else -1
 
 
 class Origin:
@@ -164,18 +181,11 @@ class Destination:
 
     def _split_draw(self, split_on: str) -> int:
         origin = self.origin
-        value: bytes | None = None
         if split_on:
-            head = self.decision.unstripped(self.decision.head)
-            shards = self.policy.shards
-            if split_on == BY_SHARD and shards is not None:
-                slot = shards.slot(head, origin.caller)
-                value = b"%d" % slot if slot >= 0 else None
-            else:
-                value = hash_source(split_on, head, origin.caller)
-        drawn = hash_of(value) if value else origin.pinned_draw
-        # Ring hashing uses the high bits. Sharing them would put a share's callers on few endpoints.
-        return drawn & 0xFFFFFFFF if drawn >= 0 else origin.path.random_u32()
+            draw = keyed_draw(split_on, self.decision.unstripped(self.decision.head), self.policy.shards, origin.caller)
+            if draw >= 0:
+                return draw
+        return origin.pinned_draw & _LOW_BITS if origin.pinned_draw >= 0 else origin.path.random_u32()
 
     def _serve_route(self, name: str, source: RouteTarget) -> "Destination":
         path, head = self.origin.path, self.decision.head

@@ -22,7 +22,7 @@ from agent.proxy.listener_context import RequestPlan
 from agent.proxy.reply import Downstream, NullTransport, Reply
 from agent.proxy.sink import Failure, ResponseSink
 from agent.proxy.telemetry.counters import LOCAL, ServiceCounters
-from agent.proxy.telemetry.outcomes import CLIENT, NEITHER, UPSTREAM, count_outcome, looks_like_close
+from agent.proxy.telemetry.outcomes import CLIENT, NEITHER, UPSTREAM, asks_to_reconnect, count_outcome, looks_like_close
 from agent.proxy.telemetry.request_record import RequestRecord
 from agent.proxy.upstream.connection import UpstreamConnection
 from agent.proxy.upstream.forward import Forward
@@ -90,6 +90,8 @@ class Exchange(Reply):
         """When the client last got a piece of the body, or its tunnel opened. 0 before that."""
         self.tunnel_input_at = 0.0
         """When the client last sent data through the tunnel."""
+        self.tunnel_inputs = 0
+        """How often it has."""
         self.record: RequestRecord | None = None
         """Records decisions for diagnostics. None if recording is disabled."""
         self.explain_requested = False
@@ -307,7 +309,9 @@ class Exchange(Reply):
         if self.over:
             return
         if self.tunnel:
-            if looks_like_close(piece):
+            if asks_to_reconnect(piece):
+                self.note_planned_close()
+            elif looks_like_close(piece):
                 self._note_closing(UPSTREAM)
             if self.tunnel_filter is not None:
                 piece = self.tunnel_filter.filter(piece)
@@ -397,6 +401,7 @@ class Exchange(Reply):
     def open_tunnel(self, raw: bytes) -> None:
         self.answered = True
         self.tunnel = True
+        self._counters().tunnels_opened += 1
         self.note_output()
         self.handshake_s = self.output_at - self.started
         self.keep = False
@@ -449,6 +454,7 @@ class Exchange(Reply):
         upstream.transport.write(data)
         forward.touch()
         self.tunnel_input_at = self.path.now
+        self.tunnel_inputs += 1
         forward.charge_upload(upstream, len(data))
         if upstream.writing_paused:
             self.connection.request_body_paused(paused=True)
@@ -461,6 +467,10 @@ class Exchange(Reply):
             if transport.can_write_eof() and not transport.is_closing():
                 transport.write_eof()
         self._tunnel_ended(CLIENT)
+
+    def note_planned_close(self) -> None:
+        """Record that the client is asked to reconnect. That is no failure of the upstream, whichever side then closes first."""
+        self._note_closing(CLIENT)
 
     def _note_closing(self, side: int) -> None:
         if self.closed_first == NEITHER:
@@ -578,6 +588,7 @@ class Exchange(Reply):
         if self.output_at == 0.0:
             counters.record_first_byte(elapsed)
         if self.tunnel:
+            counters.tunnels_ended += 1
             if self.was_dropped():
                 counters.dropped += 1
             return

@@ -36,8 +36,10 @@ class ShardPolicy(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True)
     """Rebalancing interval. Failures are handled immediately."""
     hold: Duration = 10.0
     """How long requests wait for a shard that is between owners."""
-    drain: Duration = 10.0
-    """How long an owner has to finish in-flight requests when an exclusive shard moves."""
+    drain: Duration = 90.0
+    """How long an owner has to finish in-flight requests when an exclusive shard moves. The default covers a model's reply. Long polls and
+    event subscriptions get at most `hold`. In every mode, it also limits the wait for a pause in which to close a WebSocket.
+    """
     deadly_hosts: Positive = 3
     """Keys are quarantined once this many instances have crashed while holding them, within `deadly_window`."""
     deadly_window: Duration = 600.0

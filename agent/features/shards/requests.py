@@ -3,14 +3,19 @@
 from typing import Final
 
 from agent.core.placement.poison_keys import SUSPECTS_MAX
+from agent.proxy.shards.reconnect import KeyedRequest
 from agent.proxy.shards.shard_set import ShardSet
 from agent.proxy.shards.ticket import Ticket
 
 SUSPENDED_S_MAX: Final = 20.0
 """How long requests wait for a lapsed lease to return. An election takes far less."""
-QUIET_S: Final = 0.3
-QUIET_WAIT_S: Final = 2.0
-"""A WebSocket whose key has moved is closed in its next pause of `QUIET_S`, or else after this long."""
+QUIET_S: Final = 1.0
+"""A WebSocket whose key has moved is closed in its next pause of this length, so that a streamed reply can finish."""
+FIRST_TOKEN_S: Final = 5.0
+"""The pause must be this long if the client sent the last message, since the reply may be about to begin."""
+INTERACTIVE_WAIT_S: Final = 2.0
+INTERACTIVE_INPUTS_PER_S: Final = 1.0
+"""A client that sends this often is not waiting for a reply, and may never pause. Its WebSocket gets only `INTERACTIVE_WAIT_S`."""
 CLOSING_S: Final = 1.0
 """How long a client has to answer the Close frame."""
 EVIDENCE_S: Final = 15.0
@@ -37,7 +42,7 @@ class OwnedRequests:
             if shard.mine and not shard.leaving and not ticket.closed_at:
                 ticket.moved_at = 0.0
             elif self._shards.exclusive or ticket.exchange.head.upgrade:
-                ticket.moved_at = ticket.moved_at or now
+                ticket.note_move(now)
                 self._moved.append(ticket)
 
     def tick(self, now: float, reaches_coordinator: bool) -> None:
@@ -67,17 +72,12 @@ class OwnedRequests:
 
     def _wind_up(self, ticket: Ticket, now: float) -> None:
         """Ask a WebSocket to reconnect. Any other request may finish, but in exclusive mode only within `drain`."""
-        shards, exchange = self._shards, ticket.exchange
-        waited_s = now - ticket.moved_at
-        if ticket.closed_at:
-            if now - ticket.closed_at > CLOSING_S:
-                ticket.cut("the shard moved, and the client did not close its WebSocket")
-        elif shards.exclusive and waited_s > shards.drain_s:
-            ticket.cut(f"the shard moved, and the response was not complete within {shards.drain_s:g} s")
-        elif ticket.is_websocket():
-            quiet_s = now - max(exchange.output_at, exchange.tunnel_input_at)
-            if quiet_s >= QUIET_S or waited_s >= QUIET_WAIT_S:
-                ticket.ask_to_reconnect()
+        shards = self._shards
+        drain_s = min(shards.drain_s, shards.hold_s) if _is_listening(ticket) else shards.drain_s
+        if shards.exclusive and not ticket.closed_at and now - ticket.moved_at > drain_s:
+            ticket.cut(f"the shard moved, and the response was not complete within {drain_s:g} s")
+        else:
+            close_when_quiet(ticket, now)
 
     def suspects(self, now: float, is_down: bool) -> list[int]:
         """Return the slots of the requests that the application has cut off and, if it is down, of those that it has not answered."""
@@ -93,6 +93,35 @@ class OwnedRequests:
             if now - request.at < EVIDENCE_S:
                 found.setdefault(request.address, []).append(request.slot)
         return found
+
+
+def close_when_quiet(request: KeyedRequest, now: float) -> None:
+    """Take the next step in ending a WebSocket whose key has moved. Other requests are left alone."""
+    if request.closed_at:
+        if now - request.closed_at > CLOSING_S:
+            request.cut("the shard moved, and the client did not close its WebSocket")
+    elif request.is_websocket() and not _may_carry_a_reply(request, now):
+        request.ask_to_reconnect()
+
+
+def _may_carry_a_reply(socket: KeyedRequest, now: float) -> bool:
+    exchange = socket.exchange
+    waited_s = now - socket.moved_at
+    inputs = exchange.tunnel_inputs - socket.inputs_before_move
+    is_interactive = waited_s >= INTERACTIVE_WAIT_S and inputs >= INTERACTIVE_INPUTS_PER_S * waited_s
+    if is_interactive or waited_s >= socket.shards.drain_s:
+        return False
+    if exchange.tunnel_input_at > exchange.output_at:
+        return now - exchange.tunnel_input_at < FIRST_TOKEN_S
+    return now - exchange.output_at < QUIET_S
+
+
+def _is_listening(ticket: Ticket) -> bool:
+    """Whether the request may be a long poll or a subscription. Those have no end to wait for, and are safe to repeat."""
+    exchange = ticket.exchange
+    if exchange.head.method != b"GET":
+        return False
+    return not exchange.answered or b"text/event-stream" in (exchange.head.get(b"accept") or b"")
 
 
 def _was_sent(ticket: Ticket) -> bool:

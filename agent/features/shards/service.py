@@ -11,6 +11,7 @@ from agent.core.routing.cluster import Cluster
 from agent.core.routing.endpoint import EndpointSpec
 from agent.features.control.spec import CONTROL
 from agent.features.shards.requests import OwnedRequests
+from agent.features.shards.versions import CallerSockets
 from agent.framework.addresses import parse_address
 from agent.framework.config import Settings
 from agent.framework.context import AgentContext
@@ -37,6 +38,7 @@ class ShardSetState:
         self.since = now
         self.map: ShardMap | None = None
         self.requests = OwnedRequests(self.shards)
+        self.caller_sockets = CallerSockets(self.shards)
         self.rates = Rates(now)
         self.learned: list[str] = []
         self.last_reported: tuple[Any, ...] = ()
@@ -200,6 +202,7 @@ class Sharding:
         now = self._agent.path.clock()
         for member in self.members.values():
             member.requests.tick(now, reaches_coordinator=control.silent_s < CONTACT_S)
+            member.caller_sockets.tick(now, self._agent.path)
             self._report_changes(member)
             resets = member.shards.resets
             if resets and resets[-1].at > member.resets_reported_at and now - member.resets_reported_at > RESETS_INTERVAL_S:

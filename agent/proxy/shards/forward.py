@@ -262,7 +262,10 @@ class ShardForward(Forward):
         self.resent = self.resent or attempt.sent
         self.tried += (attempt.endpoint,)
         if not waits or not (self._ask_peer(now) or self._hold(now)):
-            self._fail(now, timeouts.attributed_outcome(self, attempt, code, detail), timeouts.failure_of(self, code, detail))
+            failure = timeouts.failure_of(self, code, detail)
+            if waits:  # the slot is about to get another owner
+                failure.retry_after_s = 1.0
+            self._fail(now, timeouts.attributed_outcome(self, attempt, code, detail), failure)
 
     def _conclude(self, now: float, code: int) -> None:
         self._stop_waiting()

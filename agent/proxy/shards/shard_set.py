@@ -65,6 +65,8 @@ class ShardSet:
         self.waiting = 0
         self.tickets: dict[ShardTicket, None] = {}
         """In-flight local requests, oldest first (`agent.proxy.shards.ticket`). In affinity mode, only WebSockets."""
+        self.caller_sockets: dict[object, None] = {}
+        """WebSockets being forwarded to an owner (`agent.proxy.shards.reconnect`)."""
         self.cut_off: deque[CutOff] = deque(maxlen=SUSPECTS_MAX)
         """The latest requests that the local application began and did not finish."""
         self.resets: deque[CutOff] = deque(maxlen=SUSPECTS_MAX)

@@ -3,6 +3,7 @@
 from typing import Final
 
 from agent.core.http import grpc
+from agent.core.inference.websocket_frames import SERVICE_RESTART, close_frame
 from agent.proxy import flags
 from agent.proxy.telemetry.counters import ServiceCounters
 
@@ -11,6 +12,7 @@ SILENCE_S: Final = 1.0
 _BROKEN: Final = (flags.UPSTREAM_RESET, flags.UPSTREAM_TIMEOUT, flags.UPSTREAM_PROTOCOL_ERROR, flags.SHARD_ELSEWHERE)
 _CLOSE_FRAME: Final = 0x88
 _CLOSE_FRAME_BYTES_MAX: Final = 131
+_RECONNECT: Final = close_frame(SERVICE_RESTART)
 
 NEITHER: Final = 0
 UPSTREAM: Final = 1
@@ -34,3 +36,8 @@ def count_outcome(counters: ServiceCounters, status: int, grpc_status: int, flag
 def looks_like_close(data: bytes) -> bool:
     """Whether a read from a WebSocket is a Close frame. A guess that needs no parsing, and so is good only for statistics."""
     return 2 <= len(data) <= _CLOSE_FRAME_BYTES_MAX and data[0] == _CLOSE_FRAME
+
+
+def asks_to_reconnect(data: bytes) -> bool:
+    """Whether a read from a WebSocket ends with the Close frame that an agent sends when a key moves."""
+    return data.endswith(_RECONNECT)

@@ -97,11 +97,16 @@ class Forward(AttemptOwner):
             if self.deadline == 0.0 or limit < self.deadline:
                 self.deadline = limit
                 self.clients_deadline = False
-        held = self.path.waking.get(self.cluster.name.partition(":")[0]) if self.path.waking else None
-        if held is not None and len(held.requests) < HELD_MAX and self.cluster.name != "application":
+        held = self._waking() if self.path.waking else None
+        if held is not None and len(held.requests) < HELD_MAX:
             self._hold_until_awake(held, now)
         else:
             self._seek_admission(now)
+
+    def _waking(self) -> HeldRequests | None:
+        """Return the service's held requests if it has no replica yet."""
+        name = self.cluster.name
+        return self.path.waking.get(name.partition(":")[0]) if name != "application" else None
 
     def _hold_until_awake(self, held: HeldRequests, now: float) -> None:
         wait_s = held.hold_s
@@ -670,6 +675,8 @@ class Forward(AttemptOwner):
     def _fail(self, now: float, code: int, failure: Failure) -> None:
         is_unreachable = failure.flag in (flags.UPSTREAM_UNREACHABLE, flags.NO_HEALTHY)
         failure.undelivered = is_unreachable and not self.maybe_processed and isinstance(self.sink, Reply)
+        if not self.maybe_processed and self._waking() is not None:
+            failure.retry_after_s = max(failure.retry_after_s, 1.0)
         self._conclude(now, code)
         self.sink.on_failed(failure)
 

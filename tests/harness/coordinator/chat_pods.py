@@ -96,7 +96,7 @@ class ChatApplication:
 class ChatPod(AgentProcess):
     """An application and its sidecar."""
 
-    def __init__(self, name, namespace, control, thread):
+    def __init__(self, name, namespace, control, thread, shards):
         self.name = name
         self.application = ChatApplication(name, thread)
         health = {"path": "/healthz", "interval": "200ms", "timeout": "30s", "unhealthy": 1, "healthy": 1}
@@ -104,7 +104,7 @@ class ChatPod(AgentProcess):
             "agent": {"id": name},
             "control": {**control, "service": "chat"},
             "listen": {"ingress": f"{self.application.host}:15006"},
-            "application": {"endpoints": [self.application.address], "shards": SHARDS, "health": health},
+            "application": {"endpoints": [self.application.address], "shards": shards, "health": health},
         }
         super().__init__(config, environ={"POD_NAMESPACE": namespace, "POD_NAME": name})
 
@@ -153,8 +153,8 @@ class ChatFleet(ExitStack):
 
         return wait_until(response, f"{method} {path} to succeed", interval_s=0.05)[0]
 
-    def add(self, name, namespace="shop", listens=True):
-        pod = self.pods[name] = ChatPod(name, namespace, self.control, self.thread)
+    def add(self, name, namespace="shop", listens=True, shards=SHARDS):
+        pod = self.pods[name] = ChatPod(name, namespace, self.control, self.thread, shards)
         self.callback(pod.application.exit)
         if listens:
             pod.application.listen()
@@ -198,10 +198,10 @@ def exchange(websocket, text="hello"):
 class EventStream(threading.Thread):
     """Reads a room's events in the background. The last is "end", or the name of an error."""
 
-    def __init__(self, fleet, room):
+    def __init__(self, fleet, room, method="POST"):
         super().__init__(daemon=True)
         self.events = []
-        self._response = fleet.http.stream("POST", f"/rooms/{room}/events")
+        self._response = fleet.http.stream(method, f"/rooms/{room}/events", headers={"Accept": "text/event-stream"})
         self.start()
         wait_until(lambda: self.events, "the first event")
 

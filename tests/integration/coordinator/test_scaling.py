@@ -216,7 +216,7 @@ def test_busy_large_replicas_scale_out(stage: Stage) -> None:
     assert found["pools"] == {"fixed": 0, "large": 4}
 
 
-def test_a_custom_resource_is_scaled_in_its_groups_preferred_version(stage: Stage) -> None:
+def test_a_custom_resource_is_scaled_in_the_version_that_has_it(stage: Stage) -> None:
     stage.kube.replicas[ROLLOUT], stage.kube.versions[ROLLOUT] = 2, 1
     kubernetes = {"namespace": "shop", "name": "web", "kind": "rollouts.argoproj.io"}
     policy = {"max_replicas": 10, "metrics": [{"metric": "in_flight", "value": 1}], "kubernetes": kubernetes, "apply": True}
@@ -256,9 +256,10 @@ def test_idle_service_scales_to_zero_and_wakes(stage: Stage) -> None:
         def is_held() -> bool:
             with RawClient(caller.egress) as impatient:
                 began = time.monotonic()
-                return impatient.get("/", "batch", "X-Request-Timeout-Ms: 200").status >= 503 and time.monotonic() - began >= 0.19
+                refusal = impatient.get("/", "batch", "X-Request-Timeout-Ms: 200")
+                return refusal.status >= 503 and time.monotonic() - began >= 0.19 and refusal.header("retry-after") == "1"
 
-        wait_until(is_held, "the caller to hold requests until their deadline", WAIT_S)
+        wait_until(is_held, "the caller to hold requests until their deadline, and then ask for a retry", WAIT_S)
         served = {"batch": {"hosts": ["batch"], "endpoints": [stage.owners[0].address]}}
         with AgentProcess({"agent": {"id": "other"}, "control": control, "services": served}) as other, RawClient(other.egress) as client:
             wait_until(lambda: other.get("/status")["control"]["lease_s"], "its documents", WAIT_S)

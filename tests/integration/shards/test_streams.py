@@ -2,13 +2,15 @@
 
 import signal
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from queue import SimpleQueue
 
+import httpx
 import pytest
 
 from agent.core.placement.slots import slot_of
 from tests.harness.agent import AgentProcess
-from tests.harness.coordinator.chat_pods import POISON, ChatFleet, EventStream, exchange
+from tests.harness.coordinator.chat_pods import POISON, SHARDS, ChatFleet, EventStream, exchange
 from tests.harness.coordinator.processes import CoordinatorProcess, Coordinators, ask
 from tests.harness.proxy.grpc_server import GrpcServer, call, channel, drain
 from tests.harness.wait import wait_until
@@ -56,6 +58,88 @@ def test_a_stream_holds_up_only_its_own_exclusive_key(head):
         assert {fleet.post(room) for room in ROOMS} == {"new"}
         old.application.end_streams()
         assert (fleet.post("tavern"), reply.last()) == ("new", "end")
+
+
+def test_by_default_an_exclusive_move_waits_for_a_long_reply_but_not_for_a_subscription(head):
+    with ChatFleet([head], mode="exclusive") as fleet:
+        old = fleet.add("old")
+        fleet.wait_for_owners("old")
+        reply, subscription = EventStream(fleet, "tavern"), EventStream(fleet, "inn", "GET")
+        old.pre_stop()
+        fleet.add("new")
+        assert subscription.last() == "RemoteProtocolError"
+        assert fleet.post("inn") == "new"
+        old.application.end_streams()
+        assert reply.last() == "end"
+
+
+@pytest.mark.parametrize("is_moving", [True, False], ids=["moving", "dead"])
+def test_a_request_that_cannot_wait_for_an_owner_is_told_when_to_retry(head, is_moving):
+    with ChatFleet([head], mode="exclusive", hold="200ms", drain="200ms") as fleet:
+        old = fleet.add("old")
+        wait_until(lambda: fleet.post("tavern") == "old", "the owner to serve")
+        if is_moving:
+            new = fleet.add("new")
+            fleet.wait_for_owners("old", "new")
+            owner = fleet.pods[fleet.owner("tavern")]
+            owner.signal(signal.SIGSTOP)  # so that it cannot release the key
+            fleet.call("POST", "/v1/shards/chat/move", {"key": "tavern", "to": (new if owner is old else old).name})
+        else:
+            old.application.exit()
+
+        def refusal():
+            with suppress(httpx.TimeoutException):
+                response = fleet.http.post("/rooms/tavern", timeout=2)
+                return response.status_code == 503 and response
+
+        assert wait_until(refusal, "a refusal").headers["Retry-After"] == "1"
+
+
+def test_websockets_follow_their_keys_through_a_rollout_and_its_rollback(head):
+    canary = {**SHARDS, "set": "chat-2"}
+    with ChatFleet([head], {"chat-2": {"shards": canary}}, mode="exclusive") as fleet:
+        fleet.add("old")
+        fleet.add("new", shards=canary)
+        wait_until(lambda: fleet.post("tavern") == "old", "the owner to serve")
+        wait_until(lambda: fleet.caller.metric("pilotfish_shards_map_version", set="chat-2"), "the new version's map")
+        sockets = {room: fleet.socket(room) for room in ROOMS}
+        fleet.call("PUT", "/v1/rollouts/chat", {"to": "chat-2", "steps": [0.5, 1], "step_for": "1h", "window": "500ms", "slow": "1m"})
+        wait_until(lambda: "new" in [fleet.post(room) for room in ROOMS], "the first step")
+        moved = [room for room in ROOMS if fleet.post(room) == "new"]
+
+        def reconnect(version):
+            for room in moved:
+                assert wait_until(lambda room=room: exchange(sockets[room]) == 1012, "the socket to close")
+                sockets[room] = fleet.socket(room)
+            assert {room: exchange(sockets[room]) for room in ROOMS} == {room: version if room in moved else "old" for room in ROOMS}
+
+        reconnect("new")
+        fleet.call("POST", "/v1/rollouts/chat/back")
+        reconnect("old")
+
+
+def test_a_websocket_that_follows_its_key_is_neither_a_failure_nor_load(head):
+    with ChatFleet([head], mode="slices") as fleet:
+        old = fleet.add("old")
+        wait_until(lambda: fleet.post("tavern") == "old", "the owner to serve")
+
+        def section(agent, name):
+            return fleet.call("GET", f"/v1/agents/{agent}")["sections"][name]
+
+        def is_reported():
+            fleet.socket("inn").close()
+            return section("old", "replica")["upgrades_per_s"] and section("caller", "services")["chat"]["tunnels_per_s"]
+
+        wait_until(is_reported, "both agents to report WebSockets", interval_s=0.2)
+        websocket = fleet.socket("tavern")
+        old.pre_stop()
+        fleet.add("new")
+        wait_until(lambda: exchange(websocket) == 1012, "the socket to close")
+        wait_until(lambda: fleet.post("tavern") == "new", "the next owner")
+        wait_until(lambda: section("new", "services")["application"]["requests"], "reports from after the move")
+        for agent, service in (("caller", "chat"), ("old", "application")):
+            wait_until(lambda agent=agent, service=service: section(agent, "services")[service]["in_flight"] == 0, "the socket to end")
+            assert section(agent, "services")[service]["dropped"] == 0
 
 
 def test_a_starting_pod_gets_no_shards_and_a_dead_application_loses_no_post(head):
