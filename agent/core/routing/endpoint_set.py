@@ -1,6 +1,9 @@
 """A service's endpoints and their eligibility: health, ejection, breakers, throttling, slow start, zones and regions.
 
 Eligibility is refreshed only when an endpoint sets the dirty flag, a timer expires or the addresses change.
+
+A 429, or a 503 with `Retry-After`, may concern only one user or route. After three in a row, the endpoint is skipped for 1 s, doubling to
+8 s but never beyond `Retry-After`. If that would skip more than half of the endpoints, none is skipped.
 """
 
 from collections import deque

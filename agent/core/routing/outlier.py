@@ -1,4 +1,11 @@
-"""Passive outlier detection, as in Envoy: ejects endpoints based on the outcomes of real requests."""
+"""Passive outlier detection, as in Envoy: ejects endpoints based on the outcomes of real requests.
+
+Unless `outlier` is configured, only unusual failures eject an endpoint: a run that the better endpoints would have less than once in 10,000
+times. Beside healthy replicas, that is five in a row over a second, or 16 at once. If a broken route fails a quarter of the calls on all
+replicas, none is ejected for it. Three failures in a run are also unusual if their operation is known to succeed, and no other endpoint has
+failed it for a minute. Another endpoint must be able to take the traffic. The ejected one returns after as little as 2 s if it was only
+refusing connections, or if the others fail too or their latency doubles.
+"""
 
 from math import sqrt
 

@@ -1,4 +1,8 @@
-"""Finds the id of the server-side state that a request refers to, and recognizes a server's refusal of an id that it does not know."""
+"""Finds the id of the server-side state that a request refers to, and recognizes a server's refusal of an id that it does not know.
+
+A request moves on only after a 400 or 404 that reports the id as unknown, such as `Session not found`. A bare 404 also counts for an MCP
+message or event stream, and any 404 for a stored response that is read, or served under `model_api`. An MCP POST must have a JSON-RPC body.
+"""
 
 import re
 import zlib
