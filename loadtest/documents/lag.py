@@ -7,21 +7,22 @@ owner where that is highest, less the link's delay in one direction. CPU time in
 import argparse
 import asyncio
 import os
-import sys
 import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from random import Random
+from statistics import median
+from typing import NamedTuple
 
 import uvloop
 
 from loadtest.documents.fleet import SENTENCE, Client, database_server
 from loadtest.harness.processes import files_allowed
-from loadtest.users.builds import current_build
+from loadtest.users.builds import add_build_options, chosen_builds
 from loadtest.users.rig import DISTANCE_S, REGIONS, DistantRegions
-from tests.compat.builds import CURRENT, Build
+from tests.compat.builds import Build
 from tests.harness.documents.regions import region_of
 
 USERS = 1000
@@ -29,6 +30,12 @@ SETTLE_S = 2.0
 """Owners connect to their counterparts after the leaders have met."""
 WARM_UP_RATE = 20
 OWNERS_BY_ENGINE = {"sqlite": 1, "postgres": 2}
+
+
+class Result(NamedTuple):
+    writes_per_s: float
+    lag_ms: float
+    cpu_us: float
 
 
 @contextmanager
@@ -57,7 +64,7 @@ async def post_messages(clients: list[Client], rate: int, seconds: float) -> int
     return total
 
 
-async def measure(fleet: DistantRegions, options: argparse.Namespace) -> str:
+async def measure(fleet: DistantRegions, options: argparse.Namespace) -> Result:
     sources = REGIONS if options.both_ways else REGIONS[:1]
     targets = REGIONS if options.both_ways else REGIONS[1:]
     clients = [client for region in sources for client in fleet.clients(region)]
@@ -71,7 +78,22 @@ async def measure(fleet: DistantRegions, options: argparse.Namespace) -> str:
         await fleet.clients(region)[0].catch_up()
     cpu_us = 1e6 * (fleet.cpu_s() - before_s) / writes
     lag_ms = max(fleet.status(name)["lag_ms"] for name in fleet.hosts if region_of(name) in targets)
-    return f"{achieved:.0f} | {lag_ms - 1000 * DISTANCE_S / 2:.0f} | {cpu_us:.0f}"
+    return Result(achieved, lag_ms - 1000 * DISTANCE_S / 2, cpu_us)
+
+
+def spread(values: tuple[float, ...]) -> str:
+    return f"{median(values):.0f} ({min(values):.0f} to {max(values):.0f})"
+
+
+def compare(builds: dict[str, Build], engine: str, options: argparse.Namespace) -> None:
+    """The builds take turns, each time with new agents and an empty database."""
+    results: dict[str, list[Result]] = {name: [] for name in builds}
+    for name in list(builds) * options.rounds:
+        with running(builds[name], engine) as fleet:
+            results[name].append(uvloop.run(measure(fleet, options)))
+    for name, rounds in results.items():
+        columns = " | ".join(map(spread, zip(*rounds, strict=True)))
+        print(f"| {engine} | {OWNERS_BY_ENGINE[engine]} | {name} | {columns} |", flush=True)
 
 
 def main() -> None:
@@ -80,20 +102,16 @@ def main() -> None:
     parser.add_argument("--rate", type=int, default=1000, help="writes per second (default: 1,000)")
     parser.add_argument("--seconds", type=float, default=10, help="the length of each measurement (default: 10)")
     parser.add_argument("--both-ways", action="store_true", help="divide the writes between the regions")
-    parser.add_argument("--interpreted", action="store_true", help="do not compile this checkout")
-    parser.add_argument("--beside", type=Path, metavar="FOLDER", help="also measure the agent of another checkout or build")
+    parser.add_argument("--rounds", type=int, default=3, help="measurements for each median (default: 3)")
+    add_build_options(parser)
     options = parser.parse_args()
-    builds = {"Pilotfish": CURRENT if options.interpreted else current_build()}
-    if options.beside:
-        builds[options.beside.name] = Build(sys.executable, options.beside.resolve(), "sdk")
+    builds = chosen_builds(options)
     files_allowed()
     print(f"Load average {os.getloadavg()[0]:.1f} before the run\n")
     print("| Storage | Owners per region | Build | Writes/s | Lag above the link's delay, p99 ms | CPU per write, µs |")
     print("|---|---|---|---|---|---|")
     for engine in options.only:
-        for name, build in builds.items():
-            with running(build, engine) as fleet:
-                print(f"| {engine} | {OWNERS_BY_ENGINE[engine]} | {name} | {uvloop.run(measure(fleet, options))} |", flush=True)
+        compare(builds, engine, options)
 
 
 if __name__ == "__main__":

@@ -9,6 +9,7 @@ import sys
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from statistics import median
 from time import monotonic, sleep
 
 from agent.runtime.discovery import parse_place
@@ -25,6 +26,8 @@ TUNNELS = {"interactive": ("127.0.0.1", 7001), "bulk": ("127.0.0.1", 7002)}
 DELAY_S = 0.015
 BITS_PER_S = 10e6
 LOSSY_BANDWIDTH = 10_000_000
+LOSSY_ROUNDS = 3
+LOSSY_S = 20
 REQUEST = bytes(200)
 
 
@@ -152,18 +155,26 @@ def reroute(stack: ExitStack) -> bool:
 
 
 def lossy(stack: ExitStack) -> bool:
-    """The same link with and without `bandwidth`, which is 85% of its capacity. The result allows 15% for noise and framing."""
-    rates = []
-    for bandwidth in (0, LOSSY_BANDWIDTH):
-        with ExitStack() as run:
-            wire = Regions(run, bandwidth, 0).direct
-            run.callback(wire.close)
-            wire.delay_s, wire.loss, wire.bits_per_s = 0.04, 0.001, 8 * LOSSY_BANDWIDTH / 0.85
-            with bulk_transfer(TUNNELS["bulk"]) as chunks:
-                sleep(20)
-                rates.append(sum(chunks) / 20)
-        print(f"bandwidth {bandwidth or 'not set'}: {rates[-1] / 1e6:.2f} MB/s at 80 ms and 0.1% loss")
-    return rates[1] >= 0.85 * min(rates[0], LOSSY_BANDWIDTH)
+    """The same link with and without `bandwidth`, which is 85% of its capacity. The result allows 5% for noise and framing."""
+    rates: dict[int, list[float]] = {0: [], LOSSY_BANDWIDTH: []}
+    for bandwidth in list(rates) * LOSSY_ROUNDS:
+        rates[bandwidth].append(lossy_rate(bandwidth))
+    for bandwidth, own in rates.items():
+        spread = f"{median(own) / 1e6:.2f} MB/s ({min(own) / 1e6:.2f} to {max(own) / 1e6:.2f})"
+        print(f"bandwidth {bandwidth or 'not set'}: {spread} at 80 ms and 0.1% loss")
+    return median(rates[LOSSY_BANDWIDTH]) >= 0.95 * min(median(rates[0]), LOSSY_BANDWIDTH)
+
+
+def lossy_rate(bandwidth: int) -> float:
+    with ExitStack() as stack:
+        wire = Regions(stack, bandwidth, 0).direct
+        stack.callback(wire.close)
+        wire.delay_s = 0.04
+        wire.loss = 0.001
+        wire.bits_per_s = 8 * LOSSY_BANDWIDTH / 0.85
+        with bulk_transfer(TUNNELS["bulk"]) as chunks:
+            sleep(LOSSY_S)
+            return sum(chunks) / LOSSY_S
 
 
 def main() -> int:
