@@ -9,7 +9,7 @@ Once a burst has ended, its turns keep their storage until their deadlines.
 import asyncio
 from collections import Counter, deque
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from enum import StrEnum
 from typing import Final, NamedTuple
 
@@ -36,6 +36,7 @@ STEP_S: Final = 0.5
 RECOVERY_S: Final = 2.0
 OVERTIME_SHARE: Final = 0.4
 """Of a turn's longest wait: how much longer the rest of a burst may take."""
+PAUSE_WAIT_S: Final = 0.05
 
 
 class Shed(StrEnum):
@@ -71,6 +72,7 @@ class Admission:
         self._loop = asyncio.get_running_loop()
         self._running: Counter[str] = Counter()
         """By user."""
+        self._none_running = asyncio.Event()
         self._queues: dict[str, deque[_Waiter]] = {}
         """By user, the next to be served first."""
         self._samples: deque[_Sample] = deque()
@@ -83,6 +85,12 @@ class Admission:
 
     def is_overloaded(self) -> bool:
         return self._loop.time() < self._overloaded_until
+
+    async def wait_for_pause(self) -> None:
+        """Return once no turn is beginning, or after `PAUSE_WAIT_S`. Background work that starts then delays no first token."""
+        if self._running:
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._none_running.wait(), PAUSE_WAIT_S)
 
     @asynccontextmanager
     async def turn(self, user: str, wait_s: float) -> AsyncIterator[Shed]:
@@ -98,6 +106,8 @@ class Admission:
             elif waiter.decision.result() is not Shed.STORAGE:
                 self._running -= Counter([user])
                 self._admit_up_to(RUNNING_MAX)
+                if not self._running:
+                    self._none_running.set()
 
     def _enqueue(self, user: str, waiter: _Waiter) -> None:
         if not self.waiting:
@@ -126,6 +136,7 @@ class Admission:
             self.shed_turns[shed] += 1
         if shed is not Shed.STORAGE:
             self._running[user] += 1
+            self._none_running.clear()
             self._begun += 1
         waiter.decision.set_result(shed)
 

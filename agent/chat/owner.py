@@ -48,7 +48,7 @@ class ChatOwner:
         store.layout = requests.layout  # the document API reaches conversations too
         self.admission = Admission()
         is_overloaded = self.admission.is_overloaded
-        searches = Searches(requests, scanner, embedder, is_overloaded)
+        searches = Searches(requests, scanner, embedder, self.admission)
         background_work = Mover(requests, scanner).run(), searches.messages.rebuild(is_overloaded), searches.run()
         self._tasks = list(map(asyncio.create_task, background_work))
         self._embedder = embedder

@@ -1,9 +1,9 @@
 """The indexes of an owner's conversations, which all its searches share."""
 
 import asyncio
-from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
+from agent.chat.admission import Admission
 from agent.chat.embeddings.vector_cache import VectorCache
 from agent.chat.indexes.message_cache import MessageCache
 from agent.chat.indexes.scope_cache import ScopeCache
@@ -27,7 +27,7 @@ class Searches:
         requests: ChatRequests,
         scanner: Scanner,
         embedder: "Embedder | None" = None,
-        is_overloaded: Callable[[], bool] = lambda: False,
+        admission: Admission | None = None,
     ) -> None:
         capacity = requests.config.search_cache
         self._embedder = embedder
@@ -35,7 +35,7 @@ class Searches:
         self.vectors = VectorCache(self.cache, capacity)
         self.chats = MessageCache(self.cache, int(capacity * USER_MESSAGES_SHARE))
         self.messages = MessageSearch(requests.service, scanner, self.vectors, self.chats)
-        self.words = WordCache(self.cache, self.messages, capacity, is_overloaded)
+        self.words = WordCache(self.cache, self.messages, capacity, admission or Admission())
 
     async def meaning_of(self, texts: list[str]) -> Meaning | None:
         return None if self._embedder is None else await self._embedder.meaning_of(texts)

@@ -7,7 +7,7 @@ change, that conversation's stored index is brought up to date and read.
 import asyncio
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from agent.chat.admission import Admission
 from agent.chat.conversations.conversation_model import LEASE_FIELD, MESSAGES
 from agent.chat.indexes.scope_cache import ScopeCache, Section
 from agent.chat.indexes.scopes import Scope
@@ -110,21 +111,25 @@ def _steps(searched: "list[Searched]") -> "Iterator[list[Searched]]":
 
 
 class WordCache(Section[_Entry]):
-    def __init__(self, cache: ScopeCache, search: MessageSearch, capacity: int, is_overloaded: Callable[[], bool] = lambda: False) -> None:
+    def __init__(self, cache: ScopeCache, search: MessageSearch, capacity: int, admission: Admission) -> None:
         super().__init__(cache, capacity)
         self._search = search
-        self._is_overloaded = is_overloaded
+        self._admission = admission
 
     def on_change(self, scope: Scope, value: _Entry, key: DocumentKey, edits: list[Edit] | None) -> None:
         """A reply is indexed when it ends, so that the next one's first token does not wait for that."""
-        if self._is_overloaded():
+        if self._admission.is_overloaded():
             value.on_change(key, edits, OVERLOADED_UNSTORED_MAX)
             return
         value.on_change(key, edits, UNSTORED_MESSAGES_MAX)
         if edits and _ends_reply(edits[-1]) and not value.updating.locked():
-            self._tasks.start(self._index_stored(key) if value.corpus is None else self._update(scope, value))
+            self._tasks.start(self._index_reply(scope, value, key))
 
-    async def _index_stored(self, key: DocumentKey) -> None:
+    async def _index_reply(self, scope: Scope, entry: _Entry, key: DocumentKey) -> None:
+        await self._admission.wait_for_pause()
+        if entry.corpus is not None:
+            await self._update(scope, entry)
+            return
         with suppress(ApiError, NotOwnerError):  # the next search tries again
             await self._search.segments([key], [], [])
 

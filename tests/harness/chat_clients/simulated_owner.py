@@ -43,7 +43,7 @@ class Owner:
         self.service = requests.service
         self.scanner = scanner
         self.admission = Admission(cpu_s=lambda: 0.0)
-        self.searches = searches = Searches(requests, scanner, embedder, self.admission.is_overloaded)
+        self.searches = searches = Searches(requests, scanner, embedder, self.admission)
         recall = Recall(requests, scanner, None, searches.meaning_of)
         replies = Replies(self.service, Mock(), searches.chats.newest)
         conversations = ConversationApi(requests, scanner, replies, searches.chats)

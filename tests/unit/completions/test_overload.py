@@ -303,3 +303,21 @@ def test_clients_that_may_be_refused_do_not_wait_in_the_kernel(tmp_path, monkeyp
 
     monkeypatch.chdir(tmp_path)
     assert uvloop.run(accepted_in_ten_iterations()) > 10
+
+
+@pytest.mark.parametrize(("turn_s", "waited_s"), [(None, 0.0), (0.02, 0.02), (1.0, admission.PAUSE_WAIT_S)])
+@in_virtual_time
+async def test_background_work_briefly_waits_for_a_turn_that_is_beginning(turn_s, waited_s):
+    owner = Admission()
+
+    async def begin_turn():
+        if turn_s is not None:
+            async with owner.turn("ann", 3.0):
+                await asyncio.sleep(turn_s)
+
+    turn = asyncio.create_task(begin_turn())
+    await asyncio.sleep(0)
+    began = now()
+    await owner.wait_for_pause()
+    assert now() - began == pytest.approx(waited_s, abs=0.001)
+    await turn

@@ -10,6 +10,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 from msgspec.structs import replace
 
+from agent.chat.admission import Admission
 from agent.chat.indexes import message_index, scopes
 from agent.chat.indexes.scope_cache import ScopeCache
 from agent.chat.indexes.scopes import Scope
@@ -387,7 +388,7 @@ async def test_an_index_is_loaded_only_if_it_should_fit(tmp_path):
 async def test_only_an_owner_that_shares_its_documents_reads_the_others_changes_first(is_shared, has_partitions):
     state = SimpleNamespace(has_partitions=has_partitions, lease_until=0)
     service = Mock(database=SimpleNamespace(shared=is_shared), state=state, refresh=AsyncMock())
-    cache = word_cache.WordCache(cache_without_chats(service), message_search.MessageSearch(service, None, None, None), 0)
+    cache = word_cache.WordCache(cache_without_chats(service), message_search.MessageSearch(service, None, None, None), 0, Admission())
     await cache.corpus(ANN, [])
     assert service.refresh.called is (is_shared and not has_partitions)
 
@@ -399,7 +400,7 @@ async def test_only_an_owner_that_shares_its_documents_reads_the_others_changes_
 async def test_only_a_little_text_of_messages_joins_the_index_straight_from_its_commit(size, path, reads):
     service = Mock(state=SimpleNamespace(has_partitions=True, lease_until=math.inf), change_listeners=[])
     segments = AsyncMock(return_value=SimpleNamespace(value=[]))
-    cache = word_cache.WordCache(cache_without_chats(service), Mock(segments=segments), 10**6)
+    cache = word_cache.WordCache(cache_without_chats(service), Mock(segments=segments), 10**6, Admission())
     await cache.corpus(ANN, [])
     await asyncio.sleep(1)
     segments.reset_mock()
