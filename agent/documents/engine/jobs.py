@@ -69,6 +69,11 @@ class Job(NamedTuple):
     is_urgent: bool = False
     """It ends the wait for the next tick. See `pacing.py`."""
 
+    @property
+    def has_peer_changes(self) -> bool:
+        """Messages without changes, such as acknowledgements, count as one byte."""
+        return self.streamed_bytes > 1
+
     def needs(self) -> list[Need]:
         if isinstance(self.need, Need):
             return [self.need]
@@ -185,8 +190,11 @@ class Engine:
     @property
     def idle_s(self) -> float | None:
         """How long the next batch can wait if no job arrives."""
-        if self.replicator.has_work:
-            return 0.0
+        return 0.0 if self.replicator.has_work else self.next_poll_s
+
+    @property
+    def next_poll_s(self) -> float | None:
+        """When to check again whether the causes of received changes have arrived. None if no change waits."""
         return self.store.next_poll_s if self.store.is_open else None
 
     def batches(self, jobs: list[Job]) -> Iterator[list[Job]]:

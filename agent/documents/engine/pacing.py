@@ -2,8 +2,12 @@
 
 The owners of a replica share their ticks. A change names the other owners' earlier commits as its causes, so those are a whole tick older,
 and in another replica, one tick commits them all. With ticks of its own, a receiver would often have to wait for a second one.
+
+An owner with time to spare applies peers' changes within a tick, in a commit of their own. Its own writes still wait: committing them
+early would send the peers more messages, and each region would drive the other's commits.
 """
 
+from math import inf
 from typing import Final
 
 TICK_S: Final = 0.025
@@ -15,6 +19,8 @@ USEFUL_SHARE_MIN: Final = 0.4
 FIRST_SHARE: Final = 0.45
 SMOOTHING: Final = 1 / 16
 RETRY_S: Final = 1.0
+REST_PER_COMMIT: Final = 0.5
+"""Before an early commit, the thread rests for this multiple of its last commit's duration."""
 
 
 class Pacer:
@@ -30,6 +36,17 @@ class Pacer:
         self._wait_s = 0.0
         self._useful_share = 0.0
         self._retry_at = 0.0
+        self._committed_at = 0.0
+        self._commit_s = 0.0
+
+    def early_commit_at(self, ready_at: float) -> float:
+        """When to apply peers' changes that are ready at that time. Infinity if that commit would delay the next tick's."""
+        begins_at = max(ready_at, self._committed_at + REST_PER_COMMIT * self._commit_s)
+        return begins_at if begins_at + self._commit_s < self.tick_ends_at else inf
+
+    def on_early_commit(self, began_at: float, now: float) -> None:
+        self._committed_at = now
+        self._commit_s = now - began_at
 
     def on_tick_end(self, last_write_at: float, peer_messages: int = 0) -> None:
         """Peers commit on ticks too, so their messages may all arrive early in one. They await no response."""
@@ -51,6 +68,8 @@ class Pacer:
         `shared_now` is the time by a clock that all owners of the replica have. If theirs differ, replication only takes longer.
         """
         duration_s = now - began_at
+        self._committed_at = now
+        self._commit_s = duration_s
         into_tick_s = (shared_now - duration_s + CLOCK_ERROR_S) % TICK_S - CLOCK_ERROR_S
         wait_s = TICK_S - into_tick_s - duration_s
         if wait_s <= 0:

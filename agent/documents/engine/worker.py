@@ -8,6 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from math import inf
 from queue import Empty, SimpleQueue
 from typing import Final, Protocol, TypeVar
 
@@ -50,6 +51,7 @@ class StorageWorker:
         self._pacer = Pacer()
         self._is_pacing = False
         self._has_urgent_write = False
+        self._has_peer_changes = False
         self._stopping = False
         self._thread = threading.Thread(target=self._run, name="documents", daemon=True)
         self._thread.start()
@@ -95,7 +97,10 @@ class StorageWorker:
         queue.append(job)
         if job.is_urgent:
             self._has_urgent_write = True
-        if job.is_urgent or (len(queue) == 1 and not self._is_pacing):
+        if job.has_peer_changes:
+            self._has_peer_changes = True
+        skips_tick = job.is_urgent or job.has_peer_changes
+        if skips_tick or (len(queue) == 1 and not self._is_pacing):
             self._reads.put(None)
 
     def _wake(self) -> None:
@@ -127,16 +132,35 @@ class StorageWorker:
     def _wait_for_tick(self) -> None:
         """Reads do not wait."""
         self._is_pacing = True
-        while not self._has_urgent_write and (remaining_s := self._pacer.tick_ends_at - time.monotonic()) > 0:
-            if reads := self._take_reads(remaining_s):
+        peer_messages = 0
+        while not self._has_urgent_write and (now := time.monotonic()) < self._pacer.tick_ends_at:
+            early_commit_at = self._pacer.early_commit_at(self._peer_changes_ready_at(now))
+            if early_commit_at <= now:
+                peer_messages += self._commit_peer_changes()
+            elif reads := self._take_reads(min(early_commit_at, self._pacer.tick_ends_at) - now):
                 self._transact(reads)
         self._is_pacing = False
         if self._has_urgent_write:
             self._pacer.end_tick_early()
         else:
-            self._pacer.on_tick_end(self._last_write_at, peer_messages=len(self._streamed))
+            self._pacer.on_tick_end(self._last_write_at, peer_messages + len(self._streamed))
+
+    def _peer_changes_ready_at(self, now: float) -> float:
+        if self._has_peer_changes:
+            return now
+        poll_s = self.engine.next_poll_s
+        return inf if poll_s is None else now + poll_s
+
+    def _commit_peer_changes(self) -> int:
+        """Returns the number of messages. Without any, the batch checks whether the causes of earlier changes have arrived."""
+        jobs = self._take_streamed()
+        began_at = time.monotonic()
+        self._transact(jobs)
+        self._pacer.on_early_commit(began_at, time.monotonic())
+        return len(jobs)
 
     def _take_streamed(self) -> list[Job]:
+        self._has_peer_changes = False
         jobs: list[Job] = []
         size = 0
         while self._streamed and size < STREAMED_BYTES_MAX and len(jobs) < GROUP_MAX:
