@@ -1,6 +1,7 @@
 """A soak in which users, chats, rooms, connections and agents keep coming and going, with a fault at regular intervals.
 
 Each visit ends with its user's erasure, so the store should keep only a little for each. `eu` never restarts, and is the agent measured.
+Beside them, the pods of `editors.py` purge pages and take locks through rolling updates.
 """
 
 import asyncio
@@ -8,6 +9,7 @@ import itertools
 import shutil
 import sqlite3
 import time
+from collections.abc import Awaitable, Callable
 from contextlib import closing
 from functools import partial
 from pathlib import Path
@@ -17,6 +19,7 @@ from agent.documents.storage.sqlite import FILE_NAME
 from loadtest.harness.processes import held, memory
 from loadtest.roleplay import backend, churn_report
 from loadtest.roleplay.churn_report import Sample
+from loadtest.roleplay.editors import Editors, running_editors
 from loadtest.roleplay.rig import Rig
 from loadtest.roleplay.visitors import CHARACTER, Visitors
 from tests.harness.wait import wait_until
@@ -32,6 +35,7 @@ class ChurnRig(Rig):
 
     def __init__(self, directory: Path, build: Path) -> None:
         super().__init__(directory, build)
+        self.build_directory = build
         self.relayed = True
         self.eu_sections = {}
         self.sections = {
@@ -83,29 +87,31 @@ def _sample(rig: ChurnRig, visitors: Visitors, time_s: float) -> Sample:
     )
 
 
-async def _inject_faults(rig: ChurnRig, seconds: float) -> dict[float, str]:
+async def _inject_faults(rig: ChurnRig, editors: Editors, seconds: float) -> dict[float, str]:
     """Returns their names by time. Even a short run has each kind once."""
     began = time.monotonic()
-    kinds = (rig.cut_beyond_history, rig.crash_region, rig.add_and_remove_replica)
+    blocking = (rig.cut_beyond_history, rig.crash_region, rig.add_and_remove_replica)
+    kinds: dict[str, Callable[[], Awaitable[None]]] = {fault.__name__: partial(asyncio.to_thread, fault) for fault in blocking}
+    kinds["rolling_update"] = editors.rolling_update
     interval_s = min(FAULT_INTERVAL_MAX_S, seconds / (len(kinds) + 1))
     injected = {}
-    for number, fault in zip(range(1, round(seconds / interval_s)), itertools.cycle(kinds)):
+    for number, name in zip(range(1, round(seconds / interval_s)), itertools.cycle(kinds)):
         await asyncio.sleep(began + number * interval_s - time.monotonic())
-        injected[time.monotonic() - began] = fault.__name__
-        print(time.strftime("%T"), fault.__name__, flush=True)
-        await asyncio.to_thread(fault)
+        injected[time.monotonic() - began] = name
+        print(time.strftime("%T"), name, flush=True)
+        await kinds[name]()
     return injected
 
 
 async def churn(rig: ChurnRig, users: int, seconds: float, out: Path | None) -> bool:
-    """Whether no acknowledged write was lost, the regions end equal, and nothing grew in the second half."""
+    """Whether no acknowledged write was lost, the regions end equal, the editors met no problem, and nothing grew in the second half."""
     visitors = Visitors(rig.api("eu"), rig.api("us"))
-    began = time.monotonic()
     samples = []
     differing = 0
-    async with backend.serve(rig.backend_port), asyncio.TaskGroup() as tasks:
+    async with backend.serve(rig.backend_port), running_editors(rig.build_directory) as editors, asyncio.TaskGroup() as tasks:
+        began = time.monotonic()
         tasks.create_task(visitors.run(users, seconds))
-        faults = tasks.create_task(_inject_faults(rig, seconds))
+        faults = tasks.create_task(_inject_faults(rig, editors, seconds))
         for number in range(1, SAMPLES + 1):
             await asyncio.sleep(began + number * seconds / SAMPLES - time.monotonic())
             samples.append(_sample(rig, visitors, time.monotonic() - began))
@@ -115,5 +121,7 @@ async def churn(rig: ChurnRig, users: int, seconds: float, out: Path | None) -> 
     if differing:
         visitors.problems.append(f"the replicas' comparison reported {differing} documents")
     await visitors.expect("the regions differ", partial(asyncio.to_thread, rig.regions_agree))
-    result = churn_report.Result(samples, faults.result(), visitors.succeeded, dict(visitors.errors), visitors.problems)
+    print("The editors' pods:", ", ".join(f"{count} {name}" for name, count in editors.counts.items()))
+    problems = visitors.problems + editors.problems()
+    result = churn_report.Result(samples, faults.result(), visitors.succeeded, dict(visitors.errors), problems)
     return churn_report.report(result, out)

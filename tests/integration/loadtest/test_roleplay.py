@@ -4,6 +4,7 @@ import pytest
 import uvloop
 
 from loadtest.roleplay.__main__ import main
+from loadtest.roleplay.editors import running_editors
 from loadtest.roleplay.workload import Activity
 from tests.harness.agent import build_directory
 
@@ -30,3 +31,14 @@ def test_every_feature_works_together(capsys):
     main(["--soak", "--users", "5", "--seconds", "2", "--build", str(build_directory())])
     report = capsys.readouterr().out
     assert [line.partition("errors: ")[2] for line in report.splitlines() if "errors: " in line] == ["0"] * 14, report
+
+
+@pytest.mark.slow
+def test_purges_and_locks_hold_through_a_rolling_update():
+    async def run():
+        async with running_editors(build_directory()) as editors:
+            await editors.rolling_update()
+        return editors
+
+    editors = uvloop.run(run())
+    assert not editors.problems(), editors.counts
