@@ -88,7 +88,14 @@ class Sharding:
         """Why the agent is not ready, or empty. Requests would wait or fail without a map. Applies for at most `FIRST_MAP_S`."""
         now = self._agent.loop.time()
         missing = [name for name, member in self.members.items() if member.map is None and now - member.since < FIRST_MAP_S]
+        if self._control is not None and self._control.lease_until > 0.0:  # every map that exists precedes the first lease
+            missing = [name for name in missing if not self._is_standby(name)]
         return f"waiting for the map of {', '.join(missing)}" if missing and self._control is not None else ""
+
+    def _is_standby(self, name: str) -> bool:
+        """Return whether only services without hosts use the set. A canary's is such a set, and has no owners between rollouts."""
+        uses = (use for use in self._agent.path.shard_uses.values() if use.shards.name == name)
+        return not any(use.owner or use.cluster.service.hosts for use in uses)
 
     def place(self) -> None:
         """Give each service the owners' addresses as endpoints."""

@@ -118,6 +118,14 @@ def test_websockets_follow_their_keys_through_a_rollout_and_its_rollback(head):
         reconnect("old")
 
 
+def test_a_caller_does_not_wait_for_the_map_of_an_absent_canary(head):
+    with ChatFleet([head], {"chat-2": {"shards": {**SHARDS, "set": "chat-2"}}}) as fleet:
+        fleet.add("old")
+        wait_until(lambda: fleet.post("tavern") == "old", "the owner to serve")
+        wait_until(lambda: fleet.caller.get("/status")["control"]["lease_s"] > 0, "a lease")
+        assert fleet.caller.call("/readyz")[0] == 200
+
+
 def test_a_websocket_that_follows_its_key_is_neither_a_failure_nor_load(head):
     with ChatFleet([head], mode="slices") as fleet:
         old = fleet.add("old")
