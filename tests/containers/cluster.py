@@ -47,7 +47,7 @@ helm() {{
   esac
 }}
 kubectl() {{ sed 's/imagePullPolicy: Always/imagePullPolicy: Never/' | command kubectl "$@"; }}
-pilotfish() {{ command docker run --rm --network none {FULL} "$@"; }}
+pilotfish() {{ command docker run --rm --network host --env PILOTFISH_TOKEN {FULL} "$@"; }}
 """
 
 

@@ -44,7 +44,7 @@ class Terminal(contextlib.AbstractContextManager):
     """One Bash process, which keeps its directory, variables and jobs between commands. Their output goes to files in `logs`."""
 
     def __init__(self, cwd, environ, logs, timeout_s, launcher=()):
-        self._logs, self._timeout_s, self._count = logs, timeout_s, 0
+        self._logs, self._timeout_s, self._commands = logs, timeout_s, []
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
         command = [*launcher, "bash", "-o", "pipefail"]
         self._shell = subprocess.Popen(command, cwd=cwd, env=environ, text=True, start_new_session=True, **pipes)
@@ -55,8 +55,8 @@ class Terminal(contextlib.AbstractContextManager):
 
     def attempt(self, step):
         """Run the command. Returns what went wrong, or None. A failure anywhere in a loop or pipeline counts."""
-        self._count += 1
-        out, err = (self._logs / f"{self._count}.{name}" for name in ("out", "err"))
+        self._commands.append(step.command)
+        out, err = (self._logs / f"{len(self._commands)}.{name}" for name in ("out", "err"))
         script = f"trap 'failed=$?' ERR; failed=0\n{{ {step.command}\n}} >'{out}' 2>'{err}' </dev/null\necho $(($? | failed))"
         print(script, file=self._shell.stdin, flush=True)
         is_done = select.select([self._shell.stdout], [], [], self._timeout_s)[0]
@@ -69,3 +69,8 @@ class Terminal(contextlib.AbstractContextManager):
     def run(self, step):
         problem = self.attempt(step)
         assert problem is None, problem
+
+    def output_of(self, text):
+        """The standard output of the last command that contains the text, which may have gone on in the background."""
+        number = max(number for number, command in enumerate(self._commands, 1) if text in command)
+        return (self._logs / f"{number}.out").read_text()

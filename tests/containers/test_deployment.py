@@ -1,0 +1,112 @@
+"""The commands of the guide "Cache, shard and scale a Deployment", as written, while the example's users keep chatting."""
+
+import json
+
+from tests.containers.cluster import FULL, new_cluster, restart_counts, terminal
+from tests.containers.shell import WAIT_S, build, eventually, run
+from tests.harness.agent import ROOT
+from tests.harness.tutorial import Step, steps
+from tests.harness.wait import wait_until
+
+PAGE = (ROOT / "docs/getting-started/deployment.md").read_text(encoding="utf-8")
+ROOMS = [f"room-{number}" for number in range(12)]
+KINDS = ("posts", "replies", "socket_messages")
+
+
+class Reader:
+    """Follows the guide, and looks at what its users and the coordinator see."""
+
+    def __init__(self, shell):
+        self._shell = shell
+        self.remaining = list(steps(PAGE))
+
+    def follow(self, until):
+        """Run the next commands, up to the first that contains the text."""
+        while True:
+            step = self.remaining.pop(0)
+            self._shell.run(step)
+            if until in step.command:
+                return
+
+    def coordinator(self, *paths):
+        urls = " ".join(f"'http://127.0.0.1:15040/v1/{path}'" for path in paths)
+        self._shell.run(Step(f'curl --silent --fail --write-out "\\n" --header "Authorization: Bearer $PILOTFISH_TOKEN" {urls}', ""))
+        return [json.loads(line) for line in self._shell.output_of("curl").splitlines() if line]
+
+    def owners(self, shard_set):
+        found = self.coordinator(*(f"shards/{shard_set}?key={room}" for room in ROOMS))
+        return {room: "".join(one["key"]["owners"]).removesuffix(".chat") for room, one in zip(ROOMS, found, strict=True)}
+
+    def settle(self, name, replicas, version):
+        """Wait until only this Deployment's pods serve, each room's WebSocket is at its owner, and every kind of traffic goes on."""
+        wait_until(lambda: len(pods(name)) == replicas, f"{replicas} pods of {name}", WAIT_S, interval_s=1)
+
+        def have_their_share():
+            (status,) = self.coordinator(f"shards/{name}")
+            return {owner.removesuffix(".chat") for one in status["slices"] for owner in one["owners"]} == pods(name)
+
+        wait_until(have_their_share, "every pod to own shards", WAIT_S, interval_s=1)
+        wait_until(lambda: totals()["socket_pods"] == self.owners(name), "every WebSocket to reach its owner", 60, interval_s=1)
+        before = totals()
+
+        def have_gone_on():
+            now = totals()
+            return all(now[kind].get(version, 0) >= before[kind].get(version, 0) + len(ROOMS) for kind in KINDS)
+
+        wait_until(have_gone_on, f"version {version} to serve every kind of traffic", 60, interval_s=1)
+        assert restart_counts() == {}
+        return totals()
+
+
+def pods(name):
+    """Terminating pods count."""
+    return set(run(f"kubectl -n chat get pods --selector app={name} --output jsonpath='{{.items[*].metadata.name}}'").split())
+
+
+def totals(caller="deployment/web"):
+    """The totals of a caller's users, among which there is no failure."""
+    found = json.loads(run(f"kubectl -n chat logs {caller} --tail 1"))
+    assert found["failed"] == 0, "\n".join(found["last_failures"])
+    return found
+
+
+def test_a_sharded_chat_is_updated_scaled_and_released_without_a_failure():
+    build("full")
+    with new_cluster("deployment", FULL), terminal("deployment") as shell:
+        reader = Reader(shell)
+        reader.follow("shards show")
+        wait_until(lambda: len(pods("web")) == 1, "the previous caller to stop", WAIT_S, interval_s=1)
+        caller = pods("web")
+        eventually("kubectl -n chat logs deployment/web", "failed")
+        sharded = reader.settle("chat", 2, "1")
+
+        first_pods = pods("chat")
+        reader.follow("logs deployment/web")
+        updated = reader.settle("chat", 2, "2")
+        assert pods("chat").isdisjoint(first_pods)
+        assert updated["reconnects"] >= sharded["reconnects"] + len(ROOMS)
+
+        reader.follow("readyReplicas=4")
+        grown = reader.settle("chat", 4, "2")
+        assert grown["reconnects"] > updated["reconnects"]
+        rush = totals("rush")
+        assert all(rush[kind]["2"] >= 24 for kind in KINDS)
+
+        reader.follow("scaling history")
+        shrunk = reader.settle("chat", 2, "2")
+        assert shrunk["reconnects"] > grown["reconnects"]
+        (scaling,) = reader.coordinator("scaling/chat")
+        counts = [2, *(decision["replicas"] for decision in scaling["history"] if decision["applied"])]
+        assert (max(counts), counts[-1]) == (4, 2), scaling
+
+        reader.follow("sleep")
+        released = reader.settle("chat-canary", 2, "3")
+        (rollout,) = reader.coordinator("rollouts/chat")
+        assert [event["share"] for event in rollout["history"] if event["who"] == "coordinator"][:2] == [0.5, 1.0], rollout
+        assert released["reconnects"] >= shrunk["reconnects"] + len(ROOMS)
+
+        reader.follow("delete deployment")
+        wait_until(lambda: not pods("chat-canary"), "the canary to stop", WAIT_S, interval_s=1)
+        promoted = reader.settle("chat", 2, "3")
+        assert promoted["reconnects"] >= released["reconnects"] + len(ROOMS)
+        assert (reader.remaining, pods("web")) == ([], caller)
