@@ -20,6 +20,8 @@ USER_SECTIONS = {
         "getting-started/installation",
         "getting-started/laptop",
         "getting-started/compose",
+        "getting-started/kubernetes",
+        "getting-started/deployment",
         "getting-started/*",
     ),
     "Chat": (
