@@ -22,6 +22,8 @@ USER_SECTIONS = {
         "getting-started/compose",
         "getting-started/kubernetes",
         "getting-started/deployment",
+        "getting-started/kubernetes",
+        "getting-started/deployment",
         "getting-started/*",
     ),
     "Chat": (
