@@ -21,6 +21,7 @@ KEY_BYTES_MAX: Final = 1_024
 NAMESPACE: Final = re.compile(rb"[A-Za-z0-9_.-]{1,64}")
 LEASE_S_MAX: Final = 600.0
 WAIT_S_MAX: Final = 60.0
+_READ_PARAMETERS: Final = frozenset(("fresh", "refresh", "lease"))
 KINDS: Final = {
     b"application/json": JSON,
     b"application/msgpack": MSGPACK,
@@ -53,13 +54,18 @@ class RequestOptions:
 def parse_path(service: ObjectService, name: bytes) -> RequestOptions:
     """Parse `<namespace>/<key>`. Raises ApiError or Refused."""
     space, _, key = name.partition(b"/")
+    return RequestOptions(service.open(_checked_namespace(space)), checked_key(key) if key else b"")
+
+
+@lru_cache(maxsize=256)
+def _checked_namespace(space: bytes) -> str:
     if NAMESPACE.fullmatch(space) is None:
         raise bad("namespace", space.decode("latin-1"), "1 to 64 letters, digits, dots, dashes and underscores")
     if space.startswith(RESERVED.encode("ascii")):
         raise bad(
             "namespace", space.decode("ascii"), f"a name that does not begin with {RESERVED}: the prefix is reserved for cached responses"
         )
-    return RequestOptions(service.open(space.decode("ascii")), checked_key(key) if key else b"")
+    return space.decode("ascii")
 
 
 def checked_key(key: bytes) -> bytes:
@@ -74,6 +80,19 @@ def checked_key(key: bytes) -> bytes:
 def parse_get(service: ObjectService, plan: CallPlan) -> RequestOptions:
     """Parse a GET or HEAD. Raises ApiError or Refused."""
     options = parse_path(service, plan.name)
+    if not _READ_PARAMETERS.isdisjoint(plan.parameters):
+        _parse_read_parameters(plan, options)
+    sender = plan.sender
+    seen = plan.seen or (sender.head.get(b"pilotfish-seen") if sender.once else None)
+    if seen is not None:
+        options.seen = _seen_version(seen)
+    if sender.conditional:
+        options.unless = sender.head.get(b"if-none-match") or b""
+    options.plain = not (options.fresh or options.leases or options.unless)
+    return options
+
+
+def _parse_read_parameters(plan: CallPlan, options: RequestOptions) -> None:
     parameters = plan.parameters
     options.fresh = plan.flag("fresh")
     options.refresh = plan.flag("refresh")
@@ -83,14 +102,6 @@ def parse_get(service: ObjectService, plan: CallPlan) -> RequestOptions:
             options.lease_s = plan.seconds("lease", 0.0, LEASE_S_MAX) or None
         if "wait" in parameters:
             options.wait_s = plan.seconds("wait", 0.0, WAIT_S_MAX)
-    head = plan.sender.head
-    seen = plan.seen or head.get(b"pilotfish-seen")
-    if seen is not None:
-        options.seen = _seen_version(seen)
-    if plan.sender.conditional:
-        options.unless = head.get(b"if-none-match") or b""
-    options.plain = not (options.fresh or options.leases or options.unless)
-    return options
 
 
 @lru_cache(maxsize=4096)

@@ -139,8 +139,17 @@ class CallPlan:
         "timeout_s",
     )
 
-    def __init__(self, sender: Sender, method: str, route: Route, name: bytes, parameters: Parameters, timeout_s: float) -> None:
-        """Raises ApiError (400)."""
+    def __init__(
+        self,
+        sender: Sender,
+        method: str,
+        route: Route,
+        name: bytes,
+        parameters: Parameters,
+        timeout_s: float,
+        like: "CallPlan | None" = None,
+    ) -> None:
+        """`like` is a plan that has already read the same parameters. Raises ApiError (400)."""
         self.sender = sender
         self.method = method
         self.route = route
@@ -155,10 +164,17 @@ class CallPlan:
         """A slot in which the handler can memoize what it derives from this plan."""
         self.consistency: Any = "linearizable"
         self.max_staleness_s = inf
-        if parameters:
+        if like is not None:
+            self.consistency = like.consistency
+            self.max_staleness_s = like.max_staleness_s
+        elif parameters:
             self._read_common(parameters)
         self.freshness: tuple[Any, float] = (self.consistency, self.timeout_s)
         """Reads with equal values can share one wait for the state machine."""
+
+    def with_name(self, name: bytes) -> "CallPlan":
+        """Return the plan of the same request for another name."""
+        return CallPlan(self.sender, self.method, self.route, name, self.parameters, self.timeout_s, self)
 
     def _read_common(self, parameters: Parameters) -> None:
         wanted = parameters.get("consistency")

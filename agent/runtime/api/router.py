@@ -80,6 +80,10 @@ class Router:
         methods = self.routes.get((endpoint.resource.encode("ascii"), endpoint.shape))
         return None if methods is None else methods.get(endpoint.method)
 
+    def ignores_name(self, resource: bytes) -> bool:
+        """Whether all paths below a resource have the same routes, with the rest of the path as their name."""
+        return resource in self._paths and (resource, ONE) in self.routes
+
     def find(self, method: str, path: bytes) -> tuple[Route, bytes]:
         """Return the request's route and path parameter. Raises ApiError for a malformed path."""
         path = self._aliases.get(path, path)

@@ -18,7 +18,7 @@ from agent.runtime.api.connection import HEADERS_MAX, ApiConnection
 from agent.runtime.api.declaration import Api, Endpoint, EndpointT
 from agent.runtime.api.errors import ApiError, Concealer
 from agent.runtime.api.guard import Guard
-from agent.runtime.api.plan import CallPlan, Route, Sender, foreign, split_target
+from agent.runtime.api.plan import CallPlan, Route, Sender, foreign, split_target, unescape
 from agent.runtime.api.router import Router
 from agent.runtime.api.stats import ServerStats
 from agent.runtime.reuseport import accept_all
@@ -29,16 +29,22 @@ from agent.runtime.unix_socket import UnixSocket
 PLANS_MAX: Final = 4_096
 SENDERS_MAX: Final = 512
 MEMO_HEAD_MAX: Final = 1_024
-"""Maximum size of a memoized head. PLANS_MAX limits the memoized heads, and SENDERS_MAX the memoized header blocks."""
+"""Maximum size of a memoized head. PLANS_MAX limits the memoized heads, and SENDERS_MAX the memoized header blocks and templates."""
 TARGET_BYTES_MAX: Final = 8_192
 BACKLOG: Final = 1_024
 DRAIN_S: Final = 1.0
 _SEEN: Final = re.compile(rb"\r\nPilotfish-Seen: ([!-~]{1,512})(?=\r\n)")
+_KEYED: Final = re.compile(rb"([A-Z]+ /v1/([a-z]+)/)([A-Za-z0-9_.~:/%-]{1,1024})([? ].*)", re.DOTALL)
+"""A head in three parts, of which the middle one is a name that needs no further check."""
 _ADDRESS: Final = re.compile(rb"(?:[0-9]{1,3}(?:\.[0-9]{1,3}){3}|\[[0-9a-f:.]+\])(?::[0-9]{1,5})?")
 
 
 class ListenError(Exception):
     """The server could not bind its address."""
+
+
+def _is_worth_keeping(plan: CallPlan, raw: bytes) -> bool:
+    return not plan.sender.unique and len(raw) <= MEMO_HEAD_MAX and plan.route.error is None
 
 
 class ApiServer:
@@ -74,6 +80,8 @@ class ApiServer:
         self._plans: dict[bytes, CallPlan] = {}
         self.known: dict[bytes, CallPlan] = {}
         """The memoized heads that are complete requests without a body."""
+        self._templates: dict[tuple[bytes, bytes], CallPlan] = {}
+        """By the parts of a head before and after its name."""
         self._senders: dict[bytes, Sender] = {}
         self._names = {name.lower().encode("ascii") for name in ("localhost", *config.hosts)}
         self._any_host = config.listen.startswith("unix:")
@@ -108,15 +116,44 @@ class ApiServer:
         known = self._plans.get(raw)
         if known is not None:
             return known
+        seen = _SEEN.search(raw) if self.fallback is None else None  # a fallback passes the whole head on
+        if seen is None:
+            plan = self._plan_from_template(raw)
+        else:  # it differs for every object, while the other fields repeat
+            plan = self._plan_from_template(raw[: seen.start()] + raw[seen.end() :])
+            plan.seen = seen[1]
+        if _is_worth_keeping(plan, raw):
+            if len(self._plans) >= PLANS_MAX:
+                self._plans.clear()
+                self.known.clear()
+            self._plans[raw] = plan
+            if not plan.sender.has_body:
+                self.known[raw] = plan
+        return plan
+
+    def _plan_from_template(self, raw: bytes) -> CallPlan:
+        """Heads that differ only in their key share one parse, so a client with many keys costs little more than one with few."""
+        keyed = _KEYED.match(raw)
+        if keyed is None:
+            return self._parse(raw)
+        before, resource, name, after = keyed.groups()
+        template = self._templates.get((before, after))
+        if template is not None:
+            return template.with_name(unescape(name))
+        plan = self._parse(raw)
+        if _is_worth_keeping(plan, raw) and plan.route is not self.fallback and self.router.ignores_name(resource):
+            if len(self._templates) >= SENDERS_MAX:
+                self._templates.clear()
+            self._templates[before, after] = plan
+        return plan
+
+    def _parse(self, raw: bytes) -> CallPlan:
         end = raw.find(b"\r\n")
         line = read_request_line(raw[:end], TARGET_BYTES_MAX)
         fields = raw[end - 1 :]  # include the version's last digit, on which the meaning of headers depends
-        seen = _SEEN.search(fields) if self.fallback is None else None  # a fallback passes the whole head on
-        if seen is not None:  # it differs for every object, while the other fields repeat
-            fields = fields[: seen.start()] + fields[seen.end() :]
         sender = self._senders.get(fields) if line.target[:1] == b"/" else None
         if sender is None:
-            head = parse_request_head(raw[: end - 1] + fields, HEADERS_MAX, TARGET_BYTES_MAX)
+            head = parse_request_head(raw, HEADERS_MAX, TARGET_BYTES_MAX)
             self._check_sender(head)
             sender = Sender(head)
             if not sender.unique and not head.absolute and len(fields) <= MEMO_HEAD_MAX:
@@ -130,17 +167,7 @@ class ApiServer:
             route = self.fallback
         if "scope" in parameters:
             route = route.of_scope(parameters["scope"].decode("latin-1"))
-        plan = CallPlan(sender, method, route, name, parameters, self.config.timeout)
-        if seen is not None:
-            plan.seen = seen[1]
-        if not sender.unique and len(raw) <= MEMO_HEAD_MAX and route.error is None:
-            if len(self._plans) >= PLANS_MAX:
-                self._plans.clear()
-                self.known.clear()
-            self._plans[raw] = plan
-            if not sender.has_body:
-                self.known[raw] = plan
-        return plan
+        return CallPlan(sender, method, route, name, parameters, self.config.timeout)
 
     def route_of_head(self, raw: bytes) -> Route | None:
         """The route of a request that `plan` has refused, which determines the format of the error."""
