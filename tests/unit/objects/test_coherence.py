@@ -12,9 +12,11 @@ from agent.app.settings import ConfigError, parse
 from agent.core.objects import invalidation
 from agent.core.objects.config import NamespaceConfig
 from agent.core.objects.invalidation import OBJECT, OBJECTS, Invalidation
+from agent.core.objects.store import name_of
 from agent.core.objects.version import first
-from agent.objects.coherence import Coherence
+from agent.objects.coherence import NEW_AGENT_S, Coherence
 from tests.harness.objects.services import ObjectsRig
+from tests.unit.objects.test_peers import octets, with_peers
 
 Make = Callable[..., ObjectsRig]
 SPACES = {"ttl": NamespaceConfig(coherence="ttl")}
@@ -128,6 +130,21 @@ def test_missed_gossip_marks_untracked_objects_stale(fleet: Fleet) -> None:
     fleet.agents["b"].missed(float("inf"))
     assert b.store.marked_stale == 2
     assert rig.get(b, b"k")[0] == "stale" and rig.get(b, b"k", "ttl")[0] == "miss"  # a purge may be among the missed messages
+
+
+@pytest.mark.parametrize(
+    ("age_s", "is_join", "accepts"),
+    [(0.0, True, True), (NEW_AGENT_S + 1, True, False), (0.0, False, False)],
+    ids=["first join", "later join", "lost gossip"],
+)
+def test_only_a_new_agent_trusts_its_peers_after_missed_gossip(make: Make, age_s: float, is_join: bool, accepts: bool) -> None:
+    fleet = Fleet(make(l2=False, l3=False), "b")
+    rig, b = fleet.rig, fleet.rig.agent("b")
+    b.open("n")
+    with_peers(b).has[name_of("n", b"k")] = octets(b"theirs", rig.now)
+    fleet.agents["b"]._started_at -= age_s
+    fleet.agents["b"].missed(perf_counter(), is_join)
+    assert rig.get(b, b"k") == (("peer", b"theirs") if accepts else ("miss", None))
 
 
 @pytest.mark.parametrize("said", [(OBJECT, b"n", b""), (OBJECTS, b"\xff", bytes(8)), ("fence", b"", b"")])
