@@ -12,6 +12,7 @@ from agent.coordinator.fleet import Fleet
 from agent.coordinator.store.interfaces import Store, Term, TermOver
 from agent.coordinator.workloads.pods import PodDirectory
 from agent.core.access import Role
+from agent.core.control.components import ConsensusReport
 from agent.core.control.health import Finding
 from agent.core.models.lifecycle import Lifecycle
 from agent.core.schema import Schema
@@ -57,6 +58,8 @@ class Context:
     checks: dict[str, Callable[[], Finding | None]] = field(default_factory=dict)
     """Health checks that parts add for the console, by component. A check returns None while its component is off."""
     pods: PodDirectory = field(default_factory=PodDirectory)
+    own_groups: Callable[[], list[ConsensusReport]] = list
+    """The consensus groups in which this replica votes. No agent reports one whose voters are all coordinators."""
 
 
 class Part:

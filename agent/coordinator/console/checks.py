@@ -3,17 +3,17 @@
 The coordinator's other parts add their own checks to `Context.checks`.
 """
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
-from agent.coordinator.console.components import sections
+from agent.coordinator.console.components import consensus_groups, sections
 from agent.coordinator.console.overview import Reading
 from agent.coordinator.record import AgentRecord
 from agent.core.anomaly.observations import InsightsReport
-from agent.core.control.components import CachingReport, CommandsReport, ConsensusReport, RoomsReport, latest_by_group
+from agent.core.control.components import CachingReport, CommandsReport, ConsensusReport, RoomsReport
 from agent.core.control.health import Finding
 from agent.core.text import plural
 
@@ -36,19 +36,19 @@ class DocumentsReport(Struct):
     differing: int = 0
 
 
-def check_reports(agents: Agents, fleet: Mapping[str, Reading]) -> dict[str, Finding | None]:
+def check_reports(agents: Agents, fleet: Mapping[str, Reading], own_groups: Iterable[ConsensusReport]) -> dict[str, Finding | None]:
     """Check each component. One whose agents have all gone silent is failing, and not off."""
-    findings = _check_alive(agents, fleet)
+    findings = _check_alive(agents, fleet, own_groups)
     silent = [replace(record, state="alive") for record in agents if record.state in ("suspect", "dead")]
-    for name, last in _check_alive(silent, fleet).items():
+    for name, last in _check_alive(silent, fleet, ()).items():
         if last is not None and findings[name] is None:
             findings[name] = Finding("no reports", failures=["no agent that runs it is reporting"])
     return findings
 
 
-def _check_alive(agents: Agents, fleet: Mapping[str, Reading]) -> dict[str, Finding | None]:
+def _check_alive(agents: Agents, fleet: Mapping[str, Reading], own_groups: Iterable[ConsensusReport]) -> dict[str, Finding | None]:
     return {
-        "consensus": _consensus(agents, fleet["consensus_latency_ms"]),
+        "consensus": _consensus(agents, consensus_groups(agents, own_groups), fleet["consensus_latency_ms"]),
         "caching": _caching(agents, fleet["cache_hit_rate"]),
         "load_balancing": _balancing(agents),
         "replication": _replication(agents, fleet["replication_lag_ms"]),
@@ -61,16 +61,15 @@ def _summary(reading: Reading, label: str) -> str:
     return "idle" if reading["value"] is None and not reading["overflow"] else f"{reading['text']} {label}"
 
 
-def _consensus(agents: Agents, latency: Reading) -> Finding | None:
+def _consensus(agents: Agents, groups: list[ConsensusReport], latency: Reading) -> Finding | None:
     clients = dict(sections(agents, "commands", CommandsReport))
-    votes = [one for _, groups in sections(agents, "consensus", list[ConsensusReport]) for one in groups]
-    if not clients and not votes:
+    if not clients and not groups:
         return None
-    failures = [f"{one.group} has no leader" for one in latest_by_group(votes) if not one.leader]
+    failures = [f"{one.group} has no leader" for one in groups if not one.leader]
     warnings = [f"{agent} cannot reach a leader" for agent, one in clients.items() if not one.has_leader]
     if clients and len(warnings) == len(clients):
         failures.append("no agent can reach a leader")
-    warnings += [f"{one.group}: {problem}" for one in latest_by_group(votes) for problem in one.problems]
+    warnings += [f"{one.group}: {problem}" for one in groups for problem in one.problems]
     return Finding(_summary(latency, "p99"), warnings, failures)
 
 

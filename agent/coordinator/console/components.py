@@ -1,6 +1,6 @@
 """Sums up the agents' reports on consensus, caching, predictive balancing and rooms."""
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from itertools import chain
 from typing import Final, TypeVar
@@ -36,7 +36,12 @@ def _sections(agents: Collection[AgentRecord], name: str, kind: type[_Section]) 
     return (section for _, section in sections(agents, name, kind))
 
 
-def components(agents: Collection[AgentRecord]) -> Components:
+def consensus_groups(agents: Collection[AgentRecord], own_groups: Iterable[ConsensusReport]) -> list[ConsensusReport]:
+    """The groups that the agents report, and those of the coordinator itself."""
+    return latest_by_group(chain(*_sections(agents, "consensus", list[ConsensusReport]), own_groups))
+
+
+def components(agents: Collection[AgentRecord], own_groups: Iterable[ConsensusReport] = ()) -> Components:
     """`rooms` is by region."""
     alive = [record for record in agents if record.state == "alive"]
     hosts: dict[str, list[AgentRecord]] = {}
@@ -44,7 +49,7 @@ def components(agents: Collection[AgentRecord]) -> Components:
         if record.sections.get("rooms"):
             hosts.setdefault(record.region, []).append(record)
     return {
-        "consensus": latest_by_group(chain.from_iterable(_sections(alive, "consensus", list[ConsensusReport])))[:ROWS_MAX],
+        "consensus": consensus_groups(alive, own_groups)[:ROWS_MAX],
         "caching": sum_caching(_sections(alive, "caching", CachingReport)),
         "balancing": merge_predictions(chain.from_iterable(_sections(alive, "balancing", list[EndpointPrediction])))[:ROWS_MAX],
         "rooms": {region: sum_rooms([*_sections(hosts[region], "rooms", RoomsReport)]) for region in sorted(hosts)},

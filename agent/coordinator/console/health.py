@@ -1,7 +1,7 @@
 """Decides whether the fleet is healthy and meets its targets. The console, the CLI and the SDK all show this result."""
 
 from collections import defaultdict, deque
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Final, NamedTuple
 
 from agent.coordinator.config import CoordinatorConfig
@@ -11,6 +11,7 @@ from agent.coordinator.console.components import sections
 from agent.coordinator.console.overview import ComponentHealth, FleetHealth, Reading, ScopeHealth
 from agent.coordinator.console.traffic import Counts, RecentTraffic
 from agent.coordinator.record import AgentRecord
+from agent.core.control.components import ConsensusReport
 from agent.core.control.health import Finding
 
 HISTORY_STEP_S: Final = 10.0
@@ -61,7 +62,12 @@ class HealthMonitor:
                 point[scope["kind"], scope["name"], name] = reading["value"]
         self._history.append(point)
 
-    def assess(self, agents: Collection[AgentRecord], checks: Mapping[str, Callable[[], Finding | None]]) -> FleetHealth:
+    def assess(
+        self,
+        agents: Collection[AgentRecord],
+        checks: Mapping[str, Callable[[], Finding | None]],
+        own_groups: Iterable[ConsensusReport] = (),
+    ) -> FleetHealth:
         scopes = self._scopes(agents)
         missed: dict[str, list[str]] = defaultdict(list)
         for scope in scopes:
@@ -70,7 +76,7 @@ class HealthMonitor:
                 # The fleet can miss a target only if one of its regions does.
                 if reading["met"] is False and scope["kind"] != "fleet":
                     missed[name].append(_describe_miss(scope["name"], reading))
-        findings = check_reports(agents, scopes[0]["readings"])
+        findings = check_reports(agents, scopes[0]["readings"], own_groups)
         findings |= {name: check() for name, check in checks.items()}
         components = [_component(name, findings.get(name), missed.get(one.indicator, [])) for name, one in COMPONENTS.items()]
         return {

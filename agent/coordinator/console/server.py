@@ -91,12 +91,13 @@ class ConsolePart(Part):
                 zones = regions.setdefault(row["region"], {})
                 zones[row["zone"]] = zones.get(row["zone"], 0) + 1
         rows.sort(key=lambda row: (row["state"] == "left", row["state"] == "alive" and row["ready"], row["region"], row["zone"], row["id"]))
+        own_groups = self.context.own_groups()
         return {
             "at": self.context.wall(),
             "counts": counts,
             "regions": regions,
             "agents": rows[:AGENTS_MAX],
             "services": services(records, self._monitor.traffic.fleet),
-            "health": self._monitor.assess(records, self.context.checks),
-            **components(records),
+            "health": self._monitor.assess(records, self.context.checks, own_groups),
+            **components(records, own_groups),
         }

@@ -22,7 +22,7 @@ from agent.features.api.spec import API
 from agent.features.cluster.spec import CLUSTER
 from agent.features.consensus.global_metrics import global_metrics
 from agent.features.consensus.group_metrics import consensus_metrics, has_leader
-from agent.features.consensus.spec import CONSENSUS, GLOBAL_STATE, HIERARCHY, STATE
+from agent.features.consensus.spec import CONSENSUS, GLOBAL_STATE, GROUP_REPORTS, HIERARCHY, STATE
 from agent.features.consensus.state_metrics import state_metrics
 from agent.features.control.spec import CONTROL
 from agent.framework.context import AgentContext
@@ -53,6 +53,7 @@ class ConsensusFeature(Feature):
         self.hierarchy = agent.get(HIERARCHY)
         agent.provide(CONSENSUS, self.consensus)
         agent.provide(STATE, self.state)
+        agent.provide(GROUP_REPORTS, self._report)
         if (control := agent.get(CONTROL)) is not None:
             control.report("consensus", self._report)
             control.report("commands", self._commands_report)

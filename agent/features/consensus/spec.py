@@ -5,14 +5,19 @@ from typing import TYPE_CHECKING
 from agent.framework.spec import FeatureSpec, PeerPort, ServiceKey
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from agent.consensus.hierarchy.service import Hierarchy
     from agent.consensus.service import Consensus
+    from agent.core.control.components import ConsensusReport
     from agent.framework.config import Settings
     from agent.state.api import StateApi
 
 CONSENSUS: "ServiceKey[Consensus]" = ServiceKey("consensus")
 STATE: "ServiceKey[StateApi]" = ServiceKey("state")
 """The local group and its replicated state, published in `start`."""
+GROUP_REPORTS: "ServiceKey[Callable[[], list[ConsensusReport]]]" = ServiceKey("group reports")
+"""Describes the groups in which this agent votes, for the console. Published in `start`."""
 HIERARCHY: "ServiceKey[Hierarchy]" = ServiceKey("hierarchy")
 GLOBAL_STATE: "ServiceKey[StateApi]" = ServiceKey("global state")
 """The cross-region group and its state, published in `start` if `consensus.hierarchy` is set."""

@@ -26,6 +26,7 @@ from agent.core.host_port import host_and_port
 from agent.features.access.spec import SYSTEM_TOKEN
 from agent.features.api.spec import API
 from agent.features.cluster.spec import CLUSTER
+from agent.features.consensus.spec import GROUP_REPORTS
 from agent.features.coordinator.metrics import coordinator_metrics
 from agent.features.coordinator.spec import COORDINATOR
 from agent.framework.config import Settings
@@ -93,6 +94,7 @@ async def start_coordinator(agent: AgentContext, config: CoordinatorConfig) -> C
         identity=agent.agent_id,
         now=monotonic,
         wall=time,
+        own_groups=agent.get(GROUP_REPORTS) or list,
     )
     context.pods.connect(config.scaling.kubernetes, agent.log)
     stream = await start_stream(agent, config.agents, fleet)

@@ -3,6 +3,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/syscall.h>
+#include <sys/uio.h>
 #include <unistd.h>
 
 static void wait_for_disk(void) {
@@ -18,6 +19,12 @@ static void wait_for_disk(void) {
 int fsync(int descriptor) {
     wait_for_disk();
     return syscall(SYS_fsync, descriptor);
+}
+
+/* The consensus log writes and syncs in one call. */
+ssize_t pwritev64v2(int descriptor, const struct iovec *parts, int count, off64_t offset, int flags) {
+    if (flags & RWF_DSYNC) wait_for_disk();
+    return syscall(SYS_pwritev2, descriptor, parts, count, offset, 0L, flags);
 }
 
 int fdatasync(int descriptor) {

@@ -112,7 +112,11 @@ class Machines:
     def wrapper(self, name):
         """The prefix of the agent's command line."""
         group = ("setpriv", "--regid", str(self._groups[name]), "--clear-groups")
-        return (*group, "env", f"LD_PRELOAD={self._library}", f"FAULTY_DISK={self._delay_file(name)}")
+        return (*group, *self.disk_wrapper(name))
+
+    def disk_wrapper(self, name):
+        """A prefix for disk faults alone, which needs no privileges."""
+        return ("env", f"LD_PRELOAD={self._library}", f"FAULTY_DISK={self._delay_file(name)}")
 
     def wrappers(self):
         return {name: self.wrapper(name) for name in self._groups}
