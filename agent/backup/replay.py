@@ -73,9 +73,10 @@ def replay(
     engine.open()
     store = engine.store
     store.set_flag(FlagPrefix.RESTORED, repr(time.time()))
+    store.set_flag(FlagPrefix.FROM_BACKUP)
     store.begin_recovery()
     intents.record(store, scheduled)
-    if (erasures or revocations) and JOINING not in store.flags:
+    if JOINING not in store.flags:
         store.set_flag(JOINING, FAILOVER)  # a reverted volume looks like a restart
     store.commit()
     if isinstance(store, PartitionedStore) and (wanted.erasures or revocations):

@@ -6,7 +6,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from agent.documents import id_scans
+from agent.documents import id_scans, stale_destinations
 from agent.documents.api.requests import Requests, Response, path_name
 from agent.documents.changes import progress
 from agent.documents.changes.progress import Progress
@@ -24,6 +24,8 @@ class ResendQuery(Struct, frozen=True, array_like=True):
     webhook: str
     collections: list[str]
     restarts: bool
+    is_emptied: bool = False
+    """The operator has emptied or replaced the destination."""
 
 
 _RESEND: Final = Operation("webhooks.resend", ResendQuery, int)
@@ -47,7 +49,9 @@ class ResendApi:
         webhooks = self._service.config.webhooks
         if name not in webhooks:
             raise ApiError(409, "conflict", f"this replica has no webhook {name!r}; it has {', '.join(webhooks) or 'none'}", NO)
-        query = partial(ResendQuery, webhook=name, collections=collections_of(webhooks[name], self._service), restarts=restarts)
+        collections = collections_of(webhooks[name], self._service)
+        is_emptied = restarts and call.plan.flag("emptied")
+        query = partial(ResendQuery, webhook=name, collections=collections, restarts=restarts, is_emptied=is_emptied)
         by_owner = await self._requests.scatter(_RESEND, query, self._requests.deadline(call))
         return {"remaining": sum(by_owner)}
 
@@ -64,6 +68,8 @@ class ResendApi:
 
 
 def _restart(query: ResendQuery, replica: Replica) -> None:
+    if query.is_emptied:
+        stale_destinations.clear(replica.store, query.webhook)
     for partition in replica.partitions:
         for collection in query.collections:
             key = progress.record_key(query.webhook, collection, partition)

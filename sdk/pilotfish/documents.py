@@ -60,11 +60,19 @@ class Erasure:
     """The subject has data again, which was written after the erasure. Erase again if that was not intended."""
     not_covered: list[str] = field(default_factory=list, compare=False)
     """What even a complete erasure leaves, such as backups and SQL tables."""
+    stale_destinations: list[str] = field(default_factory=list)
+    """Destinations that may keep data which a restore has undone. Waiting does not help: an operator must empty and refill them."""
 
 
 def _erasure_of(result: dict[str, Any]) -> Erasure:
-    written_again = result.get("written_again", False)
-    return Erasure(result["complete"], result["confirmed"], result["pending"], written_again, result.get("not_covered", []))
+    return Erasure(
+        result["complete"],
+        result["confirmed"],
+        result["pending"],
+        result.get("written_again", False),
+        result.get("not_covered", []),
+        result.get("stale_destinations", []),
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -282,9 +290,13 @@ class Documents:
         """Irreversibly compress the erasure records of a store from before version 0.6, and return the status. Needs the admin role."""
         return await self.request("POST", "/v1/documents", {}, {"format": 2, "erasures": "compact"})
 
-    async def resend(self, webhook: str) -> int:
-        """Have all stored data sent to a webhook again, and return the number of documents. Needs the admin role."""
-        result = await self.request("POST", f"/v1/webhooks/{segment(webhook)}/resend", {})
+    async def resend(self, webhook: str, *, emptied: bool = False) -> int:
+        """Have all stored data sent to a webhook again, and return the number of documents. Needs the admin role.
+
+        `emptied` declares that the destination is new or empty, so that erasures can be complete again after a restore.
+        """
+        query = {"emptied": "true"} if emptied else {}
+        result = await self.request("POST", f"/v1/webhooks/{segment(webhook)}/resend", query)
         return int(result["remaining"])
 
     async def resend_remaining(self, webhook: str) -> int:

@@ -119,9 +119,12 @@ class Documents:
         """Irreversibly compress the erasure records of a store from before version 0.6, and return the status. Needs the admin role."""
         return self._portal.run(self.asynchronous.compact_erasures())
 
-    def resend(self, webhook: str) -> int:
-        """Have all stored data sent to a webhook again, and return the number of documents. Needs the admin role."""
-        return self._portal.run(self.asynchronous.resend(webhook))
+    def resend(self, webhook: str, *, emptied: bool = False) -> int:
+        """Have all stored data sent to a webhook again, and return the number of documents. Needs the admin role.
+
+        `emptied` declares that the destination is new or empty, so that erasures can be complete again after a restore.
+        """
+        return self._portal.run(self.asynchronous.resend(webhook, emptied=emptied))
 
     def resend_remaining(self, webhook: str) -> int:
         """The number of documents that an earlier `resend` has yet to examine."""

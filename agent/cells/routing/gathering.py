@@ -272,10 +272,11 @@ class Gathering:
                 merged.append(ErasurePart(is_known=False, is_done=True, pending=[label]))
                 continue
             parts = list(map(operation.decode_result, gathered.parts))
+            merged.append(_remnants_in(label, parts))
             if not any(part.is_known for part in parts):
                 continue
             if cell == self._cell.name:
-                merged += parts
+                merged += [replace(part, safety_copies=[], stale_destinations=[]) for part in parts]
                 continue
             is_done = all(part.is_done and not part.pending for part in parts)
             is_removing = any(part.is_removing for part in parts)
@@ -300,7 +301,8 @@ class Gathering:
             subject = query.subject
             with unless_too_old():
                 if await cell.call_here(partition_of(subject), _JOINED_LATER, subject, deadline):
-                    parts = [ErasurePart(is_known=True, is_done=True, pending=[])]  # its other partitions never get it
+                    # Its other partitions never get the erasure.
+                    parts = [replace(part, is_known=True, is_done=True, pending=[]) for part in parts]
         named = set(request.names)
 
         def note(name: str) -> bool:
@@ -337,6 +339,13 @@ class Gathering:
         since = cell.service.now()
         status = cell.requests.status
         return await cell.service.wait_for(lambda: not status.unsynced_in_any(since), cell.now() + timeout_s)
+
+
+def _remnants_in(label: str, parts: list[ErasurePart]) -> ErasurePart:
+    """Name the copies that a cell's erasures cannot reach. They count even if the cell has never got this erasure."""
+    copies = [f"{text} in {label}" for part in parts for text in part.safety_copies]
+    destinations = [f"{name} in {label}" for part in parts for name in part.stale_destinations]
+    return ErasurePart(is_known=False, is_done=True, pending=[], safety_copies=copies, stale_destinations=destinations)
 
 
 def _for_partitions(query: Any, partitions: list[int]) -> Any:

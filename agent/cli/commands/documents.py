@@ -71,11 +71,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     watch.add_argument("--after", default="", metavar="CURSOR", help="resume an earlier watch")
     watch.add_argument("--skip-deleted", action="store_true", help="leave out a collection's earlier deletions")
     command("export", "print a user's or persona's data; exit 1 if it may be incomplete", "subject")
-    command("erase", "irreversibly erase a user's or persona's data; exit 1 until every replica confirms", "subject")
-    command("erasure", "check an earlier erase; exit 1 until every replica confirms", "subject")
+    command("erase", "irreversibly erase a user's or persona's data; exit 1 unless the erasure is complete", "subject")
+    command("erasure", "check an earlier erase; exit 1 unless it is complete", "subject")
     import_chats.add_arguments(command("import-chats", "import SillyTavern chats and ChatGPT exports; exit 1 if any could not be"))
     resend = command("resend", "send all stored data to a webhook or destination again, and show the progress", "webhook")
-    resend.add_argument("--progress", action="store_true", help="only follow an earlier resend")
+    mode = resend.add_mutually_exclusive_group()
+    mode.add_argument("--progress", action="store_true", help="only follow an earlier resend")
+    mode.add_argument("--emptied", action="store_true", help="declare that you have emptied or replaced the destination after a restore")
     repair = command("repair", "send other replicas the entries that `status` shows only here")
     repair.add_argument("document", nargs="?", default="", help="COLLECTION/ID, as shown by `status` (default: all that differ)")
     repair.add_argument("--discard", action="store_true", help="irreversibly delete that document's entries that are only here instead")
@@ -218,6 +220,9 @@ def _administer(documents: Documents, args: argparse.Namespace) -> int:
     _print(result)
     if lacked_data or (args.command == "export" and not result.documents):
         warn(f"documents {args.command}", f"this replica found no data of {args.subject!r}")
+    if args.command != "export" and result.stale_destinations:
+        remedy = "empty each, then run `pilotfish documents resend NAME --emptied` at its replica"
+        warn(f"documents {args.command}", f"a restore may have left data in {', '.join(result.stale_destinations)}; {remedy}")
     return int(not result.complete)
 
 
@@ -242,7 +247,7 @@ def _repair(documents: Documents, args: argparse.Namespace) -> int:
 
 def _resend(documents: Documents, args: argparse.Namespace) -> int:
     """The agents do the work, so interrupting this command does not stop it."""
-    remaining = documents.resend_remaining(args.webhook) if args.progress else documents.resend(args.webhook)
+    remaining = documents.resend_remaining(args.webhook) if args.progress else documents.resend(args.webhook, emptied=args.emptied)
     shown = 0
     while remaining:
         if remaining != shown:

@@ -47,8 +47,8 @@ class Progress(Struct, frozen=True, array_like=True):
     """It held every change that any replica had acknowledged this long before its beat. None before version 0.4, or if unknown."""
     safety_copies: list[str] = []
     """The directories in which a restore has kept its former store."""
-    reverted_at: float = 0.0
-    """When it last went on from a restore or a failover, although no other replica could return the undone writes."""
+    stale_destinations: dict[str, str] = {}
+    """The webhooks that may have got writes which it has lost, each with the cause."""
 
 
 class Fingerprint(NamedTuple):

@@ -74,6 +74,7 @@ class SubjectErasure(TypedDict):
     pending: list[str]
     written_again: NotRequired[bool]
     not_covered: NotRequired[list[str]]
+    stale_destinations: NotRequired[list[str]]
 
 
 class ReplicaRetired(TypedDict):

@@ -14,8 +14,7 @@ from msgspec.structs import replace
 from agent.core.clocks.hybrid import make
 from agent.core.replication.messages import RESPECTS_USER_ONLY
 from agent.core.replication.roster import KnownReplica
-from agent.core.stored_names import FlagPrefix
-from agent.documents import queries
+from agent.documents import queries, stale_destinations
 from agent.documents.api.extension import Extension
 from agent.documents.api.requests import Requests, Response, path_name, wait_time
 from agent.documents.api.subject_export import Exporter
@@ -30,7 +29,7 @@ from agent.documents.replication.replicator import HEARTBEAT_S
 from agent.documents.residency import CELL_UNAVAILABLE
 from agent.documents.scanner import Reader, Scanner
 from agent.documents.status import outdated_agents
-from agent.documents.store import NotOwnerError
+from agent.documents.store import FAILOVER, RESTORE, NotOwnerError
 from agent.documents.subjects.erased_users import serve_erasures
 from agent.documents.subjects.external import pending_stores
 from agent.documents.subjects.revocation import serve_checks
@@ -87,6 +86,9 @@ class ErasurePart(Struct, frozen=True, array_like=True):
     is_removing: bool = False
     user_only: bool = False
     safety_copies: list[str] = []
+    """Describes the copies that the report adds to `not_covered`."""
+    stale_destinations: list[str] = []
+    """Those that keep the erasure from being complete."""
 
 
 _EXPORT: Final = Operation("export", SubjectQuery, queries.ExportPart)
@@ -314,6 +316,8 @@ class SubjectApi:
         user_only = any(part.user_only for part in parts)
         copies = sorted({copy for part in parts for copy in part.safety_copies})
         response["not_covered"] = [*NOT_COVERED, *copies, *([NAMESAKE] if user_only else [])]
+        if destinations := sorted({name for part in parts for name in part.stale_destinations}):
+            response |= {"complete": False, "stale_destinations": destinations}  # not pending, because waiting would not help
         if not pending and await self._has_data(call, subject, user_only=user_only):
             response |= {"complete": False, "written_again": True}
         return response
@@ -356,7 +360,9 @@ class SubjectApi:
         is_done = all(step.is_done for step in steps)
         is_removing = any(step.is_removing for step in steps)
         user_only = any(step.user_only for step in steps)
-        part = ErasurePart(is_known, is_done, sorted(pending), is_removing, user_only, self._safety_copies() + self._undone_deliveries())
+        doubtful = [f"what the destination {name} got from any writes that a failover lost" for name in self._stale_destinations(FAILOVER)]
+        not_covered = self._safety_copies() + doubtful
+        part = ErasurePart(is_known, is_done, sorted(pending), is_removing, user_only, not_covered, self._stale_destinations(RESTORE))
         if part.is_done and self._service.copies_are_current and not await self._service.copies_are_current(query.partitions):
             return replace(part, is_done=False)
         return part
@@ -368,14 +374,10 @@ class SubjectApi:
         copies += [(known.label(), path) for known in service.replicas for path in known.progress.safety_copies]
         return [f"the store that a restore replaced, until you delete {path} at {name}" for name, path in copies]
 
-    def _undone_deliveries(self) -> list[str]:
-        """Describe what destinations may keep. They get no deletion for a document that a restore has made the store forget."""
+    def _stale_destinations(self, cause: str) -> list[str]:
+        """Name the destinations of every replica that may hold writes which a restore, or a failover, has undone."""
         service = self._service
-        own = float(service.state.flags.get(FlagPrefix.REVERTED, 0))
-        reverted_at = max([own, *(known.progress.reverted_at for known in service.replicas)])
-        if not reverted_at:
-            return []
-        day = time.strftime("%Y-%m-%d", time.gmtime(reverted_at))
-        destinations = [name for name, webhook in service.config.webhooks.items() if webhook.url]
-        undone = f"writes that a restore or a failover has undone, last on {day}"
-        return [f"what the destination {name} got from {undone}" for name in destinations]
+        own = stale_destinations.causes(service.state.flags, service.config)
+        by_replica = [(f"{service.region}/{self._engine.replicator.name}", own)]
+        by_replica += [(known.label(), known.progress.stale_destinations) for known in service.replicas]
+        return [f"{name} at {label}" for label, causes in by_replica for name in causes if causes[name] == cause]

@@ -15,6 +15,7 @@ from agent.core.replication.messages import PROTOCOL, Progress
 from agent.core.replication.positions import Clocks, combine
 from agent.core.replication.roster import DATABASE_PREFIX, KnownReplica, Roster
 from agent.core.stored_names import FlagPrefix
+from agent.documents import stale_destinations
 from agent.documents.replication.sender import Sender
 from agent.documents.store import JOINING, RECOVERING, UNDECIDED, Store
 
@@ -105,6 +106,7 @@ class Replicator(ABC):
         elif any(map(self._has_caught_up, serving)) and not store.has_snapshots_to_install:
             store.clear_flag(JOINING)
             store.clear_flag(UNDECIDED)
+            store.clear_flag(FlagPrefix.FROM_BACKUP)
         if RECOVERING in store.flags and self._has_recovered():
             store.clear_flag(RECOVERING)
         members = {known.progress.replica for known in roster.active()}
@@ -195,7 +197,7 @@ class Replicator(ABC):
             protocol=min(self.protocols().values(), default=PROTOCOL),
             behind_s=now - self.complete_before(now) if is_complete else None,
             safety_copies=store.database.safety_copies,
-            reverted_at=float(store.flags.get(FlagPrefix.REVERTED, 0)),
+            stale_destinations=stale_destinations.causes(store.flags, store.config),
         )
         previous = self._announced
         self._announced = own

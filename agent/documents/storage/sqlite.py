@@ -8,6 +8,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import BinaryIO, ClassVar, Final
 
+from agent.core.stored_names import FlagPrefix
 from agent.documents.storage.batches import PREFETCH_BYTES_MAX, Found, Lookup, Rows
 from agent.documents.storage.database import PARTITIONED, UNPARTITIONED, Database, FencedError, RejectedError, Row, StorageError
 from agent.documents.storage.formats import FormatNumber
@@ -319,6 +320,8 @@ def _copy(source: Path, target: Path) -> None:
                     raise StorageError(f"{source} is not in storage format {UNPARTITIONED} or {PARTITIONED}")
                 # Without a location, the copy takes a new replica ID and cannot reuse the original's sequence numbers.
                 copy.executescript("PRAGMA journal_mode=DELETE; UPDATE replica SET location = ''")
+                if copy.execute("SELECT 1 FROM sqlite_master WHERE name = 'flags'").fetchall():
+                    copy.execute("INSERT OR IGNORE INTO flags VALUES (?, '')", (FlagPrefix.FROM_BACKUP,))
         except sqlite3.Error as error:
             raise StorageError(f"cannot copy the document store {source}: {error}") from None
         partial.replace(target)

@@ -10,6 +10,7 @@ from typing import Final
 
 from agent.core.replication.messages import PROTOCOL
 from agent.core.stored_names import FlagPrefix
+from agent.documents import stale_destinations
 from agent.documents.engine import backfill
 from agent.documents.engine.jobs import Phase
 from agent.documents.erasure import sweeper
@@ -246,8 +247,9 @@ class Upkeep:
         """End the joining state if the store has these replicas' data. It runs on the storage thread."""
         store = self._engine.store
         if self._engine.replicator.has_caught_up_with(awaited - {store.id}):
-            if store.flags.get(JOINING) in (FAILOVER, RESTORE) and store.config.webhooks:
-                store.set_flag(FlagPrefix.REVERTED, repr(store.environment.wall_time()))
+            if store.flags.get(JOINING) in (FAILOVER, RESTORE):
+                stale_destinations.mark_all(store)
+            store.clear_flag(FlagPrefix.FROM_BACKUP)
             store.clear_flag(JOINING)
 
     def _may_bootstrap(self, stores: list[Advertisement]) -> bool:

@@ -18,7 +18,10 @@ export type DocumentChange<T = Fields> = Snapshot<T | null> & { cursor: string }
 export type DocumentQuery = Omit<Body<"/v1/queries/{collection}", "post">, "after">;
 /** `pending` lists the replicas whose latest writes may be missing. */
 export type Export = Omit<Result<"/v1/subjects/{name}", "get">, "cursor" | "more">;
-/** `pending` lists the replicas that have not confirmed yet. They erase the data as soon as they reconnect. */
+/**
+ * `pending` lists the replicas that have not confirmed yet. They erase the data as soon as they reconnect.
+ * `stale_destinations` may keep data that a restore has undone. Waiting does not help: an operator must empty and refill them.
+ */
 export type Erasure = Result<"/v1/subjects/{name}", "delete">;
 /** Objects merge, null removes a field, and other values replace it. */
 export type MergePatch<T> = { [Name in keyof T]?: (T[Name] extends unknown[] ? T[Name] : MergePatch<T[Name]>) | null };

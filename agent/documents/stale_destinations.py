@@ -1,0 +1,34 @@
+"""Records the destinations that may hold writes which the store has lost.
+
+The store sends no deletion for a document that it has forgotten, so such a destination is stale until an operator empties it.
+Each replica records its own destinations in flags, and reports them to the others.
+"""
+
+from collections.abc import Mapping
+from typing import Final
+
+from agent.core.stored_names import FlagPrefix
+from agent.documents.config import DocumentsConfig
+from agent.documents.store import FAILOVER, RESTORE, Store
+
+_PREFIX: Final = FlagPrefix.STALE_DESTINATION
+
+
+def mark_all(store: Store) -> None:
+    """Call this when a replaced store starts to serve although no other replica has returned its lost writes.
+
+    Only a restore command proves a loss. A failover, a copied volume or a new `agent.id` usually loses nothing.
+    """
+    is_restore = FlagPrefix.FROM_BACKUP in store.flags
+    for name, webhook in store.config.webhooks.items():
+        if webhook.url and (is_restore or _PREFIX + name not in store.flags):
+            store.set_flag(_PREFIX + name, RESTORE if is_restore else FAILOVER)
+
+
+def clear(store: Store, webhook: str) -> None:
+    store.clear_flag(_PREFIX + webhook)
+
+
+def causes(flags: Mapping[str, str], config: DocumentsConfig) -> dict[str, str]:
+    """Return `RESTORE` or `FAILOVER` for each stale destination that is still configured."""
+    return {name: flags[_PREFIX + name] for name, webhook in config.webhooks.items() if webhook.url and _PREFIX + name in flags}
