@@ -7,6 +7,7 @@ from pathlib import Path
 
 from loadtest.cache import hitratio
 from loadtest.consensus import command as consensus
+from loadtest.consensus import full_store
 from loadtest.fleet import command as fleet
 from loadtest.fleet_stream import measure as fleet_stream
 from loadtest.harness import page
@@ -42,7 +43,7 @@ def parser() -> argparse.ArgumentParser:
     inside.add_argument("--out", type=Path, help="also write it into this folder")
     _build(inside)
     inside.set_defaults(run=lambda given: profile.main(given.scenario, given.seconds, not given.interpreted, given.agent_python, given.out))
-    for one in (consensus, fleet_stream, fleet, mtls, overload, rooms, streams, traced):
+    for one in (consensus, fleet_stream, fleet, full_store, mtls, overload, rooms, streams, traced):
         one.add(commands)
     hitratio.add(commands)
     http2.add(commands)

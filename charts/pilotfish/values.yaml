@@ -217,8 +217,8 @@ coordinator:
     keda: false
   # Overrides merged into the generated [configuration](../../docs/reference/configuration.md).
   config: {}
-  # Container resource requests and limits.
-  resources: {"requests": {"cpu": "100m", "memory": "192Mi"}, "limits": {"cpu": "2", "memory": "1Gi"}}
+  # Container resource requests and limits. The memory limit fits a full key store.
+  resources: {"requests": {"cpu": "100m", "memory": "192Mi"}, "limits": {"cpu": "2", "memory": "3Gi"}}
   # HorizontalPodAutoscaler for the coordinator. Requires `store.kind: etcd`.
   autoscaling:
     # Enable autoscaling. `replicas` is then ignored.

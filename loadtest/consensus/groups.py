@@ -161,11 +161,13 @@ class Pilotfish:
     name = "pilotfish"
     api = "pilotfish"
 
-    def __init__(self, folder: Path, build: str) -> None:
+    def __init__(self, folder: Path, build: str, *, are_coordinators: bool = False) -> None:
+        """With `are_coordinators`, the voters run `pilotfish coordinator`, as in the chart."""
         command, self._cwd = [build or sys.executable, "-m", "agent"], folder
         if not build or build == INTERPRETED:
             command, self._cwd = [sys.executable, "-m", "agent"], builds.build(compiled=not build)
         folder.mkdir()
+        self._command = command
         self.version = builds.version(command, self._cwd).removeprefix("pilotfish ")
         self._apis, self._admins, gossip, peers = ([free_port() for _ in range(SIZE + 1)] for _ in range(4))
         voters = [f"m{number}" for number in range(SIZE)]
@@ -184,9 +186,12 @@ class Pilotfish:
                 "api": {"listen": f"127.0.0.1:{self._apis[number]}"},
                 "services": {},
             }
+            program = "coordinator" if are_coordinators and name in voters else "agent"
+            if program == "coordinator":
+                config["coordinator"] = {"listen": "127.0.0.1:0", "agents": {"bind": "127.0.0.1:0"}, "store": {"kind": "group"}}
             file = folder / f"{name}.json"
             file.write_text(json.dumps(config), encoding="utf-8")
-            commands.append([*command, "agent", "--config", str(file)])
+            commands.append([*command, program, "--config", str(file)])
         self._members = Members(folder, commands, self._cwd)
 
     def start_client_agent(self) -> int:
@@ -205,6 +210,19 @@ class Pilotfish:
 
     def ports(self) -> list[int]:
         return self._apis[:SIZE]
+
+    def admin_port(self, member: int) -> int:
+        return self._admins[member]
+
+    def pid(self, member: int) -> int:
+        return self._members.running[member].pid
+
+    def config_file(self, member: int) -> str:
+        return self._members.commands[member][-1]
+
+    def start_command(self, *arguments: str) -> Process:
+        """Start a `pilotfish` command of the group's build."""
+        return Process([*self._command, *arguments], None, self._members.folder / "commands.log", self._cwd)
 
     def pids(self) -> list[int]:
         return self._members.pids()

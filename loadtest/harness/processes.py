@@ -64,6 +64,9 @@ class Process:
         """Send SIGTERM."""
         self._child.terminate()
 
+    def exit_code(self) -> int | None:
+        return self._child.poll()
+
     def stop(self, patience_s: float = 10.0) -> None:
         if self.alive():
             self.terminate()
@@ -134,6 +137,14 @@ def memory(pid: int) -> Memory:
             elif line.startswith("Rss:"):
                 rss += int(line.split()[1])
     return Memory(pss, rss)
+
+
+def peak_rss_kib(pid: int) -> int:
+    """The process's highest resident memory so far (VmHWM), or 0 once it has exited."""
+    for line in Path(f"/proc/{pid}/status").read_text().splitlines():
+        if line.startswith("VmHWM:"):
+            return int(line.split()[1])
+    return 0
 
 
 @dataclass(frozen=True)
