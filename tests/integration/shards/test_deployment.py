@@ -10,8 +10,9 @@ import httpx
 import pytest
 from websockets.exceptions import WebSocketException
 
+from agent.core.placement.slots import slot_of
 from tests.harness.budget import sampled_seeds
-from tests.harness.coordinator.chat_pods import ChatFleet, exchange
+from tests.harness.coordinator.chat_pods import ChatFleet, EventStream, exchange
 from tests.harness.coordinator.processes import Coordinators
 from tests.harness.proxy.grpc_server import GrpcServer, call, channel
 from tests.harness.wait import wait_until
@@ -112,7 +113,12 @@ class Deployment:
     def _delete(self, pod):
         """In the kubelet's order: preStop, the application, and last the sidecar."""
         self.running.remove(pod)
+        room = next(room for number in count() if self._fleet.post(room := f"long-{number}") == pod.name)
+        reply = EventStream(self._fleet, room)
         pod.pre_stop()
+        self._wait_until_it_keeps_only(pod, room)
+        pod.application.end_streams()
+        assert reply.last() == "end"
         self._wait_for_owners()
         version = self._fleet.status()["version"]
         for agent in (pod, self._fleet.caller):
@@ -121,6 +127,12 @@ class Deployment:
         pod.application.exit()
         wait_until(lambda: not next(one["up"] for one in self._fleet.status()["members"] if one["id"] == pod.name), "it to be seen down")
         assert pod.stop() == 0
+
+    def _wait_until_it_keeps_only(self, pod, room):
+        def kept():
+            return {slot for one in self._fleet.status()["slices"] if pod.name in one["owners"] for slot in range(one["start"], one["end"])}
+
+        wait_until(lambda: kept() <= {slot_of(room.encode())}, "all slots to move but that of the open reply", interval_s=0.1)
 
     def rolling_update(self):
         for old in list(self.running):
@@ -132,6 +144,12 @@ class Deployment:
 
     def scale_down(self):
         self._delete(self._random.choice(self.running))
+
+    def busy_pod_in_staging(self):
+        pod = self._fleet.add("staging", namespace="test")
+        pod.post("/load", {"metrics": {"work": 100 * WORK_TARGET}, "ttl": "1h"})
+        self._wait_for_a_decision_that_has_seen(pod)
+        assert pod.name not in {owner for one in self._fleet.status()["slices"] for owner in (*one["owners"], *one["to"])}
 
     def crash(self):
         """Only what the application had received may fail."""
@@ -182,13 +200,14 @@ def test_users_notice_only_crashes_and_failing_canaries(seed):
     with Coordinators("a", "b", "c", section=section) as heads, GrpcServer("old") as old, GrpcServer("new") as new:
         services = {"lore": {"hosts": ["lore"], "endpoints": [old.address]}, "lore-2": {"endpoints": [new.address]}}
         mode = ("exclusive", "slices")[seed % 2]
-        with ChatFleet(list(heads.agents.values()), services, mode=mode, hold="50s", drain="50s") as fleet:
+        with ChatFleet(list(heads.agents.values()), services, mode=mode, hold="50s") as fleet:
             policy = {"min_replicas": 2, "max_replicas": 40, "metrics": [{"metric": "work", "value": WORK_TARGET}]}
             fleet.call("PUT", "/v1/scaling/chat", {**policy, "forecast": {"enabled": False}})
             deployment = Deployment(heads, fleet, new, random)
             for _ in range(REPLICAS):
                 deployment.start_pod()
             events = ["rolling_update", "scale_up", "scale_down", "crash", "leader_change", "good_canary", "failing_canary"]
+            events.append("busy_pod_in_staging")
             random.shuffle(events)
             with Users(fleet, seed) as users:
                 for event in events:
