@@ -113,7 +113,7 @@ class Deployment:
     def _delete(self, pod):
         """In the kubelet's order: preStop, the application, and last the sidecar."""
         self.running.remove(pod)
-        room = next(room for number in count() if self._fleet.post(room := f"long-{number}") == pod.name)
+        room = self._unused_room_of(pod)
         reply = EventStream(self._fleet, room)
         pod.pre_stop()
         self._wait_until_it_keeps_only(pod, room)
@@ -127,6 +127,9 @@ class Deployment:
         pod.application.exit()
         wait_until(lambda: not next(one["up"] for one in self._fleet.status()["members"] if one["id"] == pod.name), "it to be seen down")
         assert pod.stop() == 0
+
+    def _unused_room_of(self, pod):
+        return next(room for number in range(1000) if self._fleet.post(room := f"unused-{number}") == pod.name)
 
     def _wait_until_it_keeps_only(self, pod, room):
         def kept():
@@ -154,7 +157,9 @@ class Deployment:
     def crash(self):
         """Only what the application had received may fail."""
         pod = self._random.choice(self.running)
+        room = self._unused_room_of(pod)
         pod.application.exit()
+        assert 503 not in [self._fleet.post(room) for _ in range(3)]
         self._fleet.wait_for_owners(*(other.name for other in self.running if other is not pod))
         pod.application.listen()
         self._wait_for_owners()
