@@ -93,14 +93,16 @@ class Workload:
     def load(self, metric: str) -> float | None:
         """Sum a metric over the replicas. `requests` is at least the callers' uncached request rate, which works with zero replicas.
 
-        It leaves out WebSockets: they reconnect together whenever a pod comes or goes, which would look like a surge.
+        It leaves out WebSockets: they reconnect together whenever a pod comes or goes, which would look like a surge. So would a
+        terminating replica, whose last report has traffic that the others have since taken over.
         """
-        known = [value for replica in self._started() if (value := self._measured(replica, metric)) is not None]
+        serving = [replica for replica in self._all if replica.is_serving]
+        known = [value for replica in serving if (value := self._measured(replica, metric)) is not None]
         if metric != "requests":
             return sum(known) if known else None
         if not known and self._demand is None:
             return None
-        upgrades = sum(replica.metric("replica.upgrades_per_s") or 0.0 for replica in self._started() if replica.is_reporting)
+        upgrades = sum(replica.metric("replica.upgrades_per_s") or 0.0 for replica in serving if replica.is_reporting)
         sent = self._demand.requests_per_s - self._demand.tunnels_per_s if self._demand is not None else 0.0
         return max(sum(known) - upgrades, sent, 0.0)
 

@@ -152,6 +152,12 @@ def test_reconnecting_websockets_are_no_surge(upgrades_per_s, expected):
     assert replicas_wanted([streaming(2)] * 50 + [streaming(40, upgrades_per_s)]) == expected
 
 
+def test_requests_that_a_terminating_pod_has_handed_over_are_no_surge():
+    leaving = agent("e", in_flight=10, requests=25)  # its last report predates the hand-over
+    leaving.draining = True
+    assert replicas_wanted([streaming(100)] * 50 + [[*streaming(100), leaving]]) == 4
+
+
 @pytest.mark.parametrize("requests_per_s", [0.05, 1, 10])
 def test_random_arrivals_are_no_surge(requests_per_s):
     random = Random(1)
