@@ -9,7 +9,6 @@ from itertools import count
 from agent.core.replication.partitions import PARTITIONS, partition_of, place
 from agent.documents.config import LEVELS
 from pilotfish import SidecarError
-from tests.harness.command import pilotfish
 from tests.harness.documents.history import History
 from tests.harness.documents.regions import REPLICATION_PORT, DocumentRegions
 from tests.harness.documents.workloads import OneVoter, check_histories
@@ -218,15 +217,11 @@ def second_server_refuses_one_owner(deployment):
 
 @contextmanager
 def empty_database(deployment):
-    """The agents cannot know that the former database is gone for good. The repair is to retire it."""
+    """The new database retires the former one, so bounded reads need no repair."""
     with deployment.replicated():
         deployment.server.query("DROP DATABASE documents WITH (FORCE)")
         deployment.server.create_database("documents")
     yield
-    for replica in deployment.region.status("us")["replicas"]:
-        if not replica["reachable"]:
-            done = pilotfish("documents", "retire", replica["id"], "--api", deployment.region.api("us"))
-            assert done.returncode == 0, done.stderr
 
 
 @contextmanager

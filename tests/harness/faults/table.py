@@ -49,16 +49,7 @@ POSTGRESQL = (
     cell(PARTIAL, "One owner is refused", SharedDatabase, documents.refuses_one_owner),
     cell(PARTIAL, "One owner gets no replies", SharedDatabase, documents.silent_to_one_owner),
     cell(PARTIAL, "One owner is refused by one of two servers", SharedDatabase, documents.second_server_refuses_one_owner),
-    cell(
-        EMPTY,
-        "A region's database is recreated",
-        TwoRegions,
-        documents.empty_database,
-        cut_off=".* bounded",
-        cause="not in sync with eu/postgres",
-        report=Report("us", "do not replicate with eu/postgres", "PilotfishDocumentsStale"),
-        hold_s=20,
-    ),
+    cell(EMPTY, "A region's database is recreated", TwoRegions, documents.empty_database, hold_s=20),
     cell(ROTATED, "The password changes, and connections are reset", SharedDatabase, documents.password_rotated),
     cell(
         HUNG,
