@@ -212,7 +212,8 @@ class Requests:
     def prepare(self, call: Call, key: DocumentKey, write: Write) -> Write:
         """Add what the request and the layout require of a write. A record passes through here too, so both routes have the same guards."""
         requested = write_of(call, write.edit, write.subject, write.selection)
-        return self.layout.prepare(key, requested._replace(unlimited=write.unlimited).guarded_by(write.guard))
+        requested = requested._replace(unlimited=write.unlimited, is_urgent=write.is_urgent)
+        return self.layout.prepare(key, requested.guarded_by(write.guard))
 
     async def commit(self, call: Call, key: DocumentKey, write: Write, *, is_conditional: bool = False) -> Response:
         required = self.requirement(call, key)

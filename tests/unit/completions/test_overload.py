@@ -321,3 +321,16 @@ async def test_background_work_briefly_waits_for_a_turn_that_is_beginning(turn_s
     await owner.wait_for_pause()
     assert now() - began == pytest.approx(waited_s, abs=0.001)
     await turn
+
+
+@pytest.mark.parametrize("said", [{"question": "Which wolf?"}, {"messages": payloads("u(Which wolf?)")}])
+@pytest.mark.parametrize(("waiting", "urgent_writes"), [(0, 1), (1, 0)])
+@in_virtual_time
+async def test_only_a_turns_opening_write_skips_the_tick_unless_turns_wait(tmp_path, said, waiting, urgent_writes):
+    async with simulated_owner(tmp_path) as owner:
+        submit = owner.service.worker.submit = Mock(wraps=owner.service.worker.submit)
+        await owner.say("A wolf bit me.")
+        owner.admission.turn = lambda *_: nullcontext(Shed.NOTHING)
+        owner.admission.waiting = waiting
+        await owner.call("turns.begin", {"user": "ann", "conversation": "ann/new", "bytes": 999, **said})
+        assert sum(call.kwargs.get("is_urgent", False) for call in submit.call_args_list) == urgent_writes
