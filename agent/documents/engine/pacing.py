@@ -7,7 +7,7 @@ An owner with time to spare applies peers' changes within a tick, in a commit of
 early would send the peers more messages, and each region would drive the other's commits.
 """
 
-from math import inf
+from math import exp, inf
 from typing import Final
 
 TICK_S: Final = 0.025
@@ -19,8 +19,9 @@ USEFUL_SHARE_MIN: Final = 0.4
 FIRST_SHARE: Final = 0.45
 SMOOTHING: Final = 1 / 16
 RETRY_S: Final = 1.0
-REST_PER_COMMIT: Final = 0.5
-"""Before an early commit, the thread rests for this multiple of its last commit's duration."""
+BUSY_SHARE_MAX: Final = 0.5
+"""An owner that spends more of its time in commits, with their waits for a core or the database, makes no additional ones."""
+BUSY_WINDOW_S: Final = 0.25
 
 
 class Pacer:
@@ -38,15 +39,23 @@ class Pacer:
         self._retry_at = 0.0
         self._committed_at = 0.0
         self._commit_s = 0.0
+        self._busy_share = 0.0
 
-    def early_commit_at(self, ready_at: float) -> float:
-        """When to apply peers' changes that are ready at that time. Infinity if that commit would delay the next tick's."""
-        begins_at = max(ready_at, self._committed_at + REST_PER_COMMIT * self._commit_s)
-        return begins_at if begins_at + self._commit_s < self.tick_ends_at else inf
+    def early_commit_at(self, ready_at: float, *, has_own_writes: bool) -> float:
+        """When to apply peers' changes that are ready at that time. Infinity if they must wait for the tick.
 
-    def on_early_commit(self, began_at: float, now: float) -> None:
-        self._committed_at = now
+        Without own writes, the early commit replaces the tick's. With them, it is an additional one.
+        """
+        ends_in_time = ready_at + self._commit_s < self.tick_ends_at
+        is_too_costly = has_own_writes and self._busy_share >= BUSY_SHARE_MAX
+        return ready_at if ends_in_time and not is_too_costly else inf
+
+    def note_commit(self, began_at: float, now: float) -> None:
+        """Update the share of recent time that commits have taken."""
         self._commit_s = now - began_at
+        after_rest = self._busy_share * exp((self._committed_at - began_at) / BUSY_WINDOW_S)
+        self._busy_share = 1 - (1 - after_rest) * exp(-self._commit_s / BUSY_WINDOW_S)
+        self._committed_at = now
 
     def on_tick_end(self, last_write_at: float, peer_messages: int = 0) -> None:
         """Peers commit on ticks too, so their messages may all arrive early in one. They await no response."""
@@ -68,8 +77,7 @@ class Pacer:
         `shared_now` is the time by a clock that all owners of the replica have. If theirs differ, replication only takes longer.
         """
         duration_s = now - began_at
-        self._committed_at = now
-        self._commit_s = duration_s
+        self.note_commit(began_at, now)
         into_tick_s = (shared_now - duration_s + CLOCK_ERROR_S) % TICK_S - CLOCK_ERROR_S
         wait_s = TICK_S - into_tick_s - duration_s
         if wait_s <= 0:

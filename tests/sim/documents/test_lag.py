@@ -14,7 +14,7 @@ from tests.sim.loop import SimulatedLoop
 LINK_S = 0.02
 SHORT_COMMIT_S = 0.002
 LONG_COMMIT_S = 0.013
-"""Over half a tick, which leaves no time to rest."""
+"""Over half a tick, which leaves no time for another."""
 COMMIT_JITTER_S = 0.0004
 CLOCK_SKEW_S = 0.0005
 POLL_S = 0.002
@@ -88,11 +88,11 @@ class Owner:
     async def _wait_for_tick(self):
         frames = 0
         while (now := self._loop.time()) < self._pacer.tick_ends_at - ROUNDING_S:
-            early_commit_at = self._pacer.early_commit_at(self._peer_changes_ready_at(now))
+            early_commit_at = self._pacer.early_commit_at(self._peer_changes_ready_at(now), has_own_writes=None in self._jobs)
             if early_commit_at <= now + ROUNDING_S:
                 frames += self._jobs_from_peers()
                 await self._commit(with_own_writes=False)
-                self._pacer.on_early_commit(now, self._loop.time())
+                self._pacer.note_commit(now, self._loop.time())
                 continue
             self._has_new_frame.clear()
             with suppress(TimeoutError):

@@ -1,9 +1,12 @@
 """Which writers wait for a tick, in simulated time."""
 
 import heapq
+from math import inf
 from random import Random
 
-from agent.documents.engine.pacing import Pacer
+import pytest
+
+from agent.documents.engine.pacing import TICK_S, Pacer
 
 COMMIT_S, SECONDS = 0.001, 10
 
@@ -48,3 +51,18 @@ def test_few_writers_that_await_their_writes_keep_their_rate():
     random = Random(0)
     writes = sum(commits_of([0.0] * 4, lambda: random.uniform(0, COMMIT_S)))
     assert writes > 0.9 * 4 * SECONDS / (2 * COMMIT_S)
+
+
+@pytest.mark.parametrize(
+    ("commit_s", "has_own_writes", "is_early"),
+    [(0.002, True, True), (0.008, True, False), (0.008, False, True), (0.0121, False, False)],
+)
+def test_peers_changes_commit_early_if_that_delays_nothing(commit_s, has_own_writes, is_early):
+    """Commits begin every 12.5 ms, and the next tick begins 12 ms from now."""
+    pacer = Pacer()
+    for number in range(100):
+        began_at = number * TICK_S / 2
+        pacer.note_commit(began_at, began_at + commit_s)
+    now = began_at + commit_s
+    pacer.tick_ends_at = now + 0.012
+    assert pacer.early_commit_at(now, has_own_writes=has_own_writes) == (now if is_early else inf)
