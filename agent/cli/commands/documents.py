@@ -247,7 +247,10 @@ def _repair(documents: Documents, args: argparse.Namespace) -> int:
 
 def _resend(documents: Documents, args: argparse.Namespace) -> int:
     """The agents do the work, so interrupting this command does not stop it."""
-    remaining = documents.resend_remaining(args.webhook) if args.progress else documents.resend(args.webhook, emptied=args.emptied)
+    if args.progress:
+        remaining = documents.resend_remaining(args.webhook)
+    else:
+        remaining = documents.resend(args.webhook, emptied=args.emptied)
     shown = 0
     while remaining:
         if remaining != shown:

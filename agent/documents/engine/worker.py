@@ -134,7 +134,8 @@ class StorageWorker:
         self._is_pacing = True
         peer_messages = 0
         while not self._has_urgent_write and (now := time.monotonic()) < self._pacer.tick_ends_at:
-            early_commit_at = self._pacer.early_commit_at(self._peer_changes_ready_at(now), has_own_writes=bool(self._writes))
+            ready_at = self._peer_changes_ready_at(now)
+            early_commit_at = self._pacer.early_commit_at(ready_at, has_own_writes=bool(self._writes))
             if early_commit_at <= now:
                 peer_messages += self._commit_peer_changes()
             elif reads := self._take_reads(min(early_commit_at, self._pacer.tick_ends_at) - now):

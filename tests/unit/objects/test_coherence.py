@@ -16,7 +16,7 @@ from agent.core.objects.store import name_of
 from agent.core.objects.version import first
 from agent.objects.coherence import NEW_AGENT_S, Coherence
 from tests.harness.objects.services import ObjectsRig
-from tests.unit.objects.test_peers import octets, with_peers
+from tests.unit.objects.test_peers import stored_object, with_peers
 
 Make = Callable[..., ObjectsRig]
 SPACES = {"ttl": NamespaceConfig(coherence="ttl")}
@@ -141,7 +141,7 @@ def test_only_a_new_agent_trusts_its_peers_after_missed_gossip(make: Make, age_s
     fleet = Fleet(make(l2=False, l3=False), "b")
     rig, b = fleet.rig, fleet.rig.agent("b")
     b.open("n")
-    with_peers(b).has[name_of("n", b"k")] = octets(b"theirs", rig.now)
+    with_peers(b).has[name_of("n", b"k")] = stored_object(b"theirs", rig.now)
     fleet.agents["b"]._started_at -= age_s
     fleet.agents["b"].missed(perf_counter(), is_join)
     assert rig.get(b, b"k") == (("peer", b"theirs") if accepts else ("miss", None))

@@ -58,7 +58,7 @@ def with_peers(service: ObjectService) -> FakePeers:
     return fellows
 
 
-def octets(payload: bytes, now_s: float, stamp: int = 1 << 40) -> bytes:
+def stored_object(payload: bytes, now_s: float, stamp: int = 1 << 40) -> bytes:
     now_ms = round(now_s * 1000)
     return records.encode(Record(first("eu", stamp, "b.1"), payload, now_ms, now_ms + 60_000, now_ms + 60_000))
 
@@ -67,7 +67,7 @@ def test_owner_serves_reads_and_writes_without_tiers(make: Make) -> None:
     rig = make(l2=False, l3=False, namespaces=SPACES)
     a = rig.agent("a")
     fellows = with_peers(a)
-    fellows.has[PLACE] = octets(b"theirs", rig.now)
+    fellows.has[PLACE] = stored_object(b"theirs", rig.now)
     answer = rig.run(a.get(a.open("n"), b"k"))
     assert (answer.layer, answer.record.payload) == ("peer", b"theirs")
     assert rig.run(a.get(a.open("n"), b"k")).layer == "l1"
@@ -105,7 +105,7 @@ def test_with_a_tier_peers_serve_only_untracked_reads(make: Make) -> None:
     a = rig.agent("a")
     fellows = with_peers(a)
     for space in ("n", "kept"):
-        fellows.has[name_of(space, b"k")] = octets(b"theirs", rig.now)
+        fellows.has[name_of(space, b"k")] = stored_object(b"theirs", rig.now)
     assert rig.run(a.get(a.open("n"), b"k")).layer == "peer"
     assert rig.run(a.get(a.open("kept"), b"k")).layer == "miss"
     rig.run(a.put(a.open("n"), b"x", PutRequest(b"ours")))
@@ -132,16 +132,16 @@ def test_peer_store_serves_fresh_and_accepts_newer(make: Make) -> None:
     a = rig.agent("a")
     shelf, part = PeerObjectStore(a), a.open("n")
     assert shelf.lookup(PLACE) is None and shelf.lookup(name_of("nobody's", b"k")) is None
-    assert shelf.take(PLACE, octets(b"theirs", rig.now), 0.0)
+    assert shelf.take(PLACE, stored_object(b"theirs", rig.now), 0.0)
     found = shelf.lookup(PLACE)
     assert found is not None and records.decode(found).payload == b"theirs"
     rig.run(a.put(part, b"k", PutRequest(b"ours")))
-    shelf.take(PLACE, octets(b"older", rig.now), 0.0)
+    shelf.take(PLACE, stored_object(b"older", rig.now), 0.0)
     assert records.decode(shelf.lookup(PLACE) or b"").payload == b"ours"
     rig.run(a.purge(part))
-    assert not shelf.take(PLACE, octets(b"from before the purge", rig.now), 0.0)
+    assert not shelf.take(PLACE, stored_object(b"from before the purge", rig.now), 0.0)
     assert not shelf.take(PLACE, b"no record", 0.0)
-    assert not shelf.take(b"\xff\0k", octets(b"no name", rig.now), 0.0)
+    assert not shelf.take(b"\xff\0k", stored_object(b"no name", rig.now), 0.0)
 
 
 def test_the_hottest_come_first_a_page_at_a_time(make: Make) -> None:
