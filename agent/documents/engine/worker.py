@@ -64,6 +64,10 @@ class StorageWorker:
     def _has_writes(self) -> bool:
         return bool(self._writes or self._streamed)
 
+    @property
+    def _must_not_wait(self) -> bool:
+        return self._has_urgent_write or self._stopping
+
     def submit(
         self,
         run: Callable[[], T],
@@ -115,7 +119,7 @@ class StorageWorker:
         while not (self._stopping and self._reads.empty() and not self._writes):  # peers send their changes again
             if self._pacer.tick_ends_at:
                 self._wait_for_tick()
-            reads = self._take_reads(0.0 if self._has_writes else self.engine.idle_s)
+            reads = self._take_reads(0.0 if self._has_writes or self._stopping else self.engine.idle_s)
             self._has_urgent_write = False
             writes = self._take_streamed()
             is_catching_up = bool(self._streamed)
@@ -133,7 +137,7 @@ class StorageWorker:
         """Reads do not wait."""
         self._is_pacing = True
         peer_messages = 0
-        while not self._has_urgent_write and (now := time.monotonic()) < self._pacer.tick_ends_at:
+        while not self._must_not_wait and (now := time.monotonic()) < self._pacer.tick_ends_at:
             ready_at = self._peer_changes_ready_at(now)
             early_commit_at = self._pacer.early_commit_at(ready_at, has_own_writes=bool(self._writes))
             if early_commit_at <= now:

@@ -9,6 +9,7 @@ from agent.documents.engine import worker as worker_module
 from agent.documents.engine.jobs import Outcome, Phase, State
 from agent.documents.engine.pacing import Pacer
 from agent.documents.engine.worker import StorageWorker
+from tests.harness.wait import wait_until
 
 ENDLESS_TICK_S = 60.0
 ACKNOWLEDGEMENT_BYTES = 1
@@ -74,5 +75,17 @@ def test_a_change_that_awaits_its_causes_is_tried_again_within_the_tick():
         engine.next_poll_s = 0.0
         async with within_a_tick(engine):
             assert await engine.commits.get() == []
+
+    asyncio.run(run())
+
+
+def test_a_stop_within_a_tick_closes_the_engine():
+    async def run():
+        engine = RecordingEngine()
+        engine.close = Mock()
+        async with within_a_tick(engine) as worker:
+            await worker.submit(lambda: "read")
+            await worker.stop()
+            await asyncio.to_thread(wait_until, lambda: engine.close.called, "the engine to close")
 
     asyncio.run(run())
