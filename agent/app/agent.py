@@ -15,7 +15,7 @@ from agent.app.config_env import redact_substitutions
 from agent.app.ineffective import ineffective_settings
 from agent.app.registry import FEATURES
 from agent.app.settings import fingerprint, redacted
-from agent.app.sidecar_auth import protect_application, protect_declared_services, services_of_application
+from agent.app.sidecar_auth import awaits_provider_keys, protect_application, protect_declared_services, services_of_application
 from agent.app.tick_rate import TickRate
 from agent.core.host_port import host_and_port
 from agent.core.routing.cluster import Cluster
@@ -283,6 +283,8 @@ class Agent(AgentContext):
         ok, why = self.ready_outbound()
         if ok and self.application is not None and not any(endpoint.healthy for endpoint in self.application.endpoints):
             return False, "the application fails its health checks"
+        if ok and awaits_provider_keys(self.settings, [entry.plugin for entry in self.plugins.loaded]):
+            return False, "waiting for the identity provider's keys"
         return ok, why
 
     def ready_outbound(self) -> tuple[bool, str]:

@@ -1,4 +1,4 @@
-"""Works out what the `services` of the bundled `auth` plugin mean in a sidecar."""
+"""Fits the bundled `auth` plugin to a sidecar: what its `services` mean, and when it is ready."""
 
 from collections.abc import Iterator, Mapping
 from difflib import get_close_matches
@@ -60,6 +60,11 @@ def protect_declared_services(settings: Settings, plugins: list[Plugin], environ
     for entry, plugin in zip(settings.plugins, plugins, strict=False):
         if is_bundled_auth(entry):
             cast("Any", plugin).declared_services = declared
+
+
+def awaits_provider_keys(settings: Settings, plugins: list[Plugin]) -> bool:
+    entries = zip(settings.plugins, plugins, strict=False)
+    return any(is_bundled_auth(entry) and cast("Any", plugin).awaits_keys() for entry, plugin in entries)
 
 
 def is_bundled_auth(entry: PluginConfig) -> bool:

@@ -69,6 +69,10 @@ class Auth(Plugin):
             self._provider_keys = ProviderKeys(self.config.jwt.jwks_url, self.checker, context)
             self._provider_keys.refresh_if_due()
 
+    def awaits_keys(self) -> bool:
+        """Read by the agent, which is not ready while valid tokens would be refused."""
+        return self._provider_keys is not None and self._provider_keys.are_awaited()
+
     def named_services(self) -> dict[str, str]:
         return {f"services[{index}]": name for index, name in enumerate(self.config.services)}
 

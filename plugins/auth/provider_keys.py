@@ -12,6 +12,8 @@ RETRY_S: Final = 5.0
 """The shortest time between two fetches, however many tokens name unknown keys."""
 FIRST_RETRY_S: Final = 1.0
 """Replaces `RETRY_S` until the first keys arrive, because every token is refused until then."""
+UNREADY_MAX_S: Final = 15.0
+"""The longest wait for the first keys before the agent is ready. The provider may itself depend on this agent's readiness."""
 DOCUMENT_BYTES_MAX: Final = 256 * 1024
 
 
@@ -24,11 +26,15 @@ class ProviderKeys:
         self._checker = checker
         self._context = context
         self._document: bytes | None = None
+        self._awaited_until = self.now() + UNREADY_MAX_S
         self._started_at = -inf
         self._is_fetching = False
         self._is_wanted = True
         """Whether the last fetch failed, or a token has named an unknown key since it began."""
         self._last_error = ""
+
+    def are_awaited(self) -> bool:
+        return self._document is None and self.now() < self._awaited_until
 
     def refresh_soon(self) -> None:
         self._is_wanted = True

@@ -10,7 +10,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from agent.hooks import Answer, testing
 from plugins.auth import Auth
-from plugins.auth.provider_keys import REFRESH_S, RETRY_S
+from plugins.auth.provider_keys import REFRESH_S, RETRY_S, UNREADY_MAX_S
 from tests.harness.agent import AgentProcess
 from tests.harness.proxy.client import RawClient
 from tests.harness.proxy.upstream import Upstream, response
@@ -95,5 +95,24 @@ def test_an_agent_starts_without_its_provider_and_refuses_tokens_until_then():
             assert refusal.status == 401 and b"keys have not arrived" in refusal.body
             wait_until(lambda: agent.event("keys not fetched"), "the log line")
             assert "503" in agent.event("keys not fetched")["error"]
+            assert agent.call("/readyz/outbound")[0] == 200
             replies.append(response(key_set("old")))
             wait_until(lambda: client.get("/", "web", token).status == 200, "the keys")
+
+
+def test_an_agent_admits_tokens_as_soon_as_it_is_ready():
+    replies = [response("down", status=503)]
+    with Upstream(lambda _: replies[-1]) as provider, Upstream() as web:
+        auth = {"name": "auth", "config": {"jwt": {"algorithms": ["ES256"], "jwks_url": f"http://{provider.address}/keys"}}}
+        config = {"services": {"web": {"hosts": ["web"], "endpoints": [web.address]}}, "plugins": [auth]}
+        with AgentProcess(config) as agent, RawClient(agent.egress) as client:
+            assert agent.call("/readyz")[0] == 503
+            replies.append(response(key_set("old")))
+            wait_until(lambda: agent.call("/readyz")[0] == 200, "readiness")
+            assert client.get("/", "web", f"Authorization: {bearer('old')}").status == 200
+
+
+def test_a_provider_that_stays_down_delays_readiness_for_a_bounded_time():
+    rig = Rig()
+    assert rig.fetches_after(0) == 1 and rig.plugin.awaits_keys()
+    assert rig.fetches_after(UNREADY_MAX_S + 1) == 1 and not rig.plugin.awaits_keys()
