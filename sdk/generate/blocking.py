@@ -47,6 +47,8 @@ PROCESS_BOUND = {"Room", "Watch"}
 """Classes that keep a connection on the SDK's event loop, and so cannot be used on both sides of a fork."""
 INLINE = {"Counter", "Kv", "Namespace", "Objects"}
 """Classes whose coroutines only send requests, and share only thread-safe state. They run in the calling thread (see portal.py)."""
+RENEWED = {"Held", "Leadership"}
+"""Classes whose lease is renewed from their creation, so that one that never reaches the caller must be released."""
 RELEASED_ARGUMENTS = {"Document": "wrapped", "Documents": "wrapped", "Persona": "wrapped", "Rooms": "client"}
 """A constructor's second argument is otherwise named after the class."""
 WORDING = {
@@ -258,7 +260,7 @@ class ModuleWriter:
             call, returns = "self.asynchronous", expression(f"AsyncIterator[{ast.unparse(returns)}]")
         if function.name == "__aenter__" and (function.args.args[0].annotation or ast.unparse(returns) in (cls.name, "Self")):
             self._imports.add("from typing import Self")
-            return ["def __enter__(self) -> Self:", f"    self._portal.run({call})", "    return self"]
+            return ["def __enter__(self) -> Self:", "    self._portal.enter(self.asynchronous)", "    return self"]
         is_bound = any(found.name in THREAD_BOUND for found in (cls, *self._wrapped_in(returns)))
         if item := iterated(returns):
             is_generator = any(isinstance(node, ast.Yield) for node in ast.walk(function)) or function.name == "__anext__"
@@ -266,7 +268,11 @@ class ModuleWriter:
             if self._wrapped_in(item):
                 result = f"({self._convert('item', item, wrap=True)} for item in {result})"
         else:
-            if is_coroutine:
+            if function.name == "__aenter__":
+                call = "self._portal.enter(self.asynchronous)"
+            elif is_coroutine and ast.unparse(returns) in RENEWED:
+                call = f"self._portal.acquire({call})"
+            elif is_coroutine:
                 call = f"self._portal.{'run_inline' if cls.name in INLINE else 'run'}({call})"
             elif "property" in decorators:
                 call = f"self._portal.call(lambda: {member})" if is_bound else member

@@ -9,12 +9,14 @@ import os
 import sys
 import threading
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from typing import Any, Final, Protocol, TypeVar
 
 from pilotfish.process import STATE_LOCK, native, uses_gevent
 
 T = TypeVar("T")
 CLOSE_S: Final = 5.0
+Undo = Callable[[T], Coroutine[Any, Any, object]]
 
 
 class _Waiter(Protocol):
@@ -70,6 +72,7 @@ class LoopThread:
         self._ended = _ThreadWaiter()
         self._thread: threading.Thread | None = None
         self._failure: OSError | None = None
+        self._cleanups: set[asyncio.Task[None]] = set()
         started = _ThreadWaiter()
         if uses_gevent():
             native("_thread", "start_new_thread")(self._run_forever, (started,))
@@ -99,8 +102,11 @@ class LoopThread:
         finally:
             self._ended.wake()
 
-    def run(self, work: Coroutine[Any, Any, T], prepare: Callable[[], object] = lambda: None) -> T:
-        """Run a coroutine in a copy of the caller's context, after `prepare`. An exception in the caller cancels it."""
+    def run(self, work: Coroutine[Any, Any, T], prepare: Callable[[], object] = lambda: None, undo: Undo[T] | None = None) -> T:
+        """Run a coroutine in a copy of the caller's context, after `prepare`.
+
+        An exception in the caller cancels it. If it succeeds all the same, `undo` gets the result that the caller has missed.
+        """
         waiter: _Waiter = _GreenletWaiter() if uses_gevent() else _ThreadWaiter()
         tasks: list[asyncio.Task[T]] = []
 
@@ -109,15 +115,26 @@ class LoopThread:
             tasks.append(self.loop.create_task(work))
             tasks[0].add_done_callback(lambda task: waiter.wake())
 
-        self.loop.call_soon_threadsafe(start)
+        def abandon() -> None:
+            if tasks:
+                self._abandon(tasks[0], undo)
+
         try:
+            self.loop.call_soon_threadsafe(start)
             waiter.wait()
         except BaseException:
-            self.loop.call_soon_threadsafe(lambda: tasks[0].cancel())
+            self.loop.call_soon_threadsafe(abandon)
             raise
         if tasks[0].cancelled():
             raise RuntimeError("the Sidecar was closed during the call")
         return tasks[0].result()
+
+    def _abandon(self, task: asyncio.Task[T], undo: Undo[T] | None) -> None:
+        self.loop.call_soon(task.cancel)  # after its first step, in which the release of a lock stops the renewals
+        if undo is not None:
+            cleanup = self.loop.create_task(_undo_success(task, undo))
+            self._cleanups.add(cleanup)
+            cleanup.add_done_callback(self._cleanups.discard)
 
     def stop(self) -> None:
         """Cancel the remaining tasks and end the thread."""
@@ -126,6 +143,11 @@ class LoopThread:
         self._ended.wait()
         if self._thread is not None:
             self._thread.join(CLOSE_S)
+
+
+async def _undo_success(task: asyncio.Task[T], undo: Undo[T]) -> None:
+    with suppress(Exception):  # the caller already has an exception
+        await undo(await task)
 
 
 async def _cancel_others() -> None:

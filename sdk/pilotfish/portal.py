@@ -9,15 +9,17 @@ import os
 import time
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractAsyncContextManager
 from contextvars import ContextVar, copy_context
 from functools import partial
 from typing import Any, Final, TypeVar
 
 from pilotfish.loop_thread import CLOSE_S as CLOSE_S
-from pilotfish.loop_thread import LoopThread
-from pilotfish.process import STATE_LOCK, leave_to_parent, reset_after_fork
+from pilotfish.loop_thread import LoopThread, Undo
+from pilotfish.process import STATE_LOCK, detect_fork, leave_to_parent, reset_after_fork
 
 T = TypeVar("T")
+M = TypeVar("M", bound=AbstractAsyncContextManager[Any, Any])
 END: Final = object()
 INLINE_CALLER: Final[ContextVar["Portal | None"]] = ContextVar("pilotfish_inline_caller", default=None)
 """Set while a coroutine runs inline. It must then use `sleep` and `on_loop` in place of anything that needs an event loop."""
@@ -62,6 +64,7 @@ class Portal:
         return self._first_process not in (0, os.getpid())
 
     def _running(self) -> LoopThread:
+        detect_fork()
         with STATE_LOCK:
             if self._thread is None:
                 self._first_process = self._first_process or os.getpid()
@@ -72,15 +75,27 @@ class Portal:
         """Raises RuntimeError if the thread is not running and the interpreter refuses to start it."""
         self._running()
 
+    def _is_own_thread(self) -> bool:
+        detect_fork()
+        return self._thread is not None and self._thread.is_current
+
     def _refuse_own_thread(self, work: Coroutine[Any, Any, Any]) -> None:
-        if self._thread is not None and self._thread.is_current:
+        if self._is_own_thread():
             work.close()
             raise RuntimeError("a Sidecar callback must not block on the same Sidecar: hand the work to another thread")
 
-    def run(self, work: Coroutine[Any, Any, T]) -> T:
+    def run(self, work: Coroutine[Any, Any, T], undo: Undo[T] | None = None) -> T:
         """Run a coroutine on the SDK's thread and return its result. KeyboardInterrupt cancels it."""
         self._refuse_own_thread(work)
-        return self._running().run(work, partial(INLINE_CALLER.set, None))
+        return self._running().run(work, partial(INLINE_CALLER.set, None), undo)
+
+    def enter(self, manager: AbstractAsyncContextManager[T, Any]) -> T:
+        """Enter a context manager, and exit it if the caller is interrupted before it has the result."""
+        return self.run(manager.__aenter__(), lambda _: _exit(manager))
+
+    def acquire(self, work: Coroutine[Any, Any, M]) -> M:
+        """Run a coroutine that returns a held lock, and release that if the caller is interrupted before it has the result."""
+        return self.run(work, _exit)
 
     def run_inline(self, work: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine that only sends requests, in the calling thread."""
@@ -104,7 +119,7 @@ class Portal:
         async def call_there() -> T:
             return function()
 
-        return function() if self._thread is not None and self._thread.is_current else self.run(call_there())
+        return function() if self._is_own_thread() else self.run(call_there())
 
     def start_worker(self, function: Callable[[], object]) -> None:
         """Call the application's blocking code in the background. Under gevent it runs in a greenlet of the calling thread."""
@@ -128,6 +143,7 @@ class Portal:
 
     def pinned(self) -> "Portal":
         """A portal for an object that stays on one event loop, and so cannot follow into a forked child."""
+        detect_fork()
         return _PinnedPortal(self)
 
     def close(self) -> None:
@@ -141,6 +157,10 @@ class Portal:
             thread.stop()
 
 
+async def _exit(manager: AbstractAsyncContextManager[Any, Any]) -> None:
+    await manager.__aexit__(asyncio.CancelledError, asyncio.CancelledError(), None)
+
+
 class _PinnedPortal(Portal):
     """It is pinned to the process in which its parent's thread first runs."""
 
@@ -148,12 +168,12 @@ class _PinnedPortal(Portal):
         self._parent = parent
         self._thread = parent._thread
 
-    def run(self, work: Coroutine[Any, Any, T]) -> T:
+    def run(self, work: Coroutine[Any, Any, T], undo: Undo[T] | None = None) -> T:
         if self._thread is not None and self._thread.process != os.getpid():
             work.close()
             raise RuntimeError("this watch, room or iterator was opened before a fork: open one in each process")
         self._thread = self._running()
-        return self._parent.run(work)
+        return self._parent.run(work, undo)
 
     def _running(self) -> LoopThread:
         return self._parent._running()

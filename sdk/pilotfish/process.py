@@ -18,9 +18,23 @@ class ForkAware(Protocol):
 
 _fork_aware: Final[WeakSet[ForkAware]] = WeakSet()
 _inherited: Final[list[object]] = []
+_reset_locks: Final[dict[int, _thread.RLock]] = {}
+"""By process ID, since an inherited lock may belong to a thread that the child does not have."""
+_process = os.getpid()
+
+
+def detect_fork() -> None:
+    """Handle a fork that bypassed Python's hooks, as uWSGI's does. Workers that shared a connection would swap responses."""
+    process = os.getpid()
+    if process == _process:
+        return
+    with _reset_locks.setdefault(process, _thread.RLock()):
+        if process != _process:
+            _after_fork_in_child()
 
 
 def reset_after_fork(owner: ForkAware) -> None:
+    detect_fork()
     with STATE_LOCK:
         _fork_aware.add(owner)
 
@@ -42,9 +56,11 @@ def native(module: str, name: str) -> Any:
 
 
 def _after_fork_in_child() -> None:
+    global _process
     STATE_LOCK._at_fork_reinit()  # type: ignore[attr-defined]
     for owner in list(_fork_aware):
         owner.after_fork()
+    _process = os.getpid()
 
 
 if hasattr(os, "register_at_fork"):

@@ -269,7 +269,7 @@ class Lease:
         self._portal.call(lambda: self.asynchronous.abandon())
 
     def __enter__(self) -> Self:
-        self._portal.run(self.asynchronous.__aenter__())
+        self._portal.enter(self.asynchronous)
         return self
 
     def __exit__(self, kind: object, *_: object) -> None:
@@ -364,14 +364,14 @@ class Lock:
 
     def acquire(self) -> Held:
         """Acquire the lock. Raises Locked if another client still holds it after `wait_s`."""
-        return Held(self._portal, self._portal.run(self.asynchronous.acquire()))
+        return Held(self._portal, self._portal.acquire(self.asynchronous.acquire()))
 
     def holder(self, *, timeout_s: float | None = None) -> Holder | None:
         """Return the current holder, or None if the lock is free."""
         return self._portal.run(self.asynchronous.holder(timeout_s=timeout_s))
 
     def __enter__(self) -> Held:
-        return Held(self._portal, self._portal.run(self.asynchronous.__aenter__()))
+        return Held(self._portal, self._portal.enter(self.asynchronous))
 
     def __exit__(self, kind: object, *rest: object) -> None:
         self._portal.run(self.asynchronous.__aexit__(kind, *rest))
@@ -414,7 +414,7 @@ class Held:
         self._portal.run(self.asynchronous.release())
 
     def __enter__(self) -> Self:
-        self._portal.run(self.asynchronous.__aenter__())
+        self._portal.enter(self.asynchronous)
         return self
 
     def __exit__(self, kind: object, *_: object) -> None:
@@ -434,7 +434,7 @@ class Election:
 
     def campaign(self, value: Octets = b"", *, wait_s: float | None = None) -> Leadership:
         """Queue as a candidate and wait to become leader. Raises Locked after `wait_s`."""
-        return Leadership(self._portal, self._portal.run(self.asynchronous.campaign(value, wait_s=wait_s)))
+        return Leadership(self._portal, self._portal.acquire(self.asynchronous.campaign(value, wait_s=wait_s)))
 
     def leader(self, *, timeout_s: float | None = None) -> Holder | None:
         """Return the current leader, or None."""
@@ -515,7 +515,7 @@ class Barrier:
         self._portal.run(self.asynchronous.leave())
 
     def __enter__(self) -> Self:
-        self._portal.run(self.asynchronous.__aenter__())
+        self._portal.enter(self.asynchronous)
         return self
 
     def __exit__(self, kind: object, *_: object) -> None:

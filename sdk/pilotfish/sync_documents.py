@@ -563,7 +563,7 @@ class ReplyWriter:
         return self.asynchronous.parts
 
     def __enter__(self) -> Self:
-        self._portal.run(self.asynchronous.__aenter__())
+        self._portal.enter(self.asynchronous)
         return self
 
     def write(self, text: str) -> bool:
@@ -626,7 +626,7 @@ class Turn:
         return ReplyWriter(self._portal, self.asynchronous.reply)
 
     def __enter__(self) -> Self:
-        self._portal.run(self.asynchronous.__aenter__())
+        self._portal.enter(self.asynchronous)
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:

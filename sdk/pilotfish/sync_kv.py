@@ -215,7 +215,7 @@ class Watch:
         self._portal.run(self.asynchronous.close())
 
     def __enter__(self) -> Self:
-        self._portal.run(self.asynchronous.__aenter__())
+        self._portal.enter(self.asynchronous)
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -120,7 +120,7 @@ class Room(RoomBase):
         self._portal.run(self.asynchronous.leave())
 
     def __enter__(self) -> Self:
-        self._portal.run(self.asynchronous.__aenter__())
+        self._portal.enter(self.asynchronous)
         return self
 
     def __exit__(self, kind: object, *_: object) -> None:

@@ -15,6 +15,7 @@ from agent.client import (
     Sidecar,
     Unavailable,
 )
+from pilotfish.loop_thread import _ThreadWaiter
 from tests.harness.state.sidecar import LossyRelay, StateThread
 from tests.harness.wait import BOUND_S, wait_until
 
@@ -154,3 +155,65 @@ def test_blocking_call_gives_up_on_a_hung_agent(state: StateThread) -> None:
         relay.frozen = True
         with pytest.raises(Unavailable, match="no response"):
             sidecar.kv.get("a", timeout_s=0.05)
+
+
+FORKS_WITHOUT_HOOKS = """
+import ctypes, os, sys
+from pilotfish import Sidecar
+sidecar = Sidecar(sys.argv[1], timeout_s=10)
+sidecar.kv.get("settings")
+child = ctypes.PyDLL(None).fork()
+if child:
+    os.waitpid(child, 0)
+events = []
+sys.addaudithook(lambda event, _: events.append(event))
+sidecar.kv.get("settings")
+print("parent" if child else "child", events.count("socket.connect"), flush=True)
+os._exit(0)
+"""
+
+
+def test_child_of_a_fork_without_hooks_opens_its_own_connection(state: StateThread) -> None:
+    """uWSGI forks in this way."""
+    command = [sys.executable, "-c", FORKS_WITHOUT_HOOKS, state.address]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    assert done.stdout.startswith("child 1\nparent "), done.stderr
+
+
+class Expired(BaseException):
+    """Like `gevent.Timeout`."""
+
+
+@pytest.mark.parametrize("take", [lambda lock: lock.acquire(), lambda lock: lock.__enter__()], ids=["acquire", "with"])
+def test_lock_granted_to_an_interrupted_caller_is_released(state: StateThread, monkeypatch: pytest.MonkeyPatch, take: Any) -> None:
+    wait = _ThreadWaiter.wait
+
+    def expire_when_done(waiter: _ThreadWaiter) -> None:
+        wait(waiter)
+        raise Expired
+
+    with Sidecar(state.address) as sidecar:
+        sidecar.status()
+        lock = sidecar.lock("job", wait_s=BOUND_S)
+        with monkeypatch.context() as patch:
+            patch.setattr(_ThreadWaiter, "wait", expire_when_done)
+            with pytest.raises(Expired):
+                take(lock)
+        with lock as held:
+            held.check()
+
+
+def test_release_continues_if_its_caller_is_interrupted_at_once(state: StateThread, monkeypatch: pytest.MonkeyPatch) -> None:
+    def expire(waiter: _ThreadWaiter) -> None:
+        raise Expired
+
+    with Sidecar(state.address) as sidecar:
+        held = sidecar.lock("job").acquire()
+        is_interrupted = threading.Event()
+        sidecar._portal._running().loop.call_soon_threadsafe(is_interrupted.wait, BOUND_S)
+        with monkeypatch.context() as patch:
+            patch.setattr(_ThreadWaiter, "wait", expire)
+            with pytest.raises(Expired):
+                held.release()
+        is_interrupted.set()
+        wait_until(lambda: sidecar.lock("job").holder() is None, "the release", BOUND_S)
