@@ -41,8 +41,12 @@ class ApplicationStream(Stream):
     def wind_down(self, now: float, reason: str) -> None:
         if self._refusal(is_undelivered=False):
             self.abort(reason)
-        elif self._http.phase is Phase.IDLE and now - self._written_at > IDLE_S:
+        elif self._http.phase is Phase.IDLE and now - self._written_at > IDLE_S and self._is_flushed():
             self.abort("")
+
+    def _is_flushed(self) -> bool:
+        """A stopping gateway exits after its last stream, and only what the kernel holds is still sent then."""
+        return self._transport is None or self._transport.get_write_buffer_size() == 0
 
     def _consume(self, data: bytes) -> None:
         if self._ended:

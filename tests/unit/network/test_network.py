@@ -5,6 +5,8 @@ import itertools
 import random
 from collections import Counter
 from contextlib import suppress
+from time import monotonic
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -15,6 +17,7 @@ from agent.core.network.queuing import ClassQueue, FairQueue
 from agent.documents.config import DocumentsConfig
 from agent.features.network.validation import validate
 from agent.framework.config import Settings
+from agent.network.client_streams import ApplicationStream
 from agent.network.config import NetworkConfig
 from agent.network.messages import PROTOCOL, Accept, Ack, Open, Packet, Probe, ProbeReply, Reset, Segment, decode, encode
 from agent.network.router import Router
@@ -153,3 +156,18 @@ def test_corrupt_messages_raise_only_peer_errors(message):
 def test_bad_configuration_names_the_setting(change, path):
     settings = msgspec.convert({"agent": {"region": "eu"}, "network": NETWORK | change}, Settings)
     assert [found for found, _ in validate(settings)] == [f"network.{path}"]
+
+
+@pytest.mark.parametrize("unsent_bytes", [0, 3])
+def test_a_closing_tunnel_keeps_a_connection_until_its_response_is_flushed(unsent_bytes):
+    async def is_closed():
+        router = Router(msgspec.convert(NETWORK, NetworkConfig), "eu", Logger(), Credentials(tuple, None, lambda: None, False))
+        transport = Mock(**{"is_closing.return_value": False, "get_write_buffer_size.return_value": unsent_bytes})
+        stream = ApplicationStream(Mock(router=router, active=set()), router.route("us", "bulk", frozenset()), "chat", "chat", {})
+        stream.connection_made(transport)
+        stream._consume(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+        stream._write(transport, b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhello")
+        stream.wind_down(monotonic() + 1, "this gateway is shutting down")
+        return transport.close.called
+
+    assert asyncio.run(is_closed()) == (unsent_bytes == 0)
