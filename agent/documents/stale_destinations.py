@@ -9,16 +9,18 @@ from typing import Final
 
 from agent.core.stored_names import FlagPrefix
 from agent.documents.config import DocumentsConfig
-from agent.documents.store import FAILOVER, RESTORE, Store
+from agent.documents.store import FAILOVER, JOINING, RESTORE, Store
 
 _PREFIX: Final = FlagPrefix.STALE_DESTINATION
 
 
 def mark_all(store: Store) -> None:
-    """Call this when a replaced store starts to serve although no other replica has returned its lost writes.
+    """Call this when a joining store starts to serve although no surviving replica has returned any writes that it has lost.
 
     Only a restore command proves a loss. A failover, a copied volume or a new `agent.id` usually loses nothing.
     """
+    if store.flags.get(JOINING) not in (FAILOVER, RESTORE):
+        return
     is_restore = FlagPrefix.FROM_BACKUP in store.flags
     for name, webhook in store.config.webhooks.items():
         if webhook.url and (is_restore or _PREFIX + name not in store.flags):

@@ -48,9 +48,15 @@ class Roster:
         self.replicas = replicas
         self._awaited: dict[tuple[str, str], tuple[float, dict[str, int]]] = {}
         """By replica and collection, the oldest reported heads that we lack, and the time that they would prove."""
+        self._was_serving: dict[str, bool] = {}
+        """By replica, whether it was serving at its first report of this term."""
 
     def active(self) -> list[KnownReplica]:
         return [known for known in self.replicas.values() if not known.progress.retired]
+
+    def has_survivor(self) -> bool:
+        """Whether a replica was already serving when this term first heard from it. Any other may only have copied our data."""
+        return any(self._was_serving.values())
 
     def observe(self, progress: Progress, own_id: str, term: int, clocks: Mapping[str, CausalClock], now: float) -> None:
         old = self.replicas.get(progress.replica)
@@ -58,6 +64,7 @@ class Roster:
             return
         if old is not None and (progress.beat, progress.retired) <= (old.progress.beat, old.progress.retired):
             return
+        self._was_serving.setdefault(progress.replica, not progress.joining and not progress.retired)
         known = replace(old, progress=progress, heard_at=now) if old else KnownReplica(progress, now, now)
         echo_term, echo_time = progress.echoes.get(own_id, (0, 0.0))
         if echo_term == term:

@@ -104,6 +104,8 @@ class Replicator(ABC):
         if JOINING not in store.flags:
             self._restored_erasures = None
         elif any(map(self._has_caught_up, serving)) and not store.has_snapshots_to_install:
+            if not roster.has_survivor():
+                stale_destinations.mark_all(store)
             store.clear_flag(JOINING)
             store.clear_flag(UNDECIDED)
             store.clear_flag(FlagPrefix.FROM_BACKUP)

@@ -24,7 +24,7 @@ from agent.documents.service import DocumentService
 from agent.documents.status import Status
 from agent.documents.storage.database import ReadOnlyError, StorageError
 from agent.documents.storage.formats import has_partitions
-from agent.documents.store import DEPARTURE, FAILOVER, JOINING, RESTORE, NotOwnerError
+from agent.documents.store import DEPARTURE, FAILOVER, JOINING, NotOwnerError
 from agent.documents.upkeep.format_choice import FormatChoice
 from agent.documents.upkeep.size import stored_bytes
 from agent.runtime.api.errors import ApiError
@@ -247,8 +247,7 @@ class Upkeep:
         """End the joining state if the store has these replicas' data. It runs on the storage thread."""
         store = self._engine.store
         if self._engine.replicator.has_caught_up_with(awaited - {store.id}):
-            if store.flags.get(JOINING) in (FAILOVER, RESTORE):
-                stale_destinations.mark_all(store)
+            stale_destinations.mark_all(store)
             store.clear_flag(FlagPrefix.FROM_BACKUP)
             store.clear_flag(JOINING)
 

@@ -104,6 +104,24 @@ def test_every_replica_reports_the_restored_ones_destination(tmp_path):
         wait_until(lambda: us.erasure("ann").complete, "the other replica's report", interval_s=0.2)
 
 
+def test_empty_replica_that_serves_first_is_no_survivor(tmp_path):
+    file = tmp_path / "monday.backup"
+    with receiving() as receiver:
+        settings = {"bootstrap_expect": 2, "webhooks": {"index": receiver.settings}}
+        with DocumentRegions(tmp_path, "eu", "us", documents=settings) as regions:
+            say(regions.client("eu", BOUND_S), "ann")
+            assert backup("save", file, "--admin", regions.agents["eu"].addresses["admin"]) == 0
+            for name in ("eu", "us"):
+                regions.agents[name].kill()
+                shutil.rmtree(tmp_path / name)
+            assert restore(file, tmp_path / "eu") == 0
+            regions.start("us")
+            settings["bootstrap"] = False  # so the restored replica waits for the empty one to serve
+            regions.start("eu")
+            report = regions.client("eu", BOUND_S).documents.erase("ann", wait_s=BOUND_S)
+            assert (report.complete, report.pending, report.stale_destinations) == (False, [], ["index at eu/eu"])
+
+
 def test_every_cell_reports_a_restored_cells_destination(tmp_path):
     with receiving() as receiver, Cells(tmp_path, "eu", "us", documents={"webhooks": {"index": receiver.settings}}) as cells:
         say(cells.client("eu"), "ann")
