@@ -6,6 +6,7 @@ from time import monotonic
 from typing import Final
 
 from agent.core.http import fields, undelivered
+from agent.core.network.goaway import GoawayInserter
 from agent.core.network.http_tracker import HttpTracker, Phase
 from agent.network.router import Route
 from agent.network.stream import Stream, StreamOwner
@@ -26,13 +27,15 @@ class ApplicationStream(Stream):
     """Lets an HTTP client move to another gateway without losing a request.
 
     While the tunnel takes no connections, an idle one is closed. A request that provably never left for its server is refused in a way
-    that lets the caller send it again: with `X-Pilotfish-Undelivered` for an agent, or with GOAWAY in HTTP/2.
+    that lets the caller send it again: with `X-Pilotfish-Undelivered` for an agent, or with GOAWAY in HTTP/2. When a gateway stops,
+    an established HTTP/2 connection gets GOAWAY too, and its open streams finish.
     """
 
     def __init__(self, owner: StreamOwner, route: Route, export: str, tunnel: str, closed: dict[str, str]) -> None:
         super().__init__(owner, route, export, tunnel=tunnel)
         self._closed_tunnels = closed
         self._http = HttpTracker()
+        self._goaway: GoawayInserter | None = None
         self._request_start = 0
         """The first segment of the request in flight."""
         self._written_at = 0.0
@@ -43,6 +46,13 @@ class ApplicationStream(Stream):
             self.abort(reason)
         elif self._http.phase is Phase.IDLE and now - self._written_at > IDLE_S and self._is_flushed():
             self.abort("")
+
+    def announce_stop(self) -> None:
+        transport = self._transport
+        if self._goaway is None or transport is None or transport.is_closing() or self._ended or self._eof_delivered:
+            return
+        if frame := self._goaway.request():
+            transport.write(frame)
 
     def _is_flushed(self) -> bool:
         """A stopping gateway exits after its last stream, and only what the kernel holds is still sent then."""
@@ -65,10 +75,12 @@ class ApplicationStream(Stream):
             super()._consume(data)
 
     def _write(self, transport: asyncio.Transport, data: bytes) -> None:
+        if self._http.phase is Phase.HTTP2:
+            self._goaway = GoawayInserter()
         if self._http.phase is not Phase.OPAQUE:
             self._http.on_server_data(data)
             self._written_at = monotonic()
-        transport.write(data)
+        transport.write(data if self._goaway is None else self._goaway.forward(data))
 
     def _refusal(self, *, is_undelivered: bool) -> bytes:
         """Return the bytes that let the client repeat its request, or none if that is unsafe or the client would not understand."""

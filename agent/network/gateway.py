@@ -169,8 +169,11 @@ class Gateway:
         self.closed_tunnels.update({name: reason for name, reason in reasons.items() if reason})
         self.listeners.keep_only(self._open_ports())
         for name, reason in self.closed_tunnels.items():
+            is_stopping = self.router.is_draining or self.router.is_region_draining(self.config.tunnels[name].region)
             for stream in list(self.streams.by_tunnel[name]):
                 stream.wind_down(now, reason)
+                if is_stopping:
+                    stream.announce_stop()
 
     def _reason_to_close(self, name: str, tunnel: NetworkTunnel, now: float) -> str:
         if self.router.is_draining:

@@ -188,6 +188,9 @@ class Stream(asyncio.BufferedProtocol):
     def wind_down(self, now: float, reason: str) -> None:
         """Called at each tick while its tunnel takes no connections. Ends the connection if that loses nothing."""
 
+    def announce_stop(self) -> None:
+        """Called at each tick while either gateway stops. Asks the client to use another connection, if its protocol can say so."""
+
     def abort(self, reason: str) -> None:
         """Reset both ends. An empty reason is not reported as a failure."""
         if not self._ended:

@@ -6,6 +6,7 @@ import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from http.client import HTTPConnection
+from queue import SimpleQueue
 
 import pytest
 from h2.connection import H2Connection
@@ -17,6 +18,7 @@ from tests.harness.cluster.mesh import KEY
 from tests.harness.net.addresses import closed_address, loopback_address
 from tests.harness.net.gateways import PORT, connect, ping, refuses, reload
 from tests.harness.net.tunnel_server import echo_server
+from tests.harness.proxy.grpc_server import GrpcServer, call, channel, drain
 from tests.harness.proxy.upstream import Upstream, response
 from tests.harness.wait import wait_until
 
@@ -150,6 +152,25 @@ def test_a_stopping_gateway_waits_for_a_silent_reply_and_no_longer(stopped):
             accepted.sendall(end)
             assert reply.read() == end
             assert gateway.process.wait(30) == 0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("stopped", ["near", "far"])
+def test_grpc_calls_leave_a_stopping_gateway_and_open_ones_finish(stopped):
+    with GrpcServer() as server, Pair() as pair:
+        gateway = getattr(pair.start(server.address, **PATIENT), stopped)
+        stub = pair.enter_context(channel(pair.address))
+        requests = SimpleQueue()
+        pair.callback(requests.put, None)
+        replies = stub.stream_stream("/t.Test/Chat")(iter(requests.get, None), timeout=60)
+        requests.put(b"before")
+        assert next(replies) == b"BEFORE"
+        gateway.signal(signal.SIGTERM)
+        wait_until(lambda: call(stub, "Name") == "UNAVAILABLE", "new calls to need another connection")
+        requests.put(b"after")
+        requests.put(None)
+        assert drain(replies) == ([b"AFTER"], "OK")
+        assert gateway.process.wait(30) == 0
 
 
 def test_a_misspelt_or_dead_export_fails_the_status():
