@@ -29,6 +29,7 @@ class ChatApplication:
         self.host = loopback_address()
         self.is_healthy = True
         self.has_crashed = False
+        self.hanging = 0
         self.received = []
         """The WebSocket messages."""
         self._thread = thread
@@ -68,6 +69,7 @@ class ChatApplication:
         if request.path.endswith("/events"):
             return await self._events(request)
         if request.path.endswith("/hang"):
+            self.hanging += 1
             await asyncio.Event().wait()
         return web.Response(text=self.name)
 

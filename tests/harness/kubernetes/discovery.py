@@ -39,6 +39,9 @@ class Cluster(WatchApi):
         self.calls[request.path] += 1
         if request.path == "/hang":
             await asyncio.Event().wait()
+        if request.path == "/stream":
+            await web.StreamResponse().prepare(request)
+            await asyncio.Event().wait()
         body = {"pod": name, "target": request.path_qs, "headers": dict(request.headers), "size": len(await request.content.read())}
         self.bodies.append((name, request.path, body["size"]))
         return web.json_response(body, status=503 if request.path == "/fail" else 200, headers={"Cache-Control": "max-age=600"})

@@ -1,6 +1,7 @@
 """A sharded Deployment's life in a seeded order, on real agents and coordinators, under POSTs, event streams, WebSockets and gRPC."""
 
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from itertools import count
 from random import Random
@@ -13,7 +14,10 @@ from websockets.exceptions import WebSocketException
 from agent.core.placement.slots import slot_of
 from tests.harness.budget import sampled_seeds
 from tests.harness.coordinator.chat_pods import ChatFleet, EventStream, exchange
+from tests.harness.coordinator.other_services import MODEL, NPC, OtherServices
 from tests.harness.coordinator.processes import Coordinators
+from tests.harness.kubernetes.scale_api import TOKEN, KubeScale
+from tests.harness.net import host_certificate
 from tests.harness.proxy.grpc_server import GrpcServer, call, channel
 from tests.harness.wait import wait_until
 
@@ -24,6 +28,8 @@ REPLICAS = 3
 REPLICAS_MAX = REPLICAS + 2
 """One scale-up, and the surge of a rolling update."""
 WORK_TARGET = 0.5
+QUARANTINE_CRASHES = 3
+"""The default."""
 
 
 class Users(ExitStack):
@@ -82,6 +88,18 @@ class Users(ExitStack):
 class Deployment:
     """Plays Kubernetes and the operator. Each event returns a test for the failures that it excuses, or None."""
 
+    EVENTS = (
+        "rolling_update",
+        "stops_cut_a_slow_request",
+        "scale_up",
+        "scale_down",
+        "crash",
+        "leader_change",
+        "good_canary",
+        "failing_canary",
+        "busy_pod_in_staging",
+    )
+
     def __init__(self, heads, fleet, canary, random):
         self._heads, self._fleet, self._canary, self._random = heads, fleet, canary, random
         self._numbers = count()
@@ -120,10 +138,13 @@ class Deployment:
         pod.application.end_streams()
         assert reply.last() == "end"
         self._wait_for_owners()
+        self._stop(pod, unfinished=0)
+
+    def _stop(self, pod, unfinished):
         version = self._fleet.status()["version"]
         for agent in (pod, self._fleet.caller):
             wait_until(lambda agent=agent: agent.metric("pilotfish_shards_map_version", set="chat") >= version, "the map")
-        wait_until(lambda: pod.metric("pilotfish_requests_in_flight", service="application") == 0, "the application to finish")
+        wait_until(lambda: pod.metric("pilotfish_requests_in_flight", service="application") == unfinished, "the application to finish")
         pod.application.exit()
         wait_until(lambda: not next(one["up"] for one in self._fleet.status()["members"] if one["id"] == pod.name), "it to be seen down")
         assert pod.stop() == 0
@@ -141,6 +162,25 @@ class Deployment:
         for old in list(self.running):
             self.start_pod()
             self._delete(old)
+
+    def stops_cut_a_slow_request(self):
+        """One room's request outlasts the grace period of as many pods as would quarantine it if they had crashed."""
+        for _ in range(QUARANTINE_CRASHES):
+            self.start_pod()
+            self._delete_the_owner_of("slow-room")
+        assert self._fleet.post("slow-room") in {pod.name for pod in self.running}
+
+    def _delete_the_owner_of(self, room):
+        pod = self._fleet.pods[self._fleet.owner(room)]
+        self.running.remove(pod)
+        with ThreadPoolExecutor(1) as pool:
+            request = pool.submit(self._fleet.http.post, f"/rooms/{room}/hang")
+            wait_until(lambda: pod.application.hanging, "the request to arrive")
+            pod.pre_stop()
+            self._wait_until_it_keeps_only(pod, room)
+            self._stop(pod, unfinished=1)
+            assert request.result().status_code == 502
+        self._wait_for_owners()
 
     def scale_up(self):
         self.start_pod()
@@ -198,10 +238,23 @@ class Deployment:
         wait_until(lambda: not self._fleet.call("GET", "/v1/rollouts/lore")["missing"], "the caller to have the split")
 
 
+@pytest.fixture
+def kube(tmp_path):
+    with KubeScale({MODEL: 1, NPC: 1}, host_certificate.write(tmp_path, "kubernetes")) as api:
+        (tmp_path / "token").write_text(TOKEN)
+        yield api
+
+
+@pytest.mark.timeout(900)
 @pytest.mark.parametrize("seed", sampled_seeds(range(4)))
-def test_users_notice_only_crashes_and_failing_canaries(seed):
+def test_users_notice_only_crashes_and_failing_canaries(seed, kube, tmp_path):
     random = Random(seed)
-    section = {"agents": {"heartbeat": "2s"}, "scaling": {"interval": "1s"}}  # a stall of a few seconds ends no lease
+    api = {"server": kube.url, "token_file": f"{tmp_path}/token", "authorities": f"{tmp_path}/kubernetes.pem"}
+    section = {
+        "agents": {"heartbeat": "2s"},  # a stall of a few seconds ends no lease
+        "scaling": {"interval": "1s", "kubernetes": api},
+        "insights": {"interval": "2s"},
+    }
     with Coordinators("a", "b", "c", section=section) as heads, GrpcServer("old") as old, GrpcServer("new") as new:
         services = {"lore": {"hosts": ["lore"], "endpoints": [old.address]}, "lore-2": {"endpoints": [new.address]}}
         mode = ("exclusive", "slices")[seed % 2]
@@ -211,13 +264,14 @@ def test_users_notice_only_crashes_and_failing_canaries(seed):
             deployment = Deployment(heads, fleet, new, random)
             for _ in range(REPLICAS):
                 deployment.start_pod()
-            events = ["rolling_update", "scale_up", "scale_down", "crash", "leader_change", "good_canary", "failing_canary"]
-            events.append("busy_pod_in_staging")
+            others = OtherServices(heads, fleet, kube, tmp_path)
+            events = [*deployment.EVENTS, *others.EVENTS]
             random.shuffle(events)
             with Users(fleet, seed) as users:
                 for event in events:
                     users.finish_a_round()
-                    is_excused = getattr(deployment, event)() or (lambda *_: False)
+                    outcome = others.run(event) if event in others.EVENTS else getattr(deployment, event)()
+                    is_excused = outcome or (lambda *_: False)
                     users.finish_a_round()
                     wait_until(lambda: all(users.answered_by[room] == fleet.owner(room) for room in SOCKET_ROOMS), "sockets at the owners")
                     assert [failure for failure in users.failures if not is_excused(*failure)] == [], (event, events)
