@@ -436,9 +436,13 @@ class Replica(ABC):
         return expiry.tombstones_gone_by(document.entries.values())
 
     def expire(self, key: DocumentKey) -> None:
-        """Delete the document if its time is up. The deletion is dated then, so it spares what other replicas have written since."""
+        """Delete the document if its time is up. The deletion is dated then, so it spares what other replicas have written since.
+
+        A recovering store does this for a write once it serves. The write would otherwise join the expired document, and be lost with it.
+        """
         document = self._partial(key)
-        if (expires_at := document.expires_at) is None or FlagPrefix.RECOVERING in self.store.flags:
+        is_catching_up = FlagPrefix.RECOVERING in self.store.flags and FlagPrefix.JOINING in self.store.flags
+        if (expires_at := document.expires_at) is None or is_catching_up:
             return
         if document.has_expired(self.store.environment.wall_time()):
             self.write(key, Write(Editor.delete, stamp=make(int(expires_at * 1000))))
