@@ -14,7 +14,7 @@ from typing import Final, cast
 from pilotfish.address import Address
 from pilotfish.http_wire import Answer, ResponseReader
 from pilotfish.portal import Interrupted
-from pilotfish.process import native
+from pilotfish.process import native, uses_gevent
 
 CONNECTIONS_MAX: Final = 256
 IDLE_S: Final = 15.0
@@ -223,10 +223,17 @@ class BlockingConnections:
         self._address = address
         self._idle: deque[_BlockingConnection] = deque()
         self._busy: set[_BlockingConnection] = set()
+        self._gevent_thread = 0
         self._is_closed = False
 
     @property
-    def has_room(self) -> bool:
+    def is_available(self) -> bool:
+        """Under gevent only to the first thread that asks, since a socket works only in the thread that has created it."""
+        if uses_gevent():
+            thread = native("_thread", "get_ident")()
+            self._gevent_thread = self._gevent_thread or thread
+            if thread != self._gevent_thread:
+                return False
         return len(self._busy) < CONNECTIONS_MAX
 
     def exchange(self, request: bytes, reader: ResponseReader, tls: ssl.SSLContext | None, timeout_s: float) -> Answer:

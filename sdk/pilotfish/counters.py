@@ -1,11 +1,16 @@
 """Counters and barriers."""
 
+import asyncio
+import time
+
+from pilotfish.errors import NotFound, NotOwner, WaitOver
 from pilotfish.leases import Lease, let_go
 from pilotfish.ownership import claim
 from pilotfish.transport import Api, duration, segment
 from pilotfish.types import Consistency
 
 LEAVE_WAIT_S = 30.0
+LEAVE_POLL_S = 0.1
 
 
 class Counter:
@@ -50,6 +55,7 @@ class Barrier:
         self._owner = owner
         self._path = f"/v1/barriers/{segment(name)}"
         self._lease: Lease | None = None
+        self._generation = 0
 
     async def enter(self) -> int:
         """Wait for all participants and return the barrier's generation. On timeout, withdraw and raise WaitOver."""
@@ -61,8 +67,8 @@ class Barrier:
 
         if self._lease is not None:
             raise RuntimeError(f"the barrier {self.name!r} is entered already")
-        self._lease, generation = await claim(self._api, self._ttl_s, self._wait_s, attempt)
-        return generation
+        self._lease, self._generation = await claim(self._api, self._ttl_s, self._wait_s, attempt)
+        return self._generation
 
     async def leave(self) -> None:
         """Wait until all participants have left or died. On timeout, leave anyway and raise WaitOver.
@@ -73,12 +79,22 @@ class Barrier:
         if lease is None:
             raise RuntimeError(f"the barrier {self.name!r} is not entered")
         wait_s = LEAVE_WAIT_S if self._wait_s is None else self._wait_s
+        deadline = time.monotonic() + wait_s
         try:
             lease.check()
             body = {"lease": lease.id, "owner": self._owner, "wait": duration(wait_s)}
             await self._api.plain("POST", f"{self._path}/leave", body, waits_s=wait_s)
+        except (NotOwner, NotFound):
+            await lease.keep_once()  # if the lease is alive, an earlier attempt has left and lost its response
+            await self._await_empty(deadline)
         finally:
             await let_go(lease)
+
+    async def _await_empty(self, deadline: float) -> None:
+        while (await self._api.read(self._path)).json()["generation"] == self._generation:
+            if time.monotonic() >= deadline:
+                raise WaitOver("this party has left; others are still inside", "waiting", 409)
+            await asyncio.sleep(LEAVE_POLL_S)
 
     async def __aenter__(self) -> "Barrier":
         await self.enter()

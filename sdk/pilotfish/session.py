@@ -13,6 +13,13 @@ WINDOW_SHARE: Final = 2
 OpenSession = Callable[[], Awaitable[tuple[int, int, float]]]
 
 
+class Command:
+    """Knows its number before that is in flight, so that it can be finished wherever a signal handler interrupts it."""
+
+    numbers: "SessionNumbers | None" = None
+    number = 0
+
+
 class SessionNumbers:
     """One session's sequence numbers. `window` bounds the distance between commands in flight."""
 
@@ -31,9 +38,11 @@ class SessionNumbers:
     def can_begin(self) -> bool:
         return self._next - self.acked <= self._span
 
-    def begin(self) -> int:
+    def begin(self, command: Command | None = None) -> int:
         number = self._next
         self._next += 1
+        if command is not None:
+            command.number = number
         self._in_flight.add(number)
         return number
 
@@ -63,27 +72,32 @@ class Sessions:
         self._keeper: asyncio.Task[None] | None = None
 
     @asynccontextmanager
-    async def command(self, make: OpenSession | None = None) -> AsyncIterator[dict[str, str]]:
+    async def command(self, make: OpenSession | None = None, command: Command | None = None) -> AsyncIterator[dict[str, str]]:
         """Yield the headers for one command and all its retries. `make` replaces the default, if this command opens the session."""
-        while (begun := self._try_begin()) is None:
-            await on_loop(self._await_room(make or self._make))
-        numbers, number, acked = begun
+        command = command or Command()
         try:
+            while (begun := self._try_begin(command)) is None:
+                await on_loop(self._await_room(make or self._make))
+            numbers, number, acked = begun
             yield {"Pilotfish-Session": str(numbers.session), "Pilotfish-Request": str(number), "Pilotfish-Acked": str(acked)}
         finally:
-            self._finish(numbers, number)
+            self.finish(command)
 
-    def _try_begin(self) -> tuple[SessionNumbers, int, int] | None:
+    def _try_begin(self, command: Command) -> tuple[SessionNumbers, int, int] | None:
         """Return the session, the command's number and the acknowledged number."""
         with STATE_LOCK:
             numbers = self._now
             if numbers is None or not numbers.can_begin():
                 return None
-            return numbers, numbers.begin(), numbers.acked
+            command.numbers = numbers
+            return numbers, numbers.begin(command), numbers.acked
 
-    def _finish(self, numbers: SessionNumbers, number: int) -> None:
+    def finish(self, command: Command) -> None:
+        """Idempotent. A number that stayed in flight would block the window for good."""
+        if command.numbers is None:
+            return
         with STATE_LOCK:
-            numbers.end(number)
+            command.numbers.end(command.number)
             waiting, self._waiting = self._waiting, []
         if waiting:
             waiting[0].get_loop().call_soon_threadsafe(_wake, waiting)

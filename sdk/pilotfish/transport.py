@@ -27,8 +27,8 @@ from pilotfish.http_wire import Answer as Answer
 from pilotfish.http_wire import ResponseReader, encode_request
 from pilotfish.live import LiveConnection
 from pilotfish.portal import INLINE_CALLER, on_loop, sleep
-from pilotfish.process import leave_to_parent, reset_after_fork
-from pilotfish.session import OpenSession, Sessions
+from pilotfish.process import detect_fork, leave_to_parent, reset_after_fork
+from pilotfish.session import Command, OpenSession, Sessions
 from pilotfish.token_batches import TokenBatches
 from pilotfish.types import Item, Octets, Scope, octets
 
@@ -146,6 +146,7 @@ class Transport:
 
     async def once(self, call: Call, attempt_s: float, server_s: float | None, waits: bool = False, fails_fast: bool = False) -> Answer:
         """Make one attempt. Raises OSError, or aiohttp's exceptions on the live connection."""
+        detect_fork()
         if self._closed:
             raise _closed()
         target = self._target(call.path, call.query, server_s)
@@ -160,7 +161,7 @@ class Transport:
         reader = ResponseReader(call.method != "HEAD")
         tls = self._tls.context() if self._has_tls else None
         is_inline = INLINE_CALLER.get() is not None
-        if is_inline and self._blocking_connections.has_room:
+        if is_inline and self._blocking_connections.is_available:
             return self._blocking_connections.exchange(request, reader, tls, attempt_s)
         exchange = self._connections.exchange(request, reader, tls, attempt_s, is_held=waits, is_paced=bool(call.watch))
         answer = await (on_loop(exchange) if is_inline else exchange)
@@ -289,6 +290,7 @@ class Api(Transport):
     ) -> Answer:
         """Send a command that is applied at most once, and exactly once on success. `body` is bytes or a JSON value."""
         headers, data = _body(body)
+        detect_fork()
         sessions = self._fast_sessions if fast else self.sessions
         make = self._make_fast_session if fast else self._make_session
         make_patiently = None if timeout_s is None else partial(make, max(timeout_s, self.timeout_s))
@@ -299,17 +301,20 @@ class Api(Transport):
 
     async def _command_in_session(self, sessions: Sessions, make: OpenSession | None, bare: Call, timeout_s: float | None) -> Answer:
         while True:
-            async with sessions.command(make) as numbers:
-                call = replace(bare, headers={**bare.headers, **numbers})
-                try:
-                    return await self.ask(call, timeout_s)
-                except SidecarError as error:
-                    if error.code not in ("session_not_found", "request_too_old"):
-                        raise
-                    sessions.forget(numbers["Pilotfish-Session"])
-                    if isinstance(error, OutcomeUnknown):
-                        raise
-                    # The session expired while idle and the command was not applied. Retry in a new session.
+            command = Command()
+            try:
+                async with sessions.command(make, command) as numbers:
+                    return await self.ask(replace(bare, headers={**bare.headers, **numbers}), timeout_s)
+            except SidecarError as error:
+                if command.numbers is None or error.code not in ("session_not_found", "request_too_old"):
+                    raise
+                sessions.forget(str(command.numbers.session))
+                if isinstance(error, OutcomeUnknown):
+                    raise
+                # The session expired while idle and the command was not applied. Retry in a new session.
+            except BaseException:
+                sessions.finish(command)  # a signal handler may have interrupted the context manager itself
+                raise
 
     async def plain(
         self, method: str, path: str, body: Any = None, timeout_s: float | None = None, *, again: bool = True, waits_s: float = 0.0

@@ -6,16 +6,21 @@ import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from typing import Any
 
 import pytest
 
 from agent.client import (
+    AsyncSidecar,
     LockLost,
     Sidecar,
     Unavailable,
+    WaitOver,
 )
 from pilotfish.loop_thread import _ThreadWaiter
+from pilotfish.session import SessionNumbers
+from pilotfish.transport import Api
 from tests.harness.state.sidecar import LossyRelay, StateThread
 from tests.harness.wait import BOUND_S, wait_until
 
@@ -217,3 +222,82 @@ def test_release_continues_if_its_caller_is_interrupted_at_once(state: StateThre
                 held.release()
         is_interrupted.set()
         wait_until(lambda: sidecar.lock("job").holder() is None, "the release", BOUND_S)
+
+
+@pytest.mark.parametrize(("step", "is_done"), [("begin", True), ("end", False)])
+def test_interrupted_write_does_not_block_later_ones(state: StateThread, monkeypatch: pytest.MonkeyPatch, step: str, is_done: bool) -> None:
+    original = getattr(SessionNumbers, step)
+    interrupted: list[SessionNumbers] = []
+
+    def expire_once(numbers: SessionNumbers, *arguments: object) -> Any:
+        if interrupted:
+            return original(numbers, *arguments)
+        interrupted.append(numbers)
+        if is_done:
+            original(numbers, *arguments)
+        raise Expired
+
+    with Sidecar(state.address) as sidecar:
+        monkeypatch.setattr(SessionNumbers, step, expire_once)
+        with pytest.raises(Expired):
+            sidecar.kv.put("a", "1")
+        sidecar.kv.put("a", "2")
+        assert interrupted[0].acked == 2
+
+
+ASYNC_FORKS_WITHOUT_HOOKS = """
+import asyncio, ctypes, os, sys
+from pilotfish import AsyncSidecar
+sidecar = AsyncSidecar(sys.argv[1], timeout_s=10)
+run = asyncio.new_event_loop().run_until_complete
+run(sidecar.counter("c").add())
+child = ctypes.PyDLL(None).fork()
+if child:
+    os.waitpid(child, 0)
+print(run(sidecar.counter("c").add()), flush=True)
+os._exit(0)
+"""
+GEVENT_THREAD_POOL = """
+from gevent import get_hub, monkey
+monkey.patch_all()
+import sys
+from pilotfish import Sidecar
+with Sidecar(sys.argv[1]) as sidecar:
+    for _ in range(5):
+        sidecar.counter("c").add()
+        total = get_hub().threadpool.spawn(sidecar.counter("c").add).get()
+    print(total)
+"""
+
+
+@pytest.mark.parametrize(
+    ("script", "output"), [(ASYNC_FORKS_WITHOUT_HOOKS, "2\n3\n"), (GEVENT_THREAD_POOL, "10\n")], ids=["async fork", "gevent thread pool"]
+)
+def test_every_write_counts(state: StateThread, script: str, output: str) -> None:
+    done = subprocess.run([sys.executable, "-c", script, state.address], capture_output=True, text=True, timeout=60, check=False)
+    assert done.stdout == output, done.stderr
+
+
+@pytest.mark.parametrize("others_stay", [True, False])
+def test_barrier_is_left_although_a_response_is_lost(state: StateThread, monkeypatch: pytest.MonkeyPatch, others_stay: bool) -> None:
+    plain = Api.plain
+
+    async def leave_twice(api: Api, method: str, path: str, body: Any = None, *arguments: Any, **options: Any) -> Any:
+        if path.endswith("/leave"):
+            with suppress(WaitOver):
+                await plain(api, method, path, {**body, "wait": "1ms"})
+        return await plain(api, method, path, body, *arguments, **options)
+
+    async def take_part() -> None:
+        async with AsyncSidecar(state.address) as sidecar:
+            first, second = sidecar.barrier("b", 2), sidecar.barrier("b", 2)
+            await asyncio.gather(first.enter(), second.enter())
+            if others_stay:
+                monkeypatch.setattr("pilotfish.counters.LEAVE_WAIT_S", 0.2)
+                with pytest.raises(WaitOver):
+                    await first.leave()
+            else:
+                await asyncio.gather(first.leave(), second.leave())
+
+    monkeypatch.setattr(Api, "plain", leave_twice)
+    asyncio.run(take_part())
