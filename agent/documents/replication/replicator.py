@@ -17,7 +17,7 @@ from agent.core.replication.roster import DATABASE_PREFIX, KnownReplica, Roster
 from agent.core.stored_names import FlagPrefix
 from agent.documents import stale_destinations
 from agent.documents.replication.sender import Sender
-from agent.documents.store import JOINING, RECOVERING, UNDECIDED, Store
+from agent.documents.store import JOINING, RECOVERING, RESTORE, UNDECIDED, Store
 
 HEARTBEAT_S: Final = 0.2
 _decode_roster = Decoder(dict[str, KnownReplica]).decode
@@ -104,7 +104,9 @@ class Replicator(ABC):
         if JOINING not in store.flags:
             self._restored_erasures = None
         elif any(map(self._has_caught_up, serving)) and not store.has_snapshots_to_install:
-            if not roster.has_survivor():
+            # A replica that reports a loss was restored too, so it serves without the lost writes.
+            has_known_loss = any(RESTORE in known.progress.stale_destinations.values() for known in roster.active())
+            if has_known_loss or not roster.has_survivor():
                 stale_destinations.mark_all(store)
             store.clear_flag(JOINING)
             store.clear_flag(UNDECIDED)

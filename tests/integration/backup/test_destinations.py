@@ -122,6 +122,24 @@ def test_empty_replica_that_serves_first_is_no_survivor(tmp_path):
             assert (report.complete, report.pending, report.stale_destinations) == (False, [], ["index at eu/eu"])
 
 
+def test_restored_replica_that_serves_first_is_no_survivor(tmp_path):
+    with receiving() as receiver:
+        settings = {"webhooks": {"index": receiver.settings}}
+        with DocumentRegions(tmp_path, "eu", "us", documents=settings) as regions:
+            say(regions.client("eu", BOUND_S), "ann")
+            for name in ("eu", "us"):
+                assert backup("save", tmp_path / f"{name}.backup", "--admin", regions.agents[name].addresses["admin"]) == 0
+            for name in ("eu", "us"):
+                regions.agents[name].kill()
+                shutil.rmtree(tmp_path / name)
+                assert restore(tmp_path / f"{name}.backup", tmp_path / name) == 0
+            regions.start("eu")
+            wait_until(lambda: not regions.status("eu")["joining"], "the first replica serves")
+            regions.start("us")
+            report = regions.client("us", BOUND_S).documents.erase("ann", wait_s=BOUND_S)
+            assert sorted(report.stale_destinations) == ["index at eu/eu", "index at us/us"]
+
+
 def test_every_cell_reports_a_restored_cells_destination(tmp_path):
     with receiving() as receiver, Cells(tmp_path, "eu", "us", documents={"webhooks": {"index": receiver.settings}}) as cells:
         say(cells.client("eu"), "ann")
