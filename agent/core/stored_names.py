@@ -93,6 +93,7 @@ class FlagPrefix:
     """A restore command sets it, and it ends with `JOINING`."""
     INDEX: Final = "index "
     JOINING: Final = "joining"
+    LAST_LOSS: Final = "last loss"
     PERSONAS_MOVED: Final = "personas moved "
     RECOVERING: Final = "recovering"
     RESTORED: Final = "restored"

@@ -19,6 +19,24 @@ def mark_all(store: Store) -> None:
 
     Only a restore command proves a loss. A failover, a copied volume or a new `agent.id` usually loses nothing.
     """
+    _mark(store)
+    if FlagPrefix.FROM_BACKUP in store.flags:
+        now = int(store.environment.wall_time())
+        store.set_flag(FlagPrefix.LAST_LOSS, str(max(now, last_loss(store) + 1)))
+
+
+def follow_loss(store: Store, reported: int) -> None:
+    """Adopt the latest loss that other replicas report. If it is news to a replaced store, those replicas are no survivors."""
+    if reported > last_loss(store):
+        _mark(store)
+        store.set_flag(FlagPrefix.LAST_LOSS, str(reported))
+
+
+def last_loss(store: Store) -> int:
+    return int(store.flags.get(FlagPrefix.LAST_LOSS, 0))
+
+
+def _mark(store: Store) -> None:
     if store.flags.get(JOINING) not in (FAILOVER, RESTORE):
         return
     is_restore = FlagPrefix.FROM_BACKUP in store.flags

@@ -49,6 +49,8 @@ class Progress(Struct, frozen=True, array_like=True):
     """The directories in which a restore has kept its former store."""
     stale_destinations: dict[str, str] = {}
     """The webhooks that may have got writes which it has lost, each with the cause."""
+    last_loss: int = 0
+    """Identifies the latest restore without a survivor that it knows of. A later one has a higher number."""
 
 
 class Fingerprint(NamedTuple):

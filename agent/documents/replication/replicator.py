@@ -17,7 +17,7 @@ from agent.core.replication.roster import DATABASE_PREFIX, KnownReplica, Roster
 from agent.core.stored_names import FlagPrefix
 from agent.documents import stale_destinations
 from agent.documents.replication.sender import Sender
-from agent.documents.store import JOINING, RECOVERING, RESTORE, UNDECIDED, Store
+from agent.documents.store import JOINING, RECOVERING, UNDECIDED, Store
 
 HEARTBEAT_S: Final = 0.2
 _decode_roster = Decoder(dict[str, KnownReplica]).decode
@@ -100,13 +100,12 @@ class Replicator(ABC):
             store.execute("DELETE FROM @retirements WHERE replica = ?", retired)
         roster.expire(self.name, store.region, store.config.retire_after, now, created=store.created)
         store.id_verified = store.id_verified or all(map(self._has_synced, roster.active()))
+        stale_destinations.follow_loss(store, max((known.progress.last_loss for known in roster.active()), default=0))
         serving = (known for known in roster.active() if not known.progress.joining)
         if JOINING not in store.flags:
             self._restored_erasures = None
         elif any(map(self._has_caught_up, serving)) and not store.has_snapshots_to_install:
-            # A replica that reports a loss was restored too, so it serves without the lost writes.
-            has_known_loss = any(RESTORE in known.progress.stale_destinations.values() for known in roster.active())
-            if has_known_loss or not roster.has_survivor():
+            if not roster.has_survivor():
                 stale_destinations.mark_all(store)
             store.clear_flag(JOINING)
             store.clear_flag(UNDECIDED)
@@ -202,6 +201,7 @@ class Replicator(ABC):
             behind_s=now - self.complete_before(now) if is_complete else None,
             safety_copies=store.database.safety_copies,
             stale_destinations=stale_destinations.causes(store.flags, store.config),
+            last_loss=stale_destinations.last_loss(store),
         )
         previous = self._announced
         self._announced = own

@@ -122,7 +122,8 @@ def test_empty_replica_that_serves_first_is_no_survivor(tmp_path):
             assert (report.complete, report.pending, report.stale_destinations) == (False, [], ["index at eu/eu"])
 
 
-def test_restored_replica_that_serves_first_is_no_survivor(tmp_path):
+@pytest.mark.parametrize("is_first_rebuilt", [False, True])
+def test_restored_replica_that_serves_first_is_no_survivor(tmp_path, is_first_rebuilt):
     with receiving() as receiver:
         settings = {"webhooks": {"index": receiver.settings}}
         with DocumentRegions(tmp_path, "eu", "us", documents=settings) as regions:
@@ -135,9 +136,12 @@ def test_restored_replica_that_serves_first_is_no_survivor(tmp_path):
                 assert restore(tmp_path / f"{name}.backup", tmp_path / name) == 0
             regions.start("eu")
             wait_until(lambda: not regions.status("eu")["joining"], "the first replica serves")
+            if is_first_rebuilt:
+                regions.client("eu", BOUND_S).documents.resend("index", emptied=True)
             regions.start("us")
             report = regions.client("us", BOUND_S).documents.erase("ann", wait_s=BOUND_S)
-            assert sorted(report.stale_destinations) == ["index at eu/eu", "index at us/us"]
+            expected = ["index at us/us"] if is_first_rebuilt else ["index at eu/eu", "index at us/us"]
+            assert sorted(report.stale_destinations) == expected
 
 
 def test_every_cell_reports_a_restored_cells_destination(tmp_path):
