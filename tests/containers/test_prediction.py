@@ -18,6 +18,7 @@ from tests.containers.shell import build, eventually, run
 from tests.containers.stand_ins import metrics_server
 from tests.harness.wait import wait_until
 
+pytestmark = pytest.mark.nightly
 PROGRAM = Path(__file__).with_name("leaking.py").read_text()
 LEAK_S = 240
 VALUES = {
@@ -144,7 +145,6 @@ def test_agents_know_their_containers_usage_and_limit():
     assert wait_until(lambda: insights(*data_pod)["signals"].get("memory"), "the data pod's usage", 120, interval_s=3)["limit"] == 2**30
 
 
-@pytest.mark.nightly
 def test_a_drained_pod_is_killed_without_traffic_and_returns():
     before = pods("drained")
     leaking = min(before)
