@@ -30,7 +30,7 @@ from tests.unit.replication.builders import clock, known, progress
 OWNERS = Owners(["eu/1"], {"eu/1": ("host", 7)})
 OWNERS_SENT = [["eu/1"], {"eu/1": ["host", 7]}]
 PROGRESS_OF_0_2 = ["a", "agent-a", "ap", "a", 0.0, [1, 0.0], {}, {}, {}, {}]
-PROGRESS_SENT = [*PROGRESS_OF_0_2, False, False, False, None, 0, None, [], {}]
+PROGRESS_SENT = [*PROGRESS_OF_0_2, False, False, False, None, 0, None, [], {}, 0]
 FORMATS = [
     (clock(a=1), [{"a": 1}, {"a": 1}]),
     (progress("a"), PROGRESS_SENT),
@@ -66,7 +66,7 @@ def test_message_that_threads_share_cannot_be_changed(message):
 
 def test_progress_of_version_0_2_claims_nothing():
     old = convert(PROGRESS_OF_0_2, Progress)
-    assert to_builtins(old)[len(PROGRESS_OF_0_2) :] == [False, False, False, None, 0, None, [], {}]
+    assert to_builtins(old)[len(PROGRESS_OF_0_2) :] == [False, False, False, None, 0, None, [], {}, 0]
 
 
 @pytest.mark.parametrize(("reported", "abilities"), [(0, (False, False)), (1, (True, False)), (2, (True, True)), (PROTOCOL, (True, True))])
