@@ -18,6 +18,13 @@ TARGETS = [f"/hot/{number}" for number in range(40)]
 FRESH = response(b"x" * 500, headers=[("Cache-Control", "max-age=600")])
 
 
+def seeded_by_first(upstream: Upstream, *names: str, **more: Any) -> SharedCacheMesh:
+    """With a later agent as its seed, the first could join that one, and joining marks its own cache stale."""
+    mesh = SharedCacheMesh(upstream, *names, **more)
+    del mesh.seeds[1:]
+    return mesh
+
+
 def readiness(agent: AgentProcess) -> tuple[int, str]:
     status, body = agent.call("/readyz")
     return status, json.loads(body)["reason"]
@@ -42,7 +49,7 @@ def objects(agent: AgentProcess, method: str, target: str, body: bytes = b"") ->
 def test_warm_start_loads_hot_entries_before_readiness() -> None:
     spaces = {"plain": {"ttl": "10m", "coherence": "ttl"}}
     with Upstream(FRESH) as upstream:
-        mesh = SharedCacheMesh(upstream, "a", "b", "warm", "cold", "small", api={"listen": "127.0.0.1:0"}, objects={"namespaces": spaces})
+        mesh = seeded_by_first(upstream, "a", "b", "warm", "cold", "small", api={"listen": "127.0.0.1:0"}, objects={"namespaces": spaces})
         try:
             for name in ("a", "b"):
                 mesh.start(name)
@@ -73,7 +80,7 @@ def test_warm_start_loads_hot_entries_before_readiness() -> None:
 
 def test_large_responses_are_paginated() -> None:
     with Upstream(response(b"x" * 200_000, headers=[("Cache-Control", "max-age=600")])) as upstream:
-        mesh = SharedCacheMesh(upstream, "a", "warm")
+        mesh = seeded_by_first(upstream, "a", "warm")
         try:
             mesh.start("a")
             for _ in range(4):
@@ -89,7 +96,7 @@ def test_large_responses_are_paginated() -> None:
 def test_responses_leave_warmup_budget_for_objects() -> None:
     spaces = {"plain": {"ttl": "10m", "coherence": "ttl"}}
     with Upstream(response(b"x" * 100_000, headers=[("Cache-Control", "max-age=600")])) as upstream:
-        mesh = SharedCacheMesh(upstream, "a", "warm", api={"listen": "127.0.0.1:0"}, objects={"namespaces": spaces})
+        mesh = seeded_by_first(upstream, "a", "warm", api={"listen": "127.0.0.1:0"}, objects={"namespaces": spaces})
         try:
             mesh.start("a")
             objects(mesh.agents["a"], "PUT", "plain/hot", b"value")
