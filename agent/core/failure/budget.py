@@ -9,7 +9,6 @@ from msgspec import Struct
 from agent.core.anomaly.observations import InsightsReport, Prediction
 from agent.core.failure import memory
 from agent.core.failure.config import RecoveryConfig
-from agent.core.replica.log import Members
 
 HOUR_S: Final = 3_600.0
 SATURATION: Final = frozenset(("queue", "pool", "cpu_throttling"))
@@ -29,9 +28,9 @@ class RetirementReport(Struct, frozen=True):
     """The group is too small to commit without this voter."""
 
 
-def member_report(drained: bool, group: str, me: int, known: Members, applied: Members, alive: Container[int]) -> RetirementReport:
-    """The report of a consensus member. During a membership change, the group needs majorities of both its old and its new voters."""
-    voter_sets = [voters for voters in (known.voters, known.established_voters(applied)) if me in voters]
+def member_report(drained: bool, group: str, me: int, quorum_sets: Iterable[Sequence[int]], alive: Container[int]) -> RetirementReport:
+    """The report of a consensus member. The group needs a majority of each of `quorum_sets`."""
+    voter_sets = [voters for voters in quorum_sets if me in voters]
     if not voter_sets:
         return RetirementReport(drained)
     voter_down = any(voter not in alive for voters in voter_sets for voter in voters)

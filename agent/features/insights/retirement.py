@@ -29,7 +29,9 @@ class Retirement:
             return RetirementReport(self._drained)
         status = consensus.status()
         alive = {row["id"] for row in status["members"] if row["alive"]}
-        return member_report(self._drained, status["group_id"], host.me, host.members, host.applier.members, alive)
+        # During a membership change, the group needs majorities of both its old and its new voters.
+        quorum_sets = (host.members.voters, host.members.established_voters(host.applier.members))
+        return member_report(self._drained, status["group_id"], host.me, quorum_sets, alive)
 
     def _retire(self, arguments: dict[str, str]) -> None:
         """Safe to repeat."""

@@ -213,7 +213,8 @@ SWAPPING = Members(voters=(1, 2, 4), outgoing=(1, 2, 3))
     ],
 )
 def test_a_voter_counts_both_voter_sets_of_an_unfinished_change(me, known, applied, alive, expected):
-    assert member_report(False, "g", me, known, applied, alive) == expected
+    quorum_sets = (known.voters, known.established_voters(applied))
+    assert member_report(False, "g", me, quorum_sets, alive) == expected
 
 
 def test_a_lost_replica_or_more_load_is_a_shortage():
