@@ -38,7 +38,7 @@ REQUESTS = (
     "agent/runtime/tls/transport.py",
     "agent/runtime/otlp/wire.py",
     *(f"agent/runtime/api/{name}.py" for name in ("call", "connection", "plan", "router", "wire")),
-    *(f"agent/state/{name}.py" for name in ("kv", "outcomes", "reads", "value", "writes")),
+    *(f"agent/consensus/state/{name}.py" for name in ("kv", "outcomes", "reads", "value", "writes")),
     *(
         f"agent/proxy/{name}.py"
         for name in (
@@ -94,10 +94,10 @@ REQUESTS = (
 )
 CONSENSUS = (
     "agent/core/histogram.py",
-    "agent/core/raft/*.py",
-    "agent/core/raft/fast/*.py",
-    *(f"agent/core/machine/{name}.py" for name in ("history", "kv", "kv_part", "machine", "idempotency", "sorted_keys", "sessions")),
-    *(f"agent/core/modes/{name}.py" for name in ("epochs", "passthrough")),
+    "agent/consensus/raft/*.py",
+    "agent/consensus/raft/fast/*.py",
+    *(f"agent/consensus/machine/{name}.py" for name in ("history", "kv", "kv_part", "machine", "idempotency", "sorted_keys", "sessions")),
+    *(f"agent/consensus/modes/core/{name}.py" for name in ("epochs", "passthrough")),
     *(
         f"agent/consensus/{name}.py"
         for name in ("applier", "interfaces", "stats", "forwarder", "host", "machine_time", "messaging", "read_queue", "reader")
@@ -105,16 +105,16 @@ CONSENSUS = (
     *(f"agent/runtime/peers/{name}.py" for name in ("handshake", "link", "transport")),
 )
 DATABASE = (
-    *(f"agent/core/sql/{name}.py" for name in ("hashing", "literals", "plan")),
-    *(f"agent/runtime/postgres/{name}.py" for name in ("connection", "wire")),
+    *(f"agent/database/sql/{name}.py" for name in ("hashing", "literals", "plan")),
+    *(f"agent/database/postgres/{name}.py" for name in ("connection", "wire")),
     *(f"agent/database/{name}.py" for name in ("client", "pool", "routing", "stats")),
 )
 DOCUMENTS = (
     "agent/core/clocks/vector.py",
-    *(f"agent/core/crdt/{name}.py" for name in ("document", "editor", "partial")),
-    *(f"agent/core/replication/{name}.py" for name in ("inbox", "partitions", "region_view")),
+    *(f"agent/documents/crdt/{name}.py" for name in ("document", "editor", "partial")),
+    *(f"agent/documents/replication/core/{name}.py" for name in ("inbox", "partitions", "region_view")),
     # Not encoding.py: compiled loops keep the interpreter lock, so a thread that parses a large value would stop the event loop.
-    *(f"agent/core/yjs/{name}.py" for name in ("blocks", "ranges", "replica", "runs", "update")),
+    *(f"agent/documents/yjs/{name}.py" for name in ("blocks", "ranges", "replica", "runs", "update")),
     *(f"agent/documents/{name}.py" for name in ("cache", "keys", "replica", "store")),
     *(f"agent/documents/partitions/{name}.py" for name in ("partition", "server", "store")),
     *(f"agent/documents/replication/{name}.py" for name in ("sender", "streams")),

@@ -9,17 +9,17 @@ from agent.access.lease_rules import leases_in, look_up, require_lease
 from agent.access.policy import Policy
 from agent.access.system_guard import SystemGuard
 from agent.access.targets import target_of
+from agent.consensus.machine.outcome import Outcome
+from agent.consensus.state.context import StateContext
+from agent.consensus.state.errors import of_outcome, of_reason
+from agent.consensus.state.lease_owners import LeaseInfo
 from agent.coordinator.access_control import ANONYMOUS, Caller
 from agent.core.access import RequiredGrant
-from agent.core.machine.outcome import Outcome
 from agent.runtime.api.call import Call
 from agent.runtime.api.connection import ApiConnection
 from agent.runtime.api.declaration import Endpoint, operation_of
 from agent.runtime.api.errors import NO, ApiError
 from agent.runtime.api.guard import peer_of
-from agent.state.context import StateContext
-from agent.state.errors import of_outcome, of_reason
-from agent.state.lease_owners import LeaseInfo
 
 COORDINATOR: Final = "\0coordinator"
 """Owns the local coordinator's leases. The NUL keeps it apart from token names."""

@@ -7,15 +7,15 @@ from typing import Final
 from msgspec.json import Decoder
 
 from agent.access.policy import Policy, reserved
+from agent.consensus.state.context import StateContext
+from agent.consensus.state.declaration import StateEndpoint
+from agent.consensus.state.lease_owners import LEASE_INFO, LeaseInfo, describe
+from agent.consensus.state.remote_reads import ReadResponse
 from agent.coordinator.access_control import Caller
 from agent.core.access import Operation, RequiredGrant
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import NO, ApiError
 from agent.runtime.api.plan import NUMBER_MAX
-from agent.state.context import StateContext
-from agent.state.declaration import StateEndpoint
-from agent.state.lease_owners import LEASE_INFO, LeaseInfo, describe
-from agent.state.remote_reads import ReadResponse
 
 LEASES_MAX: Final = 256
 """In one request. Each can cost a query to another agent."""

@@ -6,13 +6,13 @@ from collections.abc import Iterable
 from agent.access.audit import AuditLog
 from agent.access.policy import reserved
 from agent.access.targets import target_of
+from agent.consensus.state import system_keys
+from agent.consensus.state.declaration import StateEndpoint
+from agent.consensus.state.rules import named_key, range_need
 from agent.coordinator.access_control import ANONYMOUS, Caller
 from agent.core.access import RequiredGrant
 from agent.runtime.api.call import Call
 from agent.runtime.api.guard import peer_of
-from agent.state import system_keys
-from agent.state.declaration import StateEndpoint
-from agent.state.rules import named_key, range_need
 
 
 class SystemGuard:

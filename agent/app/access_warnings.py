@@ -6,13 +6,13 @@ from typing import Any
 from agent.app.config_env import redact_substitutions
 from agent.app.ineffective import Findings
 from agent.app.sidecar_auth import is_bundled_auth
-from agent.core.inference.credentials import inherited_edits, is_secret, secret_names, sharing_of
 from agent.core.routing.cluster import Cluster
 from agent.core.routing.config import Service
 from agent.core.routing.table import RouteTable, RouteTarget
 from agent.framework.addresses import endpoint_specs
 from agent.framework.config import Settings
 from agent.hooks import Plugin
+from agent.proxy.inference.core.credentials import inherited_edits, is_secret, secret_names, sharing_of
 
 
 def access_warnings(settings: Settings, plugins: Sequence[Plugin]) -> list[str]:

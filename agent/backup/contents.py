@@ -12,10 +12,10 @@ import msgspec
 
 from agent.backup import encryption, store_reader
 from agent.backup.archive import FRAME_BYTES_MAX, BackupError, Kind, Manifest, read_frames
+from agent.consensus.hierarchy.core.part import GlobalPart, regional_registry
+from agent.consensus.machine.machine import Machine
+from agent.consensus.machine.registry import SnapshotError
 from agent.coordinator.store.interfaces import Entry
-from agent.core.hierarchy.part import GlobalPart, regional_registry
-from agent.core.machine.machine import Machine
-from agent.core.machine.registry import SnapshotError
 from agent.documents.storage import sqlite
 from agent.runtime import scratch
 

@@ -8,13 +8,13 @@ from msgspec.structs import replace
 
 from agent.backup.archive import BackupError
 from agent.consensus.bootstrap import NUMBERS_PER_S, floor_now
+from agent.consensus.machine.commands import Delete, Put
+from agent.consensus.machine.machine import Machine
+from agent.consensus.state import retired_regions
 from agent.coordinator.shards.assigner import MAPS
-from agent.core.machine.commands import Delete, Put
-from agent.core.machine.machine import Machine
 from agent.core.placement import document
 from agent.scenes.documents import HOME_KEY
 from agent.scenes.subjects import CHECKPOINT, mark_restored
-from agent.state import retired_regions
 
 SHARD_MAPS: Final = f"data/{MAPS}".encode()
 """Follows the coordinator's configurable key prefix."""

@@ -15,12 +15,9 @@ from agent.backup.archive import BackupError
 from agent.backup.erasures import Erased, Installation, Line
 from agent.chat.turns import api_keys
 from agent.core.clocks.hybrid import make
-from agent.core.crdt.editor import Editor
-from agent.core.replication.partitions import PARTITIONS
-from agent.core.replication.positions import IndexState
-from agent.core.stored_names import FlagPrefix
 from agent.documents import damage
 from agent.documents.config import DocumentsConfig
+from agent.documents.crdt.editor import Editor
 from agent.documents.engine.jobs import Engine
 from agent.documents.erasure import intents, removal
 from agent.documents.erasure.records import Extent, replay_erasure
@@ -30,9 +27,12 @@ from agent.documents.partitions.leases import LEASE_S, RENEW_S
 from agent.documents.partitions.partition import Partition
 from agent.documents.partitions.store import PartitionedStore
 from agent.documents.replica import Replica, Write
+from agent.documents.replication.core.partitions import PARTITIONS
+from agent.documents.replication.core.positions import IndexState
 from agent.documents.stats import DocumentStats
 from agent.documents.storage.database import Database
 from agent.documents.store import FAILOVER, JOINING, Environment, Store
+from agent.documents.stored_names import FlagPrefix
 
 _LIVE_LEASES: Final = "SELECT 1 FROM @leases WHERE expires > ?"
 

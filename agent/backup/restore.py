@@ -16,20 +16,20 @@ from agent.backup.archive import BackupError
 from agent.backup.contents import Contents
 from agent.consensus import member_state
 from agent.consensus.hierarchy.bootstrap import id_of
+from agent.consensus.hierarchy.core.commands import Regroup
+from agent.consensus.hierarchy.core.part import GlobalPart
 from agent.consensus.recovery import sole_member, write_group
+from agent.consensus.replica.log import Members, Peer
+from agent.consensus.wal.folder import WalInUse, lock, make_folder
 from agent.coordinator.config import CoordinatorStore
 from agent.coordinator.shards.assigner import MAPS
 from agent.coordinator.store.factory import is_external, make_store
 from agent.coordinator.store.interfaces import COMMIT_BYTES_MAX, COMMIT_KEYS_MAX, StoreError
-from agent.core.hierarchy.commands import Regroup
-from agent.core.hierarchy.part import GlobalPart
-from agent.core.replica.log import Members, Peer
 from agent.documents.storage import sqlite
 from agent.documents.storage.database import Database
 from agent.framework.config import Settings
 from agent.runtime import scratch
 from agent.runtime.atomic_file import sync_directory
-from agent.runtime.wal.folder import WalInUse, lock, make_folder
 
 
 def restore(

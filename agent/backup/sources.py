@@ -9,10 +9,10 @@ from msgspec import MsgspecError, Struct, json
 
 from agent.backup import store_reader
 from agent.backup.archive import BackupError, Kind, Manifest, read_frames
+from agent.consensus.machine.registry import SnapshotError
+from agent.consensus.machine.snapshot import read_header
 from agent.coordinator.replicas import SECRET
 from agent.coordinator.store.interfaces import Entry
-from agent.core.machine.registry import SnapshotError
-from agent.core.machine.snapshot import read_header
 from agent.runtime import scratch
 
 Frame = tuple[Kind, bytes]

@@ -14,22 +14,22 @@ from msgspec import json, msgpack
 from agent.backup.archive import BackupError
 from agent.backup.erasures import Erased, Installation, Line
 from agent.chat.turns import api_keys
-from agent.core.crdt.entries import Kind, Summary
-from agent.core.replication.clock import CausalClock
-from agent.core.replication.partitions import PARTITIONS, REPLICA_ID_LENGTH
-from agent.core.replication.roster import KnownReplica
-from agent.core.stored_names import FlagPrefix
 from agent.documents.config import DocumentsConfig
+from agent.documents.crdt.entries import Kind, Summary
 from agent.documents.damage import DAMAGE
 from agent.documents.erasure import archive, intents
 from agent.documents.erasure.records import Extent, is_replay, request_in
 from agent.documents.keys import DocumentKey
 from agent.documents.partitions.partition import decode_position
 from agent.documents.replica import ERASURES, decode_change, decode_entry, decode_version
+from agent.documents.replication.core.clock import CausalClock
+from agent.documents.replication.core.partitions import PARTITIONS, REPLICA_ID_LENGTH
+from agent.documents.replication.core.roster import KnownReplica
 from agent.documents.storage.database import Database, Row, StorageError
 from agent.documents.storage.formats import ARCHIVE_RELEASE, FormatNumber, has_partitions
 from agent.documents.storage.sqlite import FILE_NAME
 from agent.documents.store import DEPARTURE, JOINING
+from agent.documents.stored_names import FlagPrefix
 
 T = TypeVar("T")
 PAGE_ROWS: Final = 256

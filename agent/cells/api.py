@@ -15,9 +15,9 @@ from agent.cells.ownership.private_names import PrivateNames
 from agent.cells.ownership.users import Users
 from agent.cells.responses import AcceptedEmpty, CellsStatus, CellUsers, UserCell, UserMove, UserNames
 from agent.cells.routing.router import CONFIRM, Routed, Router, Use
-from agent.core.replication.partitions import partition_of
 from agent.documents.interface.routes import path_name, wait_time
 from agent.documents.keys import check_name
+from agent.documents.replication.core.partitions import partition_of
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import NO, ApiError, bad
 

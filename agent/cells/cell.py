@@ -11,15 +11,15 @@ from agent.cells.config import CellsConfig
 from agent.cells.directory import records
 from agent.cells.links import Links
 from agent.cells.spreading import Spreading
-from agent.core.replication.partitions import partition_of
-from agent.core.stored_names import InternalCollection
 from agent.documents.consistency.registers import LevelUnavailable
 from agent.documents.interface.jobs import Need, Phase, Replica
 from agent.documents.interface.owners import Operation, Q, R
 from agent.documents.interface.routes import Requests
 from agent.documents.interface.scans import Scanner
 from agent.documents.keys import DocumentKey
+from agent.documents.replication.core.partitions import partition_of
 from agent.documents.residency import CELL_UNAVAILABLE
+from agent.documents.stored_names import InternalCollection
 from agent.runtime.api.errors import NO, ApiError, bad
 
 T = TypeVar("T")

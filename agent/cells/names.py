@@ -6,10 +6,10 @@ from typing import Final
 from agent.chat.characters.model import SHARED as CHARACTERS
 from agent.chat.personas import ids
 from agent.chat.personas.model import COLLECTION as PERSONAS
-from agent.core.replication.partitions import partition_of
 from agent.documents.interface.jobs import Replica
 from agent.documents.interface.scans import Reader, documents_of_subject, id_scans
 from agent.documents.keys import FIRST_PUBLIC, PREFIXES, DocumentKey, is_spread, range_below
+from agent.documents.replication.core.partitions import partition_of
 
 PERSONA_MARK: Final = "/@"
 _TAGGED_BELOW: Final = (

@@ -5,9 +5,9 @@ from contextlib import suppress
 from typing import Final
 
 from agent.chat.personas.ownership import move_progress
-from agent.core.replication.partitions import PARTITIONS
 from agent.documents.interface.routes import Requests
 from agent.documents.interface.service import NotOwnerError
+from agent.documents.replication.core.partitions import PARTITIONS
 from agent.runtime.api.errors import ApiError
 from agent.runtime.ticks import next_tick
 

@@ -16,8 +16,8 @@ from agent.chat.indexes.persona_index import PersonaIndex
 from agent.chat.personas import ids, ownership, routing
 from agent.chat.personas.model import COLLECTION
 from agent.chat.watchers import ConversationWatcher, PersonaWatcher
-from agent.core.crdt.document import Document
-from agent.core.crdt.entries import Entry
+from agent.documents.crdt.document import Document
+from agent.documents.crdt.entries import Entry
 from agent.documents.interface.jobs import Replica
 from agent.documents.interface.routes import Extension
 from agent.documents.interface.service import Rendered

@@ -1,11 +1,11 @@
 """Makes export and erasure cover the LangGraph items of users whose IDs the adapter escapes, such as `VXNlcjo0Mg==`."""
 
 from agent.chat.personas import ids
-from agent.core.stored_names import InternalCollection
 from agent.documents.interface.jobs import Replica
 from agent.documents.interface.routes import Extension
 from agent.documents.interface.scans import id_scans
 from agent.documents.keys import DocumentKey, range_below
+from agent.documents.stored_names import InternalCollection
 from pilotfish.adapters.graph_ids import escape, is_item_of
 
 

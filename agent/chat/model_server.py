@@ -7,8 +7,8 @@ from typing import Any
 from urllib.parse import quote, urlsplit
 
 from agent import __version__
-from agent.core.inference.text_events import TextParser
-from agent.runtime.local_request import LocalRequest
+from agent.chat.local_request import LocalRequest
+from agent.proxy.inference.core.text_events import TextParser
 
 
 class ModelServer:

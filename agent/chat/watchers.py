@@ -12,12 +12,12 @@ from agent.chat.personas import ids
 from agent.chat.personas.model import COLLECTION
 from agent.core.clocks.session_token import decode_token, encode_token
 from agent.core.clocks.vector import descends, merge
-from agent.core.crdt.entries import Entry
-from agent.core.replication import folding
+from agent.documents.crdt.entries import Entry
 from agent.documents.interface.changes import Notice, Topic
 from agent.documents.interface.routes import Watcher, path_name
 from agent.documents.interface.service import Edit
 from agent.documents.keys import DocumentKey
+from agent.documents.replication.core import folding
 from agent.runtime.api import wire
 from agent.runtime.api.call import Call
 from agent.runtime.api.live import Position

@@ -12,11 +12,6 @@ import yaml
 from rich.filesize import decimal
 from rich.progress import Progress as ProgressBar
 
-from agent.core.sql import plan as kinds
-from agent.core.sql.errors import SqlError
-from agent.core.sql.gather import inner_sql, plan_gather
-from agent.core.sql.planner import plan_statement
-from agent.core.sql.shard_map import Move
 from agent.database.admin import layout, obstacles, operations, receipts, reference_copies
 from agent.database.admin.cluster import FAILURES, AdminError, Cluster, Server
 from agent.database.admin.distribute import distribute
@@ -25,7 +20,12 @@ from agent.database.admin.moves import Progress
 from agent.database.admin.status import read_status
 from agent.database.config import DatabaseConfig
 from agent.database.messages import DatabaseStatus
-from agent.runtime.postgres.url import parse_url
+from agent.database.postgres.url import parse_url
+from agent.database.sql import plan as kinds
+from agent.database.sql.errors import SqlError
+from agent.database.sql.gather import inner_sql, plan_gather
+from agent.database.sql.planner import plan_statement
+from agent.database.sql.shard_map import Move
 
 
 def run_action(config: DatabaseConfig, args: Namespace) -> int:

@@ -2,7 +2,7 @@
 
 import argparse
 
-from agent.core.timeseries.reader import Options
+from agent.coordinator.timeseries.reader import Options
 
 _MARKS = {"point": ".", "comma": ","}
 

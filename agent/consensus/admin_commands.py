@@ -10,11 +10,11 @@ from agent.consensus.directory import ObservedMember
 from agent.consensus.group_state import GroupState
 from agent.consensus.host import Host
 from agent.consensus.messages import AdminRequest, AdminResponse
+from agent.consensus.modes.core.epoch import BYZANTINE
 from agent.consensus.modes.switcher import ModeSwitcher
 from agent.consensus.placement import peer_of
+from agent.consensus.replica.log import Members
 from agent.core.gossip.facts import VOTER
-from agent.core.modes.epoch import BYZANTINE
-from agent.core.replica.log import Members
 
 WAIT_S: Final = 10.0
 LEADER_S: Final = 5.0

@@ -11,10 +11,10 @@ from typing import Final
 import msgspec
 
 from agent.consensus.interfaces import Job, Ready
+from agent.consensus.machine.machine import Machine
+from agent.consensus.machine.registry import SnapshotError, UnknownCommand
+from agent.consensus.replica.log import MEMBERS, Entry, Members, SnapshotMeta
 from agent.consensus.stats import HostStats
-from agent.core.machine.machine import Machine
-from agent.core.machine.registry import SnapshotError, UnknownCommand
-from agent.core.replica.log import MEMBERS, Entry, Members, SnapshotMeta
 
 SLICE_S: Final = 0.002
 """How long to apply entries before yielding to the event loop."""

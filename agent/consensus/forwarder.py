@@ -10,11 +10,11 @@ from collections.abc import Callable
 from typing import Final, Protocol
 
 from agent.consensus.interfaces import Job, Proposer
+from agent.consensus.machine.outcome import Outcome, decode_outcome, encode_outcome
 from agent.consensus.messages import CommandResult, Commands, ForwardedCommand, Outcomes
+from agent.consensus.modes.core.path_choice import PathChoice
 from agent.consensus.stats import BOUNDS_S
 from agent.core.histogram import Histogram
-from agent.core.machine.outcome import Outcome, decode_outcome, encode_outcome
-from agent.core.modes.path_choice import PathChoice
 from agent.runtime.compiled import mypyc_attr
 
 JOBS_MAX: Final = 10_000

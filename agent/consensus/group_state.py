@@ -10,13 +10,13 @@ from agent.consensus.detours import Detours
 from agent.consensus.directory import MemberDirectory, ObservedMember
 from agent.consensus.host import Host
 from agent.consensus.lifecycle import Lifecycle
+from agent.consensus.machine.machine import Machine
+from agent.consensus.machine.registry import Registry
 from agent.consensus.messaging import Messenger
+from agent.consensus.modes.core import messages as wire
+from agent.consensus.modes.core.epoch import BYZANTINE
 from agent.consensus.replica_link import ReplicaLink
 from agent.core.gossip.facts import LEADER, VOTER, GroupHealth
-from agent.core.machine.machine import Machine
-from agent.core.machine.registry import Registry
-from agent.core.modes import messages as wire
-from agent.core.modes.epoch import BYZANTINE
 from agent.core.swim.messages import Place
 from agent.runtime.log import Logger
 from agent.runtime.peers.transport import PeerTransport

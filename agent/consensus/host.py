@@ -1,7 +1,7 @@
 """Drives a replica: batches the inputs of one event loop iteration, steps the core and executes its effects in order.
 
 An iteration costs one `Propose`, at most one `Read` per read kind, one write per peer and one log call, whatever the load. It creates
-no tasks. `agent.core.replica.io` lists the host's duties.
+no tasks. `agent.consensus.replica.io` lists the host's duties.
 """
 
 import asyncio
@@ -12,21 +12,21 @@ from typing import Any, Final
 
 from agent.consensus.applier import Applier, account
 from agent.consensus.interfaces import HostLog, Job, Ready
+from agent.consensus.machine.envelope import TICK, seal
+from agent.consensus.machine.footprints import blind_keys_in, keys_in
+from agent.consensus.machine.machine import Machine
+from agent.consensus.machine.outcome import Outcome
+from agent.consensus.machine.renewals import Renewals
+from agent.consensus.machine.shared import NEVER_MS
 from agent.consensus.machine_time import MachineTime
 from agent.consensus.modes.conflicts import Conflicts
+from agent.consensus.modes.core.epoch import BYZANTINE, FAST, ORDERED
+from agent.consensus.raft.fast.keys import Keys
 from agent.consensus.read_queue import ReadQueue
+from agent.consensus.replica import io
+from agent.consensus.replica.io import Applied, Change, Input, Propose, Read, Replica, Transfer, Wake
+from agent.consensus.replica.log import EPOCH, Members
 from agent.consensus.stats import HostStats
-from agent.core.machine.envelope import TICK, seal
-from agent.core.machine.footprints import blind_keys_in, keys_in
-from agent.core.machine.machine import Machine
-from agent.core.machine.outcome import Outcome
-from agent.core.machine.renewals import Renewals
-from agent.core.machine.shared import NEVER_MS
-from agent.core.modes.epoch import BYZANTINE, FAST, ORDERED
-from agent.core.raft.fast.keys import Keys
-from agent.core.replica import io
-from agent.core.replica.io import Applied, Change, Input, Propose, Read, Replica, Transfer, Wake
-from agent.core.replica.log import EPOCH, Members
 from agent.runtime.log import Logger
 
 TIMER_SLACK_S: Final = 0.0005
@@ -80,7 +80,7 @@ class Host:
         """In a Byzantine epoch, whether the core accepts another request. Commands are batched until it does."""
         self.conflicts: Conflicts | None = None  # conflict sampler, set only for mode selection
         self.fast = False
-        """Whether a follower may acknowledge blind writes after one round trip (`core/raft/fast`)."""
+        """Whether a follower may acknowledge blind writes after one round trip (`consensus/raft/fast`)."""
         self._renewals = Renewals()
         self._proposal_keys: list[Keys | None] = []
         self._fast: list[tuple[int, bytes, Keys]] = []

@@ -3,13 +3,13 @@
 from collections.abc import Callable
 from typing import Protocol
 
-from agent.core.machine.outcome import Outcome
-from agent.core.replica.io import Persist
+from agent.consensus.machine.outcome import Outcome
+from agent.consensus.replica.io import Persist
 from agent.runtime.compiled import mypyc_attr
 
 
 class HostLog(Protocol):
-    """What a host itself needs of `agent.runtime.wal.interfaces.LogStore`."""
+    """What a host itself needs of `agent.consensus.wal.interfaces.LogStore`."""
 
     def persist(self, batch: Persist) -> None: ...
     def compact(self, index: int) -> None: ...

@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Final
 
 from agent.consensus.member_state import MemberStateError
-from agent.core.modes.epoch import KEY_BYTES, EpochState
-from agent.core.modes.signing import Keys
+from agent.consensus.modes.core.epoch import KEY_BYTES, EpochState
+from agent.consensus.modes.core.signing import Keys
 from agent.runtime import atomic_file
 from agent.runtime.log import Logger
 from agent.runtime.signatures import Ed25519Keys, new_key

@@ -8,14 +8,14 @@ from agent.consensus.config import ConsensusConfig
 from agent.consensus.directory import ObservedMember
 from agent.consensus.host import Host
 from agent.consensus.interfaces import Job
+from agent.consensus.machine.commands import SetLimits
+from agent.consensus.machine.config import Limits
+from agent.consensus.machine.envelope import TICK, encode_command
+from agent.consensus.machine.machine import Machine
+from agent.consensus.machine.outcome import Outcome
+from agent.consensus.machine.ticks import next_tick_ms
+from agent.consensus.modes.core.epoch import BYZANTINE
 from agent.consensus.placement import View, VoterPlan, VoterPolicy, plan
-from agent.core.machine.commands import SetLimits
-from agent.core.machine.config import Limits
-from agent.core.machine.envelope import TICK, encode_command
-from agent.core.machine.machine import Machine
-from agent.core.machine.outcome import Outcome
-from agent.core.machine.ticks import next_tick_ms
-from agent.core.modes.epoch import BYZANTINE
 from agent.runtime.log import Logger
 
 TICK_S: Final = 0.1

@@ -16,25 +16,25 @@ from agent.consensus.config import ConsensusConfig
 from agent.consensus.directory import ObservedMember, groups_of
 from agent.consensus.host import Host
 from agent.consensus.keys import kept_key, keys_of, public_of
+from agent.consensus.machine.machine import Machine, built_in
+from agent.consensus.machine.registry import Registry
+from agent.consensus.machine.snapshot import read_snapshot
 from agent.consensus.machine_time import MachineTime
 from agent.consensus.member_state import MemberState, MemberStateError, draw_id
 from agent.consensus.modes.consents import Consents, ProposalValidator
+from agent.consensus.modes.core.epochs import Epochs
+from agent.consensus.modes.core.signing import KeysOf
+from agent.consensus.pbft.config import PbftConfig
+from agent.consensus.pbft.normal_case import Acceptable
+from agent.consensus.pbft.requests import COMMAND_BYTES
+from agent.consensus.raft.config import RaftConfig
+from agent.consensus.replica.io import Storage, Stored
+from agent.consensus.replica.log import HardState, Members, Peer, Recovered, SnapshotMeta
 from agent.consensus.snapshots import Snapshots
-from agent.core.machine.machine import Machine, built_in
-from agent.core.machine.registry import Registry
-from agent.core.machine.snapshot import read_snapshot
-from agent.core.modes.epochs import Epochs
-from agent.core.modes.signing import KeysOf
-from agent.core.pbft.config import PbftConfig
-from agent.core.pbft.normal_case import Acceptable
-from agent.core.pbft.requests import COMMAND_BYTES
-from agent.core.raft.config import RaftConfig
-from agent.core.replica.io import Storage, Stored
-from agent.core.replica.log import HardState, Members, Peer, Recovered, SnapshotMeta
-from agent.core.wal.opening import InitialLog
+from agent.consensus.wal.core.opening import InitialLog
+from agent.consensus.wal.interfaces import LogStore
 from agent.runtime.log import Logger
 from agent.runtime.signatures import new_key
-from agent.runtime.wal.interfaces import LogStore
 
 COMMAND_BYTES_MAX: Final = (1 << 20) + (64 << 10)
 """Fits a 1 MiB value with its key, conditions and envelope."""
@@ -297,7 +297,7 @@ class Lifecycle:
 
     def _core(self, me: int, recovered: Recovered, group: bytes, keys: KeysOf, acceptable: Acceptable) -> Epochs:
         """Create the core. Raises MemberStateError if the log does not match its epoch."""
-        from agent.core.modes.cores import maker  # a client never loads Raft, PBFT or the log
+        from agent.consensus.modes.core.cores import maker  # a client never loads Raft, PBFT or the log
 
         random = Random(SystemRandom().getrandbits(64))
         make = maker(me, group, raft_config(self.config), pbft_config(self.config), random, keys, acceptable)
@@ -307,8 +307,8 @@ class Lifecycle:
             raise MemberStateError(f"{self._folder}: {error}") from None
 
     async def _open_store(self, beginning: InitialLog | None) -> tuple[LogStore, Recovered]:
-        from agent.runtime.wal.memory import MemoryWal
-        from agent.runtime.wal.store import Wal
+        from agent.consensus.wal.memory import MemoryWal
+        from agent.consensus.wal.store import Wal
 
         member_state = self.member_state
         if self._folder is None:

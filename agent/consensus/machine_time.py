@@ -10,8 +10,8 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from agent.core.machine.envelope import UNREADABLE, unseal
-from agent.core.machine.machine import Machine
+from agent.consensus.machine.envelope import UNREADABLE, unseal
+from agent.consensus.machine.machine import Machine
 
 SLACK_MS: Final = 5_000
 """Allowed difference between correct members' estimates, which covers network delay and apply lag."""

@@ -6,8 +6,8 @@ from typing import Any, Final
 
 from agent.consensus import messages
 from agent.consensus.host import Host
-from agent.core.replica.io import Receive, Unreachable
-from agent.core.replica.log import Members
+from agent.consensus.replica.io import Receive, Unreachable
+from agent.consensus.replica.log import Members
 from agent.runtime.peers.transport import PeerTransport
 from agent.runtime.peers.wire import DETOUR, REPLICA, SERVICE, Frame
 

@@ -13,8 +13,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from agent.consensus.directory import ObservedMember
+from agent.consensus.replica.log import Members, Peer
 from agent.core.gossip.facts import LEARNER, VOTER
-from agent.core.replica.log import Members, Peer
 
 LEARNERS_MAX: Final = 64
 """Limit on non-voting replicas. Further agents use remote reads."""

@@ -42,7 +42,7 @@ class _Stream:
 
 
 class QueryServer:
-    """`agent.state` sets `handler`."""
+    """`agent.consensus.state` sets `handler`."""
 
     def __init__(self, group: ReadableGroup, send: Callable[[str, QueryResults], bool]) -> None:
         self.handler: QueryHandler = _reject_query

@@ -5,12 +5,12 @@ from pathlib import Path
 
 from agent.consensus import member_state
 from agent.consensus.bootstrap import ballot_of
+from agent.consensus.machine.machine import Machine
 from agent.consensus.member_state import MemberState, draw_id
-from agent.core.machine.machine import Machine
-from agent.core.replica.log import HardState, Members, Peer, SnapshotMeta
-from agent.core.wal.opening import InitialLog
+from agent.consensus.replica.log import HardState, Members, Peer, SnapshotMeta
+from agent.consensus.wal.core.opening import InitialLog
+from agent.consensus.wal.store import Wal
 from agent.runtime.log import Logger
-from agent.runtime.wal.store import Wal
 
 
 def sole_member(cluster: str, group: str, name: str) -> MemberState:

@@ -1,7 +1,7 @@
 """Sends the queries of an agent without a replica, and sends them again whenever its `ReplicaLink` starts a new stream.
 
-Queries and responses are opaque bytes here; `agent.state` defines them. A query changes nothing, so the first response from any replica
-ends it.
+Queries and responses are opaque bytes here; `agent.consensus.state` defines them. A query changes nothing, so the first response from
+any replica ends it.
 """
 
 import asyncio

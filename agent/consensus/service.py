@@ -22,23 +22,23 @@ from agent.consensus.health import HealthMonitor, nearly_full_limits
 from agent.consensus.leader_loss import LeaderLoss
 from agent.consensus.leader_tasks import TICK_S, LeaderTasks
 from agent.consensus.lifecycle import Membership
+from agent.consensus.machine.outcome import Outcome
+from agent.consensus.machine.registry import Registry
 from agent.consensus.member_state import MemberStateError
+from agent.consensus.modes.core.epoch import BYZANTINE, NAMES
 from agent.consensus.modes.switcher import ModeSwitcher
 from agent.consensus.query_server import QueryHandler, QueryServer
 from agent.consensus.reader import Consistency, Reader
 from agent.consensus.remote_reads import Answer, RemoteReader
+from agent.consensus.replica.io import Changed, Storage
 from agent.consensus.replica_link import Demand
 from agent.consensus.status import GroupStatus
+from agent.consensus.wal.core.errors import WalCorrupt
+from agent.consensus.wal.folder import WalInUse
 from agent.core.gossip.facts import MEMBER_ROLES
-from agent.core.machine.outcome import Outcome
-from agent.core.machine.registry import Registry
-from agent.core.modes.epoch import BYZANTINE, NAMES
-from agent.core.replica.io import Changed, Storage
 from agent.core.swim.messages import Place
-from agent.core.wal.errors import WalCorrupt
 from agent.runtime.log import Logger
 from agent.runtime.ticks import until_tick
-from agent.runtime.wal.folder import WalInUse
 
 if TYPE_CHECKING:
     from agent.runtime.transport.tls import MutualTls

@@ -8,14 +8,14 @@ from typing import Final
 
 from agent.consensus.applier import account
 from agent.consensus.host import Host
-from agent.core.machine.machine import Machine
-from agent.core.machine.snapshot import read_snapshot
-from agent.core.modes.epoch import BYZANTINE
-from agent.core.replica.io import Chunk, ReadChunk, SnapshotStored, SnapshotTaken, StoreChunk
-from agent.core.replica.log import SnapshotMeta
+from agent.consensus.machine.machine import Machine
+from agent.consensus.machine.snapshot import read_snapshot
+from agent.consensus.modes.core.epoch import BYZANTINE
+from agent.consensus.replica.io import Chunk, ReadChunk, SnapshotStored, SnapshotTaken, StoreChunk
+from agent.consensus.replica.log import SnapshotMeta
+from agent.consensus.wal.interfaces import LogStore, SnapshotSink
 from agent.runtime.log import Logger
 from agent.runtime.task_set import TaskSet
-from agent.runtime.wal.interfaces import LogStore, SnapshotSink
 
 SLICE_S: Final = 0.0005
 """How long to serialize before yielding to the event loop."""

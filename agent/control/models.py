@@ -7,8 +7,8 @@ from typing import Final
 import msgspec
 
 from agent.control.client import ControlClient
+from agent.core.models.forest import Forest
 from agent.core.models.spec import BATCH_MAX, Model, ModelSpec, Sample, SampleBatch
-from agent.core.modes.forest import Forest
 
 UNSUPERVISED_S: Final = 60.0
 """Without a coordinator nothing checks the model's accuracy, so the agent returns to its rules after this long."""

@@ -4,9 +4,9 @@ from typing import Annotated, Literal
 
 from msgspec import Meta, Struct
 
+from agent.coordinator.failure.config import CoordinatorInsights, RecoveryConfig
 from agent.coordinator.scaling.config import CoordinatorScaling
 from agent.core.control.health import PerformanceTargets, ServiceObjective
-from agent.core.failure.config import CoordinatorInsights, RecoveryConfig
 from agent.core.security import StreamSecurity
 from agent.core.units import Address, Duration, Positive
 

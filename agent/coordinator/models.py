@@ -14,9 +14,9 @@ from agent.coordinator.audit import AuditEvent
 from agent.coordinator.part import Context, Part, Route
 from agent.coordinator.record import AgentRecord, Happening
 from agent.coordinator.store.interfaces import Term
+from agent.core.models.forest import Forest
 from agent.core.models.lifecycle import Lifecycle, Trial
 from agent.core.models.spec import TRAINER_UNAVAILABLE, Model, SampleBatch, TrainingJob
-from agent.core.modes.forest import Forest
 from agent.core.schema import (
     Schema,
     operation,

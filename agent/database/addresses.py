@@ -3,10 +3,10 @@
 import os
 from pathlib import Path
 
-from agent.core.sql.errors import NOT_READY, SqlError
-from agent.core.sql.shard_map import ShardMap
 from agent.database.config import DatabaseConfig
-from agent.runtime.postgres.url import ServerUrl, parse_url
+from agent.database.postgres.url import ServerUrl, parse_url
+from agent.database.sql.errors import NOT_READY, SqlError
+from agent.database.sql.shard_map import ShardMap
 
 
 def configured_url(config: DatabaseConfig, shard: str = "") -> ServerUrl:

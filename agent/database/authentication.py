@@ -4,13 +4,13 @@ from ipaddress import ip_address
 from time import monotonic
 from typing import Final, NamedTuple
 
-from agent.core.sql.errors import CANNOT_CONNECT, INVALID_PASSWORD, SqlError
 from agent.database.addresses import configured_password, configured_url, shard_address
 from agent.database.backends import Account, Backends
 from agent.database.client import ClientConnection
-from agent.runtime.postgres import wire
-from agent.runtime.postgres.connect import connect
-from agent.runtime.postgres.scram import MECHANISM, ScramServer
+from agent.database.postgres import wire
+from agent.database.postgres.connect import connect
+from agent.database.postgres.scram import MECHANISM, ScramServer
+from agent.database.sql.errors import CANNOT_CONNECT, INVALID_PASSWORD, SqlError
 
 LOGIN_BYTES_MAX: Final = 10_000
 _VERIFIED_FOR_S: Final = 10.0

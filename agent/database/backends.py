@@ -8,18 +8,18 @@ from functools import partial
 from time import monotonic
 from typing import Final, NamedTuple, TypeVar
 
-from agent.core.sql.errors import NOT_READY, SqlError
-from agent.core.sql.quoting import literal
-from agent.core.sql.shard_map import decode_map
 from agent.database.addresses import configured_password, configured_url, shard_address
 from agent.database.config import DatabaseConfig
 from agent.database.liveness import Liveness
 from agent.database.plan_cache import PlanCache
 from agent.database.pool import UNLOCK_FENCE, Pool
+from agent.database.postgres import wire
+from agent.database.postgres.connection import ServerConnection
+from agent.database.postgres.url import ServerUrl, parse_url
 from agent.database.routing import RoutingTable
-from agent.runtime.postgres import wire
-from agent.runtime.postgres.connection import ServerConnection
-from agent.runtime.postgres.url import ServerUrl, parse_url
+from agent.database.sql.errors import NOT_READY, SqlError
+from agent.database.sql.quoting import literal
+from agent.database.sql.shard_map import decode_map
 
 _AVOID_FAILED_S: Final = 30.0
 _PRIMARY_RETRY_S: Final = 5.0

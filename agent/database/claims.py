@@ -1,18 +1,18 @@
-"""Runs a statement that claims rows from several shards, following the plans of `agent.core.sql.job_queue`."""
+"""Runs a statement that claims rows from several shards, following the plans of `agent.database.sql.job_queue`."""
 
 import sys
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Final
 
-from agent.core.sql.errors import ONE_KEY, SqlError, unsupported
-from agent.core.sql.job_queue import Claim, plan_claim
-from agent.core.sql.plan import StatementPlan
 from agent.database import requests
 from agent.database.cursors import Cursor, JoinedPortal
 from agent.database.plan_cache import parsing
+from agent.database.postgres import wire
 from agent.database.requests import Request
+from agent.database.sql.errors import ONE_KEY, SqlError, unsupported
+from agent.database.sql.job_queue import Claim, plan_claim
+from agent.database.sql.plan import StatementPlan
 from agent.database.transaction import Transaction
-from agent.runtime.postgres import wire
 
 _SPARE_CANDIDATES: Final = 16
 _UNKNOWN_NAME: Final = ("42703", "42P01")

@@ -4,15 +4,15 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, Final
 
-from agent.core.sql import literals
-from agent.core.sql.errors import SqlError
-from agent.core.sql.plan import BEGIN, COMMIT, QUERY, Arguments, StatementPlan
-from agent.core.sql.user_names import with_user_names
 from agent.database.last_values import LastValues
 from agent.database.pool import Pool
+from agent.database.postgres import wire
+from agent.database.postgres.connection import Receiver, ServerConnection
 from agent.database.routing import RoutingTable, Statement
-from agent.runtime.postgres import wire
-from agent.runtime.postgres.connection import Receiver, ServerConnection
+from agent.database.sql import literals
+from agent.database.sql.errors import SqlError
+from agent.database.sql.plan import BEGIN, COMMIT, QUERY, Arguments, StatementPlan
+from agent.database.sql.user_names import with_user_names
 
 MESSAGE_BYTES_MAX: Final = 64 * 1024 * 1024
 _BUFFER_BYTES: Final = 128 * 1024

@@ -10,12 +10,12 @@ from collections.abc import Awaitable, Iterable
 from contextlib import suppress
 from typing import TypeVar
 
-from agent.core.sql import two_phase
-from agent.core.sql.errors import CONNECTION_FAILURE, SqlError
-from agent.core.sql.quoting import literal
-from agent.core.sql.shard_map import ShardMap
-from agent.runtime.postgres import wire
-from agent.runtime.postgres.connection import ServerConnection
+from agent.database.postgres import wire
+from agent.database.postgres.connection import ServerConnection
+from agent.database.sql import two_phase
+from agent.database.sql.errors import CONNECTION_FAILURE, SqlError
+from agent.database.sql.quoting import literal
+from agent.database.sql.shard_map import ShardMap
 
 T = TypeVar("T")
 

@@ -18,10 +18,10 @@ from time import monotonic
 from typing import Final
 
 from agent.core.backoff import Backoff
-from agent.core.sql import two_phase
-from agent.core.sql.errors import SqlError
-from agent.core.sql.shard_map import ShardMap
-from agent.runtime.postgres.connection import ServerConnection
+from agent.database.postgres.connection import ServerConnection
+from agent.database.sql import two_phase
+from agent.database.sql.errors import SqlError
+from agent.database.sql.shard_map import ShardMap
 
 _STALLED_S: Final = 0.1
 """After this long, the router looks up whether the transactions that it waits for have committed at all."""

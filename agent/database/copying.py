@@ -2,19 +2,19 @@
 
 from typing import Final
 
-from agent.core.sql.copy_in import CopyIn
-from agent.core.sql.gather import for_shard
-from agent.core.sql.plan import Arguments, StatementPlan
-from agent.core.sql.rewrite import without_header
 from agent.database import routes
 from agent.database.client import ClientConnection
 from agent.database.commit import together, unable_to_prepare
 from agent.database.cross_shard import CrossShard
 from agent.database.plan_cache import parsing
+from agent.database.postgres import wire
+from agent.database.postgres.connection import ServerConnection
 from agent.database.requests import Request
+from agent.database.sql.copy_in import CopyIn
+from agent.database.sql.gather import for_shard
+from agent.database.sql.plan import Arguments, StatementPlan
+from agent.database.sql.rewrite import without_header
 from agent.database.transaction import Transaction
-from agent.runtime.postgres import wire
-from agent.runtime.postgres.connection import ServerConnection
 
 _LOOKAHEAD_BYTES: Final = 128 * 1024
 _COPY_OUT_REPLIES: Final = b"123ncC"

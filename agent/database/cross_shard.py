@@ -1,4 +1,4 @@
-"""Runs a statement that needs several shards, following the plans of `agent.core.sql.gather`.
+"""Runs a statement that needs several shards, following the plans of `agent.database.sql.gather`.
 
 Rows travel between shards as a text array parameter, or above 4 MiB through an unlogged table. Rows that stay there for a day are deleted,
 so the statement that reads them checks their number.
@@ -12,18 +12,18 @@ from typing import Final
 
 import msgspec
 
-from agent.core.sql.errors import LIMIT_EXCEEDED, SqlError
-from agent.core.sql.gather import Gather, Source, for_shard, inner_sql, plan_gather, writes_span_shards
-from agent.core.sql.plan import MANY_SHARDS, QUERY, Arguments, StatementPlan
-from agent.core.sql.type_oids import FIRST_USER_OID
 from agent.database import requests
 from agent.database.commit import together
 from agent.database.cursors import Cursor, JoinedPortal
 from agent.database.plan_cache import parsing
+from agent.database.postgres import wire
+from agent.database.postgres.connection import ServerConnection
 from agent.database.requests import Request, text_array
+from agent.database.sql.errors import LIMIT_EXCEEDED, SqlError
+from agent.database.sql.gather import Gather, Source, for_shard, inner_sql, plan_gather, writes_span_shards
+from agent.database.sql.plan import MANY_SHARDS, QUERY, Arguments, StatementPlan
+from agent.database.sql.type_oids import FIRST_USER_OID
 from agent.database.transaction import Transaction
-from agent.runtime.postgres import wire
-from agent.runtime.postgres.connection import ServerConnection
 
 INLINE_BYTES_MAX: Final = 4 * 1024 * 1024
 """More gathered rows than this go through a table on the receiving shard, which bounds the router's memory."""

@@ -4,13 +4,13 @@ from collections.abc import Awaitable, Callable
 from itertools import count
 from typing import Final
 
-from agent.core.sql.type_oids import Conversions, TypeOids
 from agent.database import requests
 from agent.database.commit import together
+from agent.database.postgres import wire
+from agent.database.postgres.connection import ServerConnection
 from agent.database.requests import Request
+from agent.database.sql.type_oids import Conversions, TypeOids
 from agent.database.transaction import Transaction
-from agent.runtime.postgres import wire
-from agent.runtime.postgres.connection import ServerConnection
 
 _FIRST_ROWS: Final = 100
 _BATCH_BYTES: Final = 512 * 1024

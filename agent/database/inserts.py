@@ -4,15 +4,15 @@ from collections.abc import Awaitable, Callable
 from itertools import groupby
 from typing import Final
 
-from agent.core.sql.plan import StatementPlan
-from agent.core.sql.quoting import literal
-from agent.core.sql.split_insert import SplitInsert, source_query, split_insert
 from agent.database import requests
 from agent.database.cursors import Cursor, JoinedPortal
 from agent.database.plan_cache import parsing
+from agent.database.postgres import wire
 from agent.database.requests import Request, text_array
+from agent.database.sql.plan import StatementPlan
+from agent.database.sql.quoting import literal
+from agent.database.sql.split_insert import SplitInsert, source_query, split_insert
 from agent.database.transaction import Transaction
-from agent.runtime.postgres import wire
 
 _BATCH_BYTES: Final = 4 * 1024 * 1024
 

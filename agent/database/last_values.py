@@ -2,8 +2,8 @@
 
 from collections.abc import Iterable
 
-from agent.core.sql.shard_map import Schema
-from agent.runtime.postgres.connection import ServerConnection
+from agent.database.postgres.connection import ServerConnection
+from agent.database.sql.shard_map import Schema
 
 
 class LastValues:

@@ -8,17 +8,17 @@ from functools import lru_cache
 from typing import Final, cast
 from weakref import WeakValueDictionary
 
-from agent.core.sql.errors import TOO_MANY_CONNECTIONS, SqlError, unsupported
 from agent.database.addresses import configured_url
 from agent.database.authentication import LOGIN_BYTES_MAX, Authenticator, authentication_message
 from agent.database.backends import Account, Backends
 from agent.database.client import ClientConnection
 from agent.database.config import DatabaseTls
 from agent.database.notifications import Notifications
+from agent.database.postgres import wire
 from agent.database.session import Session
 from agent.database.session_settings import SessionSettings
+from agent.database.sql.errors import TOO_MANY_CONNECTIONS, SqlError, unsupported
 from agent.runtime.log import Logger
-from agent.runtime.postgres import wire
 from agent.runtime.task_set import TaskSet
 from agent.runtime.trust import server_context
 

@@ -7,9 +7,9 @@ import asyncio
 from contextlib import suppress
 from typing import Final
 
-from agent.core.sql.errors import SqlError
 from agent.database.pool import Pool
-from agent.runtime.postgres.connect import connect
+from agent.database.postgres.connect import connect
+from agent.database.sql.errors import SqlError
 
 SUSPECT_SWEEPS: Final = 2
 FROZEN_SWEEPS: Final = 6

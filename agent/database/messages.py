@@ -2,7 +2,7 @@
 
 from msgspec import Struct
 
-from agent.core.sql.shard_map import Move
+from agent.database.sql.shard_map import Move
 
 
 class LoadReport(Struct, frozen=True):

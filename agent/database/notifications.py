@@ -10,11 +10,11 @@ from contextlib import suppress
 from functools import partial
 from typing import Protocol
 
-from agent.core.sql.errors import SqlError
-from agent.core.sql.quoting import identifier
 from agent.database.backends import Account, Backends
-from agent.runtime.postgres import wire
-from agent.runtime.postgres.connection import ServerConnection
+from agent.database.postgres import wire
+from agent.database.postgres.connection import ServerConnection
+from agent.database.sql.errors import SqlError
+from agent.database.sql.quoting import identifier
 
 
 class Subscriber(Protocol):

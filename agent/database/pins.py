@@ -3,10 +3,10 @@
 from collections.abc import Callable
 from typing import Final
 
-from agent.core.sql.plan import PINNED
 from agent.database.backends import Account, Backends, Lease
 from agent.database.pool import Pool
-from agent.runtime.postgres.connection import ServerConnection
+from agent.database.postgres.connection import ServerConnection
+from agent.database.sql.plan import PINNED
 
 _HOLDS_STATE: Final = b"""SELECT EXISTS (SELECT FROM pg_catalog.pg_cursors WHERE is_holdable) OR EXISTS (SELECT FROM pg_catalog.pg_locks
     WHERE locktype = 'advisory' AND pid = pg_catalog.pg_backend_pid() AND (classid, objsubid) <> (1885957222, 2))"""

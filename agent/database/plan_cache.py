@@ -6,13 +6,13 @@ from functools import partial
 from itertools import count
 from typing import Any, Final, TypeVar
 
-from agent.core.sql import literals, syntax
-from agent.core.sql.errors import SqlError
-from agent.core.sql.plan import Arguments, StatementPlan
-from agent.core.sql.planner import plan_with_introspection
-from agent.core.sql.shard_map import ShardMap
-from agent.core.sql.type_oids import Conversions
 from agent.database.routing import RoutingTable
+from agent.database.sql import literals, syntax
+from agent.database.sql.errors import SqlError
+from agent.database.sql.plan import Arguments, StatementPlan
+from agent.database.sql.planner import plan_with_introspection
+from agent.database.sql.shard_map import ShardMap
+from agent.database.sql.type_oids import Conversions
 
 INLINE_BYTES_MAX: Final = 4096
 """Longer statements are parsed in a thread, so that they do not stall other traffic."""

@@ -6,12 +6,12 @@ from collections.abc import Callable
 from time import monotonic
 from typing import Final
 
-from agent.core.sql.errors import CANNOT_CONNECT, CONNECTION_FAILURE, TOO_MANY_CONNECTIONS, SqlError
 from agent.database.config import DatabaseConfig
-from agent.runtime.postgres import wire
-from agent.runtime.postgres.connect import connect
-from agent.runtime.postgres.connection import ServerConnection
-from agent.runtime.postgres.url import ServerUrl
+from agent.database.postgres import wire
+from agent.database.postgres.connect import connect
+from agent.database.postgres.connection import ServerConnection
+from agent.database.postgres.url import ServerUrl
+from agent.database.sql.errors import CANNOT_CONNECT, CONNECTION_FAILURE, TOO_MANY_CONNECTIONS, SqlError
 
 _FAIL_FAST_S: Final = 1.0
 _SLOW_REPLICA_S: Final = 1.0

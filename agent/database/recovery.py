@@ -7,10 +7,10 @@ import asyncio
 from contextlib import suppress
 from typing import Final
 
-from agent.core.sql import two_phase
-from agent.core.sql.errors import NOT_READY, SqlError
 from agent.database.backends import Account, Backends
 from agent.database.pool import Pool
+from agent.database.sql import two_phase
+from agent.database.sql.errors import NOT_READY, SqlError
 from agent.runtime.log import Logger
 
 _INTERVAL_S: Final = 1.0

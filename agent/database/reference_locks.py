@@ -1,15 +1,15 @@
-"""Takes a query's locks on reference rows on the home shard, following the plans of `agent.core.sql.reference_locks`."""
+"""Takes a query's locks on reference rows on the home shard, following the plans of `agent.database.sql.reference_locks`."""
 
 from typing import Final
 
-from agent.core.sql.plan import QUERY, StatementPlan
-from agent.core.sql.reference_locks import plan_listing
 from agent.database.cursors import Cursor
 from agent.database.plan_cache import parsing
+from agent.database.postgres import wire
+from agent.database.postgres.connection import ServerConnection
 from agent.database.requests import Request
+from agent.database.sql.plan import QUERY, StatementPlan
+from agent.database.sql.reference_locks import plan_listing
 from agent.database.transaction import Transaction
-from agent.runtime.postgres import wire
-from agent.runtime.postgres.connection import ServerConnection
 
 _LOCKS: Final = StatementPlan(QUERY)
 _LOCKS.writes = True

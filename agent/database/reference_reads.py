@@ -11,15 +11,15 @@ PostgreSQL prevents. This is the optimistic ticket method of multidatabase syste
 from dataclasses import dataclass
 from typing import Final
 
-from agent.core.sql.errors import SqlError
-from agent.core.sql.plan import StatementPlan
-from agent.core.sql.reference_reads import narrow_query, whole_table_query
 from agent.database import requests
 from agent.database.cursors import Cursor
 from agent.database.plan_cache import parsing
+from agent.database.postgres.connection import ServerConnection
 from agent.database.requests import Request
+from agent.database.sql.errors import SqlError
+from agent.database.sql.plan import StatementPlan
+from agent.database.sql.reference_reads import narrow_query, whole_table_query
 from agent.database.transaction import Transaction
-from agent.runtime.postgres.connection import ServerConnection
 
 _REQUESTS_MAX: Final = 100
 """Beyond this, a transaction remembers only the tables that it has read."""

@@ -5,13 +5,13 @@ from hashlib import blake2b
 from itertools import chain
 from typing import Final
 
-from agent.core.sql.column_origins import ORIGINS_QUERY, origins_on_home
-from agent.core.sql.errors import SqlError
-from agent.core.sql.plan import Arguments
-from agent.core.sql.type_oids import TYPES_QUERY, Conversions, TypeOids
+from agent.database.postgres import wire
+from agent.database.postgres.connection import ServerConnection
+from agent.database.sql.column_origins import ORIGINS_QUERY, origins_on_home
+from agent.database.sql.errors import SqlError
+from agent.database.sql.plan import Arguments
+from agent.database.sql.type_oids import TYPES_QUERY, Conversions, TypeOids
 from agent.database.transaction import Transaction
-from agent.runtime.postgres import wire
-from agent.runtime.postgres.connection import ServerConnection
 
 _TEXT: Final = b"\0\0"
 _BINARY: Final = b"\0\1"

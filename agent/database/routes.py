@@ -2,15 +2,15 @@
 
 import random
 
-from agent.core.sql import reference_tables
-from agent.core.sql.errors import NOT_READY, SqlError, unsupported
-from agent.core.sql.plan import ANY_SHARD, MANY_SHARDS, Arguments, StatementPlan
-from agent.core.sql.planner import is_blocked
-from agent.core.sql.quoting import literal
-from agent.core.sql.system_columns import check_system_columns
+from agent.database.postgres import wire
+from agent.database.postgres.connection import ServerConnection
+from agent.database.sql import reference_tables
+from agent.database.sql.errors import NOT_READY, SqlError, unsupported
+from agent.database.sql.plan import ANY_SHARD, MANY_SHARDS, Arguments, StatementPlan
+from agent.database.sql.planner import is_blocked
+from agent.database.sql.quoting import literal
+from agent.database.sql.system_columns import check_system_columns
 from agent.database.transaction import Transaction
-from agent.runtime.postgres import wire
-from agent.runtime.postgres.connection import ServerConnection
 
 
 class Outdated(Exception):

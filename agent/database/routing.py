@@ -1,9 +1,9 @@
 """The state that the fast path reads: the current map, and the plans made for it."""
 
-from agent.core.sql.plan import StatementPlan
-from agent.core.sql.shard_map import ShardMap
+from agent.database.postgres.wire import DescriptionTranslator
+from agent.database.sql.plan import StatementPlan
+from agent.database.sql.shard_map import ShardMap
 from agent.database.stats import RouterStats
-from agent.runtime.postgres.wire import DescriptionTranslator
 
 
 class Statement:

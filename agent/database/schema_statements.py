@@ -7,19 +7,19 @@ from functools import partial
 from time import monotonic
 from typing import Final
 
-from agent.core.sql import concurrent_index, table_locks
-from agent.core.sql.calls import Call, Procedure, run_once
-from agent.core.sql.ddl import ROLE_STATEMENTS, adapt, existence_query, named_relations, partitioning_hint, with_partitions
-from agent.core.sql.errors import SqlError
-from agent.core.sql.quoting import literal
-from agent.core.sql.schema_change import SchemaChange
-from agent.core.sql.shard_map import Schema
-from agent.core.sql.syntax import kind_of, parse
 from agent.database.commit import together
 from agent.database.plan_cache import PlanCache
+from agent.database.postgres import wire
 from agent.database.routing import RoutingTable
+from agent.database.sql import concurrent_index, table_locks
+from agent.database.sql.calls import Call, Procedure, run_once
+from agent.database.sql.ddl import ROLE_STATEMENTS, adapt, existence_query, named_relations, partitioning_hint, with_partitions
+from agent.database.sql.errors import SqlError
+from agent.database.sql.quoting import literal
+from agent.database.sql.schema_change import SchemaChange
+from agent.database.sql.shard_map import Schema
+from agent.database.sql.syntax import kind_of, parse
 from agent.database.transaction import Transaction
-from agent.runtime.postgres import wire
 
 _OPERATOR_WAIT_S: Final = 5.0
 _RESTORE_IN_TURN: Final = b"SELECT pg_catalog.pg_advisory_xact_lock(1885957222, 6)"

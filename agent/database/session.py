@@ -7,12 +7,6 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-from agent.core.sql import errors
-from agent.core.sql import plan as kinds
-from agent.core.sql.errors import SqlError
-from agent.core.sql.plan import Arguments, StatementPlan
-from agent.core.sql.type_oids import FIRST_USER_OID
-from agent.core.sql.user_names import with_user_names
 from agent.database import requests, routes
 from agent.database.backends import Account, Backends
 from agent.database.client import ClientConnection, parse_key
@@ -21,14 +15,20 @@ from agent.database.cursors import JoinedPortal
 from agent.database.notifications import Notifications
 from agent.database.pins import Pins
 from agent.database.plan_cache import split_statements
+from agent.database.postgres import wire
+from agent.database.postgres.connect import cancel
+from agent.database.postgres.connection import ServerConnection
 from agent.database.requests import Request
 from agent.database.routing import Statement
 from agent.database.session_settings import SessionSettings
+from agent.database.sql import errors
+from agent.database.sql import plan as kinds
+from agent.database.sql.errors import SqlError
+from agent.database.sql.plan import Arguments, StatementPlan
+from agent.database.sql.type_oids import FIRST_USER_OID
+from agent.database.sql.user_names import with_user_names
 from agent.database.statements import Executor, Local, OnServer, Placed
 from agent.database.transaction import Transaction
-from agent.runtime.postgres import wire
-from agent.runtime.postgres.connect import cancel
-from agent.runtime.postgres.connection import ServerConnection
 
 _NAMES_MAX: Final = 10_000
 _NOTIFICATION_BYTES_MAX: Final = 16 * 1024 * 1024

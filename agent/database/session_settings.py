@@ -3,11 +3,11 @@
 import re
 from typing import Final
 
-from agent.core.sql.errors import LIMIT_EXCEEDED, SqlError, unsupported
-from agent.core.sql.plan import SET, StatementPlan
-from agent.core.sql.quoting import literal
-from agent.core.sql.utility import check_setting
 from agent.core.units import quantity
+from agent.database.sql.errors import LIMIT_EXCEEDED, SqlError, unsupported
+from agent.database.sql.plan import SET, StatementPlan
+from agent.database.sql.quoting import literal
+from agent.database.sql.utility import check_setting
 
 MAX_LAG: Final = "pilotfish.max_lag"
 OUTAGE_LAG: Final = "pilotfish.max_lag_in_outage"

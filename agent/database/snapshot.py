@@ -11,10 +11,10 @@ from typing import Final
 
 import msgspec
 
-from agent.core.sql.errors import NOT_READY, SqlError
-from agent.core.sql.quoting import literal
 from agent.database.backends import Lease
 from agent.database.commit import together
+from agent.database.sql.errors import NOT_READY, SqlError
+from agent.database.sql.quoting import literal
 from agent.database.transaction import Transaction
 
 _WAIT_S: Final = 60.0

@@ -6,22 +6,22 @@ from functools import partial
 from time import monotonic
 from typing import Final, NamedTuple, TypeVar
 
-from agent.core.sql import plan as kinds
-from agent.core.sql.create_as import split_create_as
-from agent.core.sql.errors import SqlError
-from agent.core.sql.parameters import with_parameters
-from agent.core.sql.plan import Arguments, StatementPlan
 from agent.database import copying, reference_locks, reference_reads, routes, schema_statements
 from agent.database.claims import ClaimRows
 from agent.database.cross_shard import CrossShard
 from agent.database.cursors import Cursor, JoinedPortal
 from agent.database.inserts import Insert
 from agent.database.notifications import Notifications, Subscriber
+from agent.database.postgres import wire
+from agent.database.postgres.connection import ServerConnection
 from agent.database.requests import Request
 from agent.database.snapshot import take_snapshots
+from agent.database.sql import plan as kinds
+from agent.database.sql.create_as import split_create_as
+from agent.database.sql.errors import SqlError
+from agent.database.sql.parameters import with_parameters
+from agent.database.sql.plan import Arguments, StatementPlan
 from agent.database.transaction import Transaction
-from agent.runtime.postgres import wire
-from agent.runtime.postgres.connection import ServerConnection
 
 _POLL_S: Final = 0.1
 T = TypeVar("T")

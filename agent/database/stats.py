@@ -4,8 +4,8 @@ from time import monotonic
 from typing import Final
 
 from agent.core.hot.spacesaving import SpaceSaving
-from agent.core.sql.hashing import UUID
-from agent.core.sql.plan import Arguments, StatementPlan
+from agent.database.sql.hashing import UUID
+from agent.database.sql.plan import Arguments, StatementPlan
 
 BUCKETS_MAX: Final = 1024
 _HALF_LIFE_S: Final = 30.0

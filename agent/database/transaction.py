@@ -11,15 +11,6 @@ from typing import Final, NamedTuple, TypeVar
 
 import msgspec
 
-from agent.core.sql import plan as kinds
-from agent.core.sql.calls import Driver, Procedure
-from agent.core.sql.column_origins import ORIGINS_QUERY
-from agent.core.sql.ddl import text_array
-from agent.core.sql.errors import CANCELED, LIMIT_EXCEEDED, SqlError, unsupported
-from agent.core.sql.plan import StatementPlan
-from agent.core.sql.quoting import literal
-from agent.core.sql.schema_change import Step
-from agent.core.sql.two_phase import needs_prepared_transactions
 from agent.database.backends import Account, Backends, Lease
 from agent.database.client import ClientConnection
 from agent.database.commit import Commit, together, unable_to_prepare, writers_among
@@ -27,10 +18,19 @@ from agent.database.commit_order import CommitOrder
 from agent.database.pins import Pins
 from agent.database.plan_cache import PlanCache
 from agent.database.pool import Pool
+from agent.database.postgres import wire
+from agent.database.postgres.connection import ServerConnection, last_value
 from agent.database.recovery import read_outcome
 from agent.database.session_settings import SessionSettings, assignment
-from agent.runtime.postgres import wire
-from agent.runtime.postgres.connection import ServerConnection, last_value
+from agent.database.sql import plan as kinds
+from agent.database.sql.calls import Driver, Procedure
+from agent.database.sql.column_origins import ORIGINS_QUERY
+from agent.database.sql.ddl import text_array
+from agent.database.sql.errors import CANCELED, LIMIT_EXCEEDED, SqlError, unsupported
+from agent.database.sql.plan import StatementPlan
+from agent.database.sql.quoting import literal
+from agent.database.sql.schema_change import Step
+from agent.database.sql.two_phase import needs_prepared_transactions
 
 _LOG_BYTES_MAX: Final = 1024 * 1024
 _AFFECT_LITERALS: Final = ("timezone", "datestyle", "intervalstyle", "timezone_abbreviations", "lc_monetary", "array_nulls")

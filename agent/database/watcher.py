@@ -10,15 +10,15 @@ from typing import Final
 
 import msgspec
 
-from agent.core.sql.errors import SqlError
-from agent.core.sql.quoting import literal
 from agent.database.addresses import shard_url
 from agent.database.backends import Backends
 from agent.database.messages import LoadReport
+from agent.database.postgres.connect import connect
+from agent.database.postgres.connection import ServerConnection
+from agent.database.postgres.url import ServerUrl
+from agent.database.sql.errors import SqlError
+from agent.database.sql.quoting import literal
 from agent.runtime.log import Logger
-from agent.runtime.postgres.connect import connect
-from agent.runtime.postgres.connection import ServerConnection
-from agent.runtime.postgres.url import ServerUrl
 
 _INTERVAL_S: Final = 2.0
 _TIMEOUT_S: Final = 15.0

@@ -11,7 +11,7 @@ Each layer imports only those below it, which `.importlinter` enforces:
 | `engine` | Runs all waiting jobs as one batch: one statement loads what they need, and one commits | The storage thread |
 | `legacy`, `replication` | Hold the first storage format; stream the logs to other regions | The storage thread |
 | `partitions`, `erasure` | Hold the current format; remove a subject's data | The storage thread |
-| `replica`, `store` | Apply an edit with the CRDTs of `agent.core.crdt`, and log it as a change | The storage thread |
+| `replica`, `store` | Apply an edit with the CRDTs of `agent.documents.crdt`, and log it as a change | The storage thread |
 | `storage` | The SQL of both engines | Any thread but the event loop's |
 
 Everything that the storage thread calls may block. `docs/internals/document-replication.md` explains the protocols.

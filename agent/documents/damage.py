@@ -11,8 +11,8 @@ from typing import Final, NamedTuple
 
 from msgspec import DecodeError
 
-from agent.core.crdt.document import Document
-from agent.core.crdt.entries import Change, Entry, EntryId
+from agent.documents.crdt.document import Document
+from agent.documents.crdt.entries import Change, Entry, EntryId
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import Replica, decode_entry, decode_version
 

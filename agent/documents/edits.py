@@ -4,8 +4,8 @@ from typing import Final
 
 from msgspec import Struct
 
-from agent.core.crdt.document import Document
-from agent.core.crdt.entries import Change, Entry, EntryId, Kind
+from agent.documents.crdt.document import Document
+from agent.documents.crdt.entries import Change, Entry, EntryId, Kind
 
 EDIT_BYTES_MAX: Final = 64 * 1024
 

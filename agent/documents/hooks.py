@@ -5,9 +5,9 @@ from enum import Enum, auto
 from types import MappingProxyType
 from typing import Generic
 
-from agent.core.crdt.document import Document
-from agent.core.crdt.editor import Editor
-from agent.core.crdt.entries import Entry
+from agent.documents.crdt.document import Document
+from agent.documents.crdt.editor import Editor
+from agent.documents.crdt.entries import Entry
 from agent.documents.indexes.definitions import CollectionIndex, ReplicaT
 from agent.documents.keys import DocumentKey
 

@@ -7,9 +7,9 @@ under its public ID behind a prefix that selects that partition. Clients never s
 import re
 from typing import Final, NamedTuple
 
-from agent.core.crdt.operations import NAME_LENGTH_MAX
-from agent.core.replication.partitions import PARTITIONS, partition_of
-from agent.core.stored_names import DocumentPrefix
+from agent.documents.crdt.operations import NAME_LENGTH_MAX
+from agent.documents.replication.core.partitions import PARTITIONS, partition_of
+from agent.documents.stored_names import DocumentPrefix
 from agent.runtime.api.errors import bad
 
 FIRST_PUBLIC: Final = " "

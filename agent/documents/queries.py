@@ -6,9 +6,9 @@ from typing import Final
 from msgspec import Raw, Struct
 from msgspec.json import encode
 
-from agent.core.crdt.conditions import etag
-from agent.core.crdt.document import Document
-from agent.core.crdt.render import Renderer
+from agent.documents.crdt.conditions import etag
+from agent.documents.crdt.document import Document
+from agent.documents.crdt.render import Renderer
 from agent.documents.keys import DocumentKey, public
 from agent.documents.replica import Replica
 

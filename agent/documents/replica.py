@@ -10,24 +10,24 @@ from msgspec.msgpack import Decoder, encode
 
 from agent.core.clocks.hybrid import make, physical_ms
 from agent.core.clocks.vector import Vector
-from agent.core.crdt import expiry
-from agent.core.crdt.document import Document
-from agent.core.crdt.editor import EditError, Editor
-from agent.core.crdt.entries import Change, Entry, EntryId, Kind
-from agent.core.crdt.partial import IncompleteError, Selection
-from agent.core.crdt.render import count_conflicts
-from agent.core.replication.clock import EMPTY, CausalClock
-from agent.core.replication.messages import DocumentState, SnapshotEnd
-from agent.core.replication.partitions import PARTITIONS
-from agent.core.replication.positions import Clocks, Cut, IndexState
-from agent.core.stored_names import FlagPrefix, InternalCollection, MarkerPath, RequestPrefix, SubjectPrefix
 from agent.documents.cache import DocumentCache
+from agent.documents.crdt import expiry
+from agent.documents.crdt.document import Document
+from agent.documents.crdt.editor import EditError, Editor
+from agent.documents.crdt.entries import Change, Entry, EntryId, Kind
+from agent.documents.crdt.partial import IncompleteError, Selection
+from agent.documents.crdt.render import count_conflicts
 from agent.documents.edits import edit_of
 from agent.documents.keys import DocumentKey
+from agent.documents.replication.core.clock import EMPTY, CausalClock
+from agent.documents.replication.core.messages import DocumentState, SnapshotEnd
+from agent.documents.replication.core.partitions import PARTITIONS
+from agent.documents.replication.core.positions import Clocks, Cut, IndexState
 from agent.documents.storage.batches import Term
 from agent.documents.storage.database import Database, Row, StorageError
 from agent.documents.storage.formats import HOOKS_RELEASE
 from agent.documents.store import SKEW_MAX_S, Store
+from agent.documents.stored_names import FlagPrefix, InternalCollection, MarkerPath, RequestPrefix, SubjectPrefix
 from agent.runtime.compiled import mypyc_attr
 
 T = TypeVar("T")

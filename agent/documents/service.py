@@ -9,16 +9,13 @@ from random import SystemRandom
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 from agent.core.clocks.vector import Vector, merge
-from agent.core.crdt.document import Document
-from agent.core.crdt.editor import EditError, Editor
-from agent.core.crdt.entries import Change
-from agent.core.crdt.partial import Selection
-from agent.core.replication.messages import Owners, PartitionMessages
-from agent.core.replication.partitions import PARTITIONS, REPLICA_ID_LENGTH, partition_of_origin, unapplied
-from agent.core.replication.roster import KnownReplica
 from agent.documents import damage, queries
 from agent.documents.cache import DocumentCache
 from agent.documents.config import COLLECTION_NAME, COLLECTION_NAME_RULE, DocumentsConfig
+from agent.documents.crdt.document import Document
+from agent.documents.crdt.editor import EditError, Editor
+from agent.documents.crdt.entries import Change
+from agent.documents.crdt.partial import Selection
 from agent.documents.engine.health import StorageHealth
 from agent.documents.engine.jobs import Outcome, Phase, State
 from agent.documents.engine.worker import STREAMED_BYTES_MAX, StorageWorker
@@ -28,6 +25,9 @@ from agent.documents.hooks import StorageHooks
 from agent.documents.indexes.definitions import CollectionIndex
 from agent.documents.keys import DocumentKey, check_name
 from agent.documents.replica import Replica, Write
+from agent.documents.replication.core.messages import Owners, PartitionMessages
+from agent.documents.replication.core.partitions import PARTITIONS, REPLICA_ID_LENGTH, partition_of_origin, unapplied
+from agent.documents.replication.core.roster import KnownReplica
 from agent.documents.replication.network import Network
 from agent.documents.replication.partitioned import split_by_size
 from agent.documents.residency import Residency

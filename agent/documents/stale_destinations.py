@@ -7,9 +7,9 @@ Each replica records its own destinations in flags, and reports them to the othe
 from collections.abc import Mapping
 from typing import Final
 
-from agent.core.stored_names import FlagPrefix
 from agent.documents.config import DocumentsConfig
 from agent.documents.store import FAILOVER, JOINING, RESTORE, Store
+from agent.documents.stored_names import FlagPrefix
 
 _PREFIX: Final = FlagPrefix.STALE_DESTINATION
 

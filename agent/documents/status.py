@@ -6,18 +6,18 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from agent.core.replication.messages import SPREADS_PERSONAS, Owners
-from agent.core.replication.positions import Clocks, combine
-from agent.core.replication.roster import REACHABLE_S, KnownReplica
-from agent.core.stored_names import InternalCollection
 from agent.documents.legacy import upgrade
 from agent.documents.replica import ERASURES, FENCES
+from agent.documents.replication.core.messages import SPREADS_PERSONAS, Owners
+from agent.documents.replication.core.positions import Clocks, combine
+from agent.documents.replication.core.roster import REACHABLE_S, KnownReplica
 from agent.documents.replication.network import GossipedAgent, Network
 from agent.documents.replication.streams import region_of
 from agent.documents.service import DocumentService
 from agent.documents.stats import SHOWN_MAX, CatchUp, PeerStatus, ReplicaStatus
 from agent.documents.storage.database import READ_ONLY
 from agent.documents.store import JOINING, RECOVERING
+from agent.documents.stored_names import InternalCollection
 
 DISCOVERING: Final = "replicas that are still being discovered"
 DISCOVERY_S: Final = 5.0

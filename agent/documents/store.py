@@ -18,22 +18,22 @@ from typing import TYPE_CHECKING, ClassVar, Final, NamedTuple
 from msgspec.msgpack import encode
 
 from agent.core.clocks.hybrid import make
-from agent.core.crdt import expiry
-from agent.core.crdt.partial import Selection
-from agent.core.replication.partitions import partition_of
-from agent.core.replication.positions import Clocks
-from agent.core.stored_names import FlagPrefix
 from agent.documents.background import Background
 from agent.documents.config import DocumentsConfig
+from agent.documents.crdt import expiry
+from agent.documents.crdt.partial import Selection
 from agent.documents.edits import Edit
 from agent.documents.hooks import StorageHooks
 from agent.documents.indexes.definitions import indexes_of
 from agent.documents.keys import DocumentKey
+from agent.documents.replication.core.partitions import partition_of
+from agent.documents.replication.core.positions import Clocks
 from agent.documents.resolvers import load_resolver
 from agent.documents.stats import DocumentStats
 from agent.documents.storage import formats
 from agent.documents.storage.database import FLAGS_SCHEMA, ConfigurationError, Database, FormatChangedError, Row
 from agent.documents.storage.formats import RELEASE, FormatNumber
+from agent.documents.stored_names import FlagPrefix
 from agent.runtime.compiled import mypyc_attr
 
 if TYPE_CHECKING:

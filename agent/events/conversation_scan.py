@@ -8,13 +8,13 @@ from agent.chat.conversations import conversation_model as conversation
 from agent.chat.conversations import history
 from agent.chat.conversations.changes import Delta
 from agent.core.clocks.vector import Vector
-from agent.core.crdt.document import Document
-from agent.core.crdt.entries import Entry, is_covered
-from agent.core.crdt.partial import Selection
-from agent.core.replication.partitions import partition_of
+from agent.documents.crdt.document import Document
+from agent.documents.crdt.entries import Entry, is_covered
+from agent.documents.crdt.partial import Selection
 from agent.documents.erasure.deletion import events_per_step
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import Replica
+from agent.documents.replication.core.partitions import partition_of
 from agent.documents.service import DocumentService, Versioned
 from agent.documents.store import Need
 

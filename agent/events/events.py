@@ -12,11 +12,11 @@ from agent.chat.personas import ids
 from agent.chat.personas.layout import is_vacated
 from agent.chat.personas.model import COLLECTION as PERSONAS
 from agent.core.clocks.vector import Vector, descends
-from agent.core.crdt.partial import Selection
-from agent.core.yjs.versions import SUFFIX as VERSIONS_SUFFIX
 from agent.documents.config import DocumentWebhook
+from agent.documents.crdt.partial import Selection
 from agent.documents.keys import DocumentKey
 from agent.documents.service import DocumentService, Versioned
+from agent.documents.yjs.versions import SUFFIX as VERSIONS_SUFFIX
 from agent.events.conversation_scan import ConversationScan
 from agent.runtime.destinations.config import ELASTICSEARCH
 from agent.runtime.destinations.interfaces import iso_timestamp

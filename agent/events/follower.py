@@ -13,13 +13,13 @@ from itertools import takewhile
 from typing import Final, NamedTuple
 
 from agent.core.clocks.vector import descends, merge
-from agent.core.crdt.entries import Change
-from agent.core.replication.partitions import partition_of
 from agent.documents.changes import progress
 from agent.documents.changes.progress import LAPSED_S, Progress
+from agent.documents.crdt.entries import Change
 from agent.documents.damage import readable_version
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import Replica, Write
+from agent.documents.replication.core.partitions import partition_of
 from agent.documents.service import DocumentService
 from agent.documents.store import Need, NotOwnerError
 from agent.events.delivery import Delivery

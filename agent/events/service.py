@@ -11,10 +11,10 @@ from typing import Final, NamedTuple
 from msgspec import Struct
 
 from agent.chat.conversations.changes import ConversationChanges
-from agent.core.replication.partitions import PARTITIONS
 from agent.documents.changes import progress
 from agent.documents.engine.jobs import State
 from agent.documents.forwarding.forwarder import Forwarder, Operation
+from agent.documents.replication.core.partitions import PARTITIONS
 from agent.documents.scanner import Scanner
 from agent.documents.service import DocumentService
 from agent.documents.status import DISCOVERY_S, Status

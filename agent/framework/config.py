@@ -11,9 +11,9 @@ from agent.cluster.config import ClusterConfig
 from agent.consensus.config import ConsensusConfig
 from agent.control.config import ControlConfig
 from agent.coordinator.config import CoordinatorConfig
+from agent.coordinator.failure.config import InsightsConfig
 from agent.core.cache.config import CacheStore
 from agent.core.discovery.config import ServiceDiscovery
-from agent.core.failure.config import InsightsConfig
 from agent.core.http.config import ClientTimeouts, Drain, HeaderPolicy, HttpLimits, WhyConfig
 from agent.core.identity.config import IdentityConfig
 from agent.core.objects.config import ObjectsConfig

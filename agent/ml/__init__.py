@@ -1,1 +1,1 @@
-"""Models: trained here, evaluated elsewhere (`core/modes/forest.py`). The only importer of lightgbm (the extra `ml`)."""
+"""Models: trained here, evaluated elsewhere (`core/models/forest.py`). The only importer of lightgbm (the extra `ml`)."""

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from agent.core.modes.forest import Forest, problem_with
+from agent.core.models.forest import Forest, problem_with
 
 
 def flat(booster: Any) -> Forest:

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import msgspec
 
-from agent.core.modes.forest import Forest
+from agent.core.models.forest import Forest
 from agent.core.prefetch.cost_model import Budget, Price
 from agent.core.prefetch.samples import FEATURES, loss
 from agent.ml.dependencies import missing

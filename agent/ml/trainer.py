@@ -5,8 +5,8 @@ import sys
 
 import msgspec
 
+from agent.core.models.forest import Forest
 from agent.core.models.spec import TRAINER_UNAVAILABLE, TrainingJob
-from agent.core.modes.forest import Forest
 from agent.ml.dependencies import missing
 from agent.ml.export import flat
 

@@ -18,7 +18,7 @@ from zlib import crc32
 
 import msgspec
 
-from agent.core.modes.forest import Forest
+from agent.core.models.forest import Forest
 from agent.core.prefetch.samples import Calibration, loss
 
 Rows = list[tuple[tuple[float, ...], bool]]

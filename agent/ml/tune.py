@@ -19,10 +19,10 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from agent.core.modes.adviser import FEATURES, TIMEOUTS_MS, choose, row
-from agent.core.modes.controller import GroupStats
-from agent.core.modes.epoch import ELECTION_MS, FAST, ORDERED, clip
-from agent.core.modes.forest import Forest
+from agent.consensus.modes.core.adviser import FEATURES, TIMEOUTS_MS, choose, row
+from agent.consensus.modes.core.controller import GroupStats
+from agent.consensus.modes.core.epoch import ELECTION_MS, FAST, ORDERED, clip
+from agent.core.models.forest import Forest
 from agent.ml.dependencies import missing
 from agent.ml.export import flat
 from agent.tools.sim.mode_switching import RAFT, Group, SwitchingScenario, simulate

@@ -6,8 +6,8 @@ from time import monotonic
 from typing import Final
 
 from agent.core.http import fields, undelivered
-from agent.core.network.goaway import GoawayInserter
-from agent.core.network.http_tracker import HttpTracker, Phase
+from agent.network.core.goaway import GoawayInserter
+from agent.network.core.http_tracker import HttpTracker, Phase
 from agent.network.router import Route
 from agent.network.stream import Stream, StreamOwner
 from agent.runtime.peers.redirects import HEADER_BYTES_MAX, parse_header

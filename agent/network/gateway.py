@@ -6,9 +6,9 @@ from collections.abc import Callable
 from time import monotonic
 from typing import Final
 
-from agent.core.network.limits import GatewayLimits
 from agent.network.client_streams import ApplicationStream, RedirectedStream
 from agent.network.config import NetworkConfig, NetworkTunnel
+from agent.network.core.limits import GatewayLimits
 from agent.network.listeners import TunnelListeners
 from agent.network.messages import Accept, Open, Packet, Reset
 from agent.network.router import Route, Router

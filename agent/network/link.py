@@ -10,10 +10,10 @@ from math import inf
 from time import monotonic
 from typing import Final
 
-from agent.core.network.paths import ASSUMED_THROUGHPUT, LinkEstimator, LinkQuality, LossWatch, TcpSample
-from agent.core.network.queuing import ClassQueue, FairQueue, Pacer
-from agent.core.network.windows import SEGMENT_BYTES
 from agent.network.config import DEFAULT_CLASS, TrafficClass
+from agent.network.core.paths import ASSUMED_THROUGHPUT, LinkEstimator, LinkQuality, LossWatch, TcpSample
+from agent.network.core.queuing import ClassQueue, FairQueue, Pacer
+from agent.network.core.windows import SEGMENT_BYTES
 from agent.network.messages import PROTOCOL, Message, Probe, ProbeReply, encode
 from agent.runtime.peers.transport import PeerTransport
 from agent.runtime.peers.wire import SERVICE, Frame

@@ -5,8 +5,8 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta, Struct
 
-from agent.core.network.paths import LinkQuality
-from agent.core.network.windows import SEGMENT_BYTES, WINDOW_MAX, WINDOW_MIN
+from agent.network.core.paths import LinkQuality
+from agent.network.core.windows import SEGMENT_BYTES, WINDOW_MAX, WINDOW_MIN
 from agent.runtime.peers.wire import Frame, PeerError
 
 PROTOCOL: Final = "network.1"

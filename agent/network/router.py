@@ -5,9 +5,9 @@ from collections.abc import Callable
 from time import monotonic
 from typing import NamedTuple
 
-from agent.core.network.paths import PathSelector, path_cost
-from agent.core.network.windows import BufferBudget
 from agent.network.config import BUILT_IN_CLASSES, DEFAULT_CLASS, NetworkConfig
+from agent.network.core.paths import PathSelector, path_cost
+from agent.network.core.windows import BufferBudget
 from agent.network.link import RegionLink
 from agent.network.messages import Packet, Probe, ProbeReply, Reset, Segment, decode, encode
 from agent.network.transport import Credentials, GatewayTransport

@@ -9,7 +9,7 @@ from time import monotonic
 from typing import Final, Protocol, cast
 
 from agent.core.backoff import Backoff
-from agent.core.network.windows import SEGMENT_BYTES, WINDOW_MAX, WINDOW_MIN, ReceiveWindow
+from agent.network.core.windows import SEGMENT_BYTES, WINDOW_MAX, WINDOW_MIN, ReceiveWindow
 from agent.network.messages import Accept, Ack, Body, Open, Packet, Reset, Segment
 from agent.network.router import Route, Router
 from agent.runtime.sockets import enable_keepalive, is_down, reset

@@ -5,8 +5,8 @@ from collections.abc import Callable
 from time import monotonic
 from typing import Final
 
-from agent.core.network.limits import GatewayLimits
-from agent.core.network.windows import window_ceiling
+from agent.network.core.limits import GatewayLimits
+from agent.network.core.windows import window_ceiling
 from agent.network.router import Router
 from agent.network.stream import Stream
 from agent.runtime.log import Logger

@@ -17,7 +17,6 @@ from agent.core.http.config import ClientTimeouts, HeaderPolicy, HttpLimits, Why
 from agent.core.http.dates import format_http_date, parse_http_date
 from agent.core.http.fields import REQUEST_ID, TRACEPARENT
 from agent.core.http.head import RequestHead, ResponseHead, parse_request_head
-from agent.core.inference.credentials import Sharing, inherited_edits, secret_names
 from agent.core.routing import endpoint as outcome
 from agent.core.routing.breaker import CircuitBreaker
 from agent.core.routing.cluster import Cluster
@@ -28,6 +27,7 @@ from agent.core.routing.stall import StallDetector
 from agent.core.routing.table import RouteTable, RouteTarget
 from agent.proxy.buffer_budget import BufferBudget
 from agent.proxy.downstream.connection_limiter import ConnectionLimiter
+from agent.proxy.inference.core.credentials import Sharing, inherited_edits, secret_names
 from agent.proxy.interfaces import LookupObserver, OpenConnection, PassthroughPolicies, RequestLog, SharedCache, SharedLimits
 from agent.proxy.mux.pool import MuxPool
 from agent.proxy.overload import OverloadGuard

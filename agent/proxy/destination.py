@@ -9,8 +9,6 @@ from typing import Final
 
 from agent.core.http.fields import Field
 from agent.core.http.head import RequestHead
-from agent.core.inference import credentials
-from agent.core.inference.token_use import may_use_tokens
 from agent.core.routing.cluster import Cluster
 from agent.core.routing.endpoint import hash_of
 from agent.core.routing.keys import hash_source
@@ -19,6 +17,8 @@ from agent.core.routing.shift import BY_SHARD
 from agent.core.routing.table import Answer, RouteTarget
 from agent.proxy import flags
 from agent.proxy.datapath import DataPath, RoutePolicy
+from agent.proxy.inference.core import credentials
+from agent.proxy.inference.core.token_use import may_use_tokens
 from agent.proxy.plugins.changes import Decision
 from agent.proxy.plugins.host import RequiredPluginFault, Rewritten
 from agent.proxy.shards.shard_set import ShardUse

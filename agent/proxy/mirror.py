@@ -9,8 +9,6 @@ from agent.core.http.fields import Field, make_field
 from agent.core.http.forwarding import request_prefix
 from agent.core.http.grpc import is_grpc
 from agent.core.http.head import RequestHead, ResponseHead, parse_request_head
-from agent.core.inference.text_size import BYTES_PER_TOKEN, text_size
-from agent.core.inference.token_use import may_use_tokens
 from agent.core.routing.config import RouteMirror
 from agent.core.routing.ratelimit import NO_HOLD, Limiter
 from agent.proxy import flags
@@ -18,6 +16,8 @@ from agent.proxy.body_tap import BodyTap
 from agent.proxy.datapath import DataPath
 from agent.proxy.destination import Destination, Origin, take_limits
 from agent.proxy.exchange import Exchange
+from agent.proxy.inference.core.text_size import BYTES_PER_TOKEN, text_size
+from agent.proxy.inference.core.token_use import may_use_tokens
 from agent.proxy.plugins.changes import Decision
 from agent.proxy.sink import Failure, ResponseSink
 from agent.proxy.upstream.forward import Forward
@@ -209,7 +209,7 @@ class MirrorRequest(ResponseSink):
 
     def on_response(self, head: ResponseHead) -> None:
         if self._buckets and head.status < 300:
-            from agent.core.inference.response_meter import meter_for
+            from agent.proxy.inference.core.response_meter import meter_for
 
             self._meter = meter_for(head)
 

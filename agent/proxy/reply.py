@@ -9,11 +9,11 @@ from agent.core.http.fields import Field
 from agent.core.http.forwarding import FRAME_CHUNKED, FRAME_CLOSE, FRAME_LENGTH, FRAME_NONE, forward_response_head
 from agent.core.http.head import CHUNKED, LENGTH, NO_BODY, UNTIL_CLOSE, RequestHead, ResponseHead
 from agent.core.http.undelivered import connection_tag
-from agent.core.inference.text_events import TextParser
 from agent.hooks import RequestView
 from agent.proxy import error_responses, flags
 from agent.proxy.authorization import Peer
 from agent.proxy.datapath import RoutePolicy
+from agent.proxy.inference.core.text_events import TextParser
 from agent.proxy.listener_context import INGRESS, KIND_NAMES, ListenerContext, RequestPlan
 from agent.proxy.plugins.host import RequiredPluginFault
 from agent.proxy.sink import COPY_MAX, Failure, ResponseSink

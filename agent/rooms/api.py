@@ -13,7 +13,7 @@ from msgspec import Meta
 from agent.core.access import RequiredGrant
 from agent.core.schema import ForBrowsers
 from agent.core.units import Count
-from agent.core.yjs.versions import SUFFIX
+from agent.documents.yjs.versions import SUFFIX
 from agent.rooms.connection import RoomConnection
 from agent.rooms.hub import RoomHub
 from agent.rooms.tokens import Access, Grant, issue

@@ -4,9 +4,9 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from agent.core.yjs.awareness import State, encode_states
-from agent.core.yjs.messages import Kind
-from agent.core.yjs.update import Update, combined
+from agent.documents.yjs.awareness import State, encode_states
+from agent.documents.yjs.messages import Kind
+from agent.documents.yjs.update import Update, combined
 from agent.rooms.frames import frame, frame_pieces
 from agent.rooms.interfaces import Client
 

@@ -6,10 +6,10 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from agent.core.yjs.awareness import State, decode_states, encode_states
-from agent.core.yjs.encoding import MalformedError
-from agent.core.yjs.messages import Kind, decode
-from agent.core.yjs.update import Update, decode_state_vector, parse
+from agent.documents.yjs.awareness import State, decode_states, encode_states
+from agent.documents.yjs.encoding import MalformedError
+from agent.documents.yjs.messages import Kind, decode
+from agent.documents.yjs.update import Update, decode_state_vector, parse
 from agent.rooms.frames import KEEP_ALIVE, frame, frame_pieces
 from agent.rooms.hub import RoomHub
 from agent.rooms.interfaces import CloseCode, RoomError

@@ -3,8 +3,8 @@
 from typing import Final
 
 from agent.core.http.websocket import BINARY, frame_header
-from agent.core.yjs.encoding import uints
-from agent.core.yjs.messages import Kind
+from agent.documents.yjs.encoding import uints
+from agent.documents.yjs.messages import Kind
 
 _PING: Final = b"\x89\x00"
 

@@ -4,8 +4,8 @@ from collections.abc import Callable
 from enum import IntEnum
 from typing import Protocol
 
-from agent.core.yjs.admission import Admission
-from agent.core.yjs.versions import RoomVersion
+from agent.documents.yjs.admission import Admission
+from agent.documents.yjs.versions import RoomVersion
 
 
 class CloseCode(IntEnum):

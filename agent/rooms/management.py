@@ -10,10 +10,10 @@ from typing import Annotated, Final, NoReturn, TypeVar
 from msgspec import Meta, Raw, Struct
 
 from agent.core.access import RequiredGrant
-from agent.core.yjs.content import decode, to_json
-from agent.core.yjs.restore import restoring
-from agent.core.yjs.update import Update, parse
-from agent.core.yjs.versions import RoomVersion
+from agent.documents.yjs.content import decode, to_json
+from agent.documents.yjs.restore import restoring
+from agent.documents.yjs.update import Update, parse
+from agent.documents.yjs.versions import RoomVersion
 from agent.rooms.api import checked_name, checked_room
 from agent.rooms.hub import RoomHub
 from agent.rooms.interfaces import CloseCode, RoomError, RoomRecords

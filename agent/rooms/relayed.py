@@ -6,8 +6,8 @@ So this agent saves those that stay unconfirmed.
 
 from typing import NamedTuple
 
-from agent.core.yjs import ranges
-from agent.core.yjs.update import Update
+from agent.documents.yjs import ranges
+from agent.documents.yjs.update import Update
 
 
 class _Edit(NamedTuple):

@@ -8,12 +8,12 @@ from functools import partial
 from math import inf
 from typing import Final
 
-from agent.core.yjs.admission import Admission
-from agent.core.yjs.awareness import Awareness, State, decode_states, encode_states
-from agent.core.yjs.encoding import MalformedError
-from agent.core.yjs.nesting import NestingBound, measure
-from agent.core.yjs.replica import Applied, Replica
-from agent.core.yjs.update import Update, combined, parse
+from agent.documents.yjs.admission import Admission
+from agent.documents.yjs.awareness import Awareness, State, decode_states, encode_states
+from agent.documents.yjs.encoding import MalformedError
+from agent.documents.yjs.nesting import NestingBound, measure
+from agent.documents.yjs.replica import Applied, Replica
+from agent.documents.yjs.update import Update, combined, parse
 from agent.rooms.broadcast import Broadcaster
 from agent.rooms.clock import RoomClock
 from agent.rooms.interfaces import Client, CloseCode, RoomError, RoomStore

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 from itertools import accumulate
 from typing import Final
 
-from agent.core.yjs.update import Update, combined
+from agent.documents.yjs.update import Update, combined
 from agent.rooms.clock import SAVE_INTERVAL_S, RoomClock
 from agent.rooms.interfaces import RoomError
 

@@ -4,7 +4,7 @@ import math
 from collections.abc import Sequence
 from typing import Final, Literal, NamedTuple
 
-from agent.core.yjs.admission import Admission
+from agent.documents.yjs.admission import Admission
 from agent.rooms.interfaces import CloseCode, RoomError
 
 AUDIENCE: Final = "pilotfish-rooms"

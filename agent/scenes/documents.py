@@ -12,7 +12,8 @@ from urllib.parse import quote
 from msgspec import Raw
 from msgspec.json import encode
 
-from agent.core.machine import commands as c
+from agent.consensus.machine import commands as c
+from agent.consensus.state.outcomes import value_of
 from agent.documents.interface.changes import ChangeStreams, Notice, OwnerTooOldError, Topic
 from agent.documents.interface.owners import Forwarder
 from agent.documents.keys import DocumentKey
@@ -23,7 +24,6 @@ from agent.scenes.ordering import PREFIX, Keys, Ordering, Pointer
 from agent.scenes.records import COLLECTION, Draft, Head
 from agent.scenes.retired import COPY_EVENTS, CopyRange, RetiredScene
 from agent.scenes.storage import Load, Loaded, SceneDocuments, Store, document_id
-from agent.state.outcomes import value_of
 
 HOME_KEY: Final = b"pilotfish/documents/_scenes/home"
 GLOBAL_KEYS_MAX: Final = 30_000

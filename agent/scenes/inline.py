@@ -9,12 +9,12 @@ import msgspec
 from msgspec import Raw, Struct
 from msgspec.structs import astuple, replace
 
-from agent.core.machine import commands as c
+from agent.consensus.machine import commands as c
+from agent.consensus.state.client import Item
 from agent.runtime.api.errors import NO, ApiError
 from agent.runtime.api.typed import well_formed
 from agent.scenes.model import EMPTY, Change, SceneEvent, SceneState
 from agent.scenes.ordering import InlineState, Keys, Ordering
-from agent.state.client import Item
 
 EVENTS_KEPT: Final = 1000
 

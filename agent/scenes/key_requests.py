@@ -23,8 +23,11 @@ from urllib.parse import unquote_to_bytes
 import msgspec
 from msgspec.structs import astuple
 
-from agent.core.machine import commands as c
-from agent.core.machine.records import Record
+from agent.consensus.machine import commands as c
+from agent.consensus.machine.records import Record
+from agent.consensus.state.kv import LIMIT, LIMIT_MAX
+from agent.consensus.state.record_encoding import record_json
+from agent.consensus.state.responses import Deleted, Entry, Page, TxnResult
 from agent.runtime.api.call import BufferedCall, Call
 from agent.runtime.api.errors import NO, ApiError, bad
 from agent.runtime.api.json_bytes import from_base64, to_base64
@@ -38,9 +41,6 @@ from agent.scenes.interfaces import View
 from agent.scenes.model import Change, SceneEvent
 from agent.scenes.ordering import InlineState, Ordering, prefix_of
 from agent.scenes.service import Scene, Scenes
-from agent.state.kv import LIMIT, LIMIT_MAX
-from agent.state.record_encoding import record_json
-from agent.state.responses import Deleted, Entry, Page, TxnResult
 
 _KEY: Final = re.compile(rb"(scenes/([^/]+)/)(|state|events/[0-9]{16})")
 Translation = Callable[[Scene, View, Call, float], Awaitable[object]]

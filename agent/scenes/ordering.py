@@ -13,12 +13,12 @@ from urllib.parse import quote
 import msgspec
 from msgspec import Struct
 
-from agent.core.machine import commands as c
+from agent.consensus.machine import commands as c
+from agent.consensus.state.client import Page, StateClient
+from agent.consensus.state.outcomes import value_of
 from agent.runtime.api.errors import NO, ApiError
 from agent.scenes.model import ChangeKind, SceneState
 from agent.scenes.timeline import Timeline
-from agent.state.client import Page, StateClient
-from agent.state.outcomes import value_of
 
 PREFIX: Final = b"scenes/"
 POINTER_TTL_S: Final = 900.0

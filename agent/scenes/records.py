@@ -18,9 +18,9 @@ from msgspec.json import Decoder, encode
 from msgspec.structs import replace
 
 from agent.core.clocks.hybrid import physical_ms
-from agent.core.crdt.document import Document
-from agent.core.crdt.editor import Editor
-from agent.core.crdt.entries import Entry, Kind
+from agent.documents.crdt.document import Document
+from agent.documents.crdt.editor import Editor
+from agent.documents.crdt.entries import Entry, Kind
 from agent.documents.interface.jobs import Replica, Write
 from agent.documents.keys import DocumentKey, check_name
 from agent.runtime.api.errors import ApiError

@@ -12,8 +12,8 @@ from urllib.parse import unquote
 
 from msgspec import Struct
 
-from agent.core.crdt.editor import Editor
-from agent.core.crdt.entries import Entry
+from agent.documents.crdt.editor import Editor
+from agent.documents.crdt.entries import Entry
 from agent.documents.interface.jobs import Replica, Write
 from agent.documents.interface.scans import id_scans
 from agent.documents.keys import DocumentKey

@@ -11,7 +11,7 @@ from msgspec import Struct
 from msgspec.json import Decoder
 
 from agent.core.clocks.session_token import decode_token
-from agent.core.crdt.editor import EditError
+from agent.documents.crdt.editor import EditError
 from agent.documents.interface.jobs import Need, Phase, Replica
 from agent.documents.interface.owners import Forwarder, Operation
 from agent.documents.interface.routes import Requests, Requirement

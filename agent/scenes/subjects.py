@@ -11,8 +11,9 @@ from msgspec import MsgspecError
 from msgspec.json import decode, encode
 from msgspec.structs import replace
 
-from agent.core.machine import commands as c
-from agent.core.machine.machine import Machine
+from agent.consensus.machine import commands as c
+from agent.consensus.machine.machine import Machine
+from agent.consensus.state.client import Item
 from agent.documents.interface.service import Rendered
 from agent.documents.interface.subjects import Checkpoint, Due, ExternalStore, ExternalStores, Report
 from agent.runtime.api.errors import ApiError
@@ -20,7 +21,6 @@ from agent.scenes.inline import decode_event
 from agent.scenes.model import SceneEvent, erased_event
 from agent.scenes.ordering import PREFIX, InlineState, Ordering
 from agent.scenes.records import COLLECTION
-from agent.state.client import Item
 
 SCAN_S: Final = 30.0
 POLL_S: Final = 1.0

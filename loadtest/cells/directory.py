@@ -16,8 +16,8 @@ from statistics import median, quantiles
 import psutil
 
 from agent.cells.directory import records
-from agent.core.replication.partitions import PARTITIONS
 from agent.documents.keys import PREFIXES
+from agent.documents.replication.core.partitions import PARTITIONS
 from agent.documents.storage.batches import name_hash
 from agent.documents.storage.postgres import NAMESPACE
 from loadtest.cells.fleet import CellFleet

@@ -18,7 +18,7 @@ import numpy
 from openai import OpenAI
 
 from agent.chat.embeddings.pieces import pieces_of
-from agent.core.words import analyze, query_words
+from agent.chat.words import analyze, query_words
 from loadtest.completions.embedding_cache import EmbeddingCache
 from loadtest.completions.recall_sets import SETS, History
 from pilotfish import Sidecar

@@ -20,7 +20,7 @@ from typing import Any, Final, NamedTuple
 
 import yaml
 
-from agent.core.machine.config import Limits
+from agent.consensus.machine.config import Limits
 from loadtest.consensus.groups import INTERPRETED, SIZE, Pilotfish
 from loadtest.harness.builds import ROOT
 from loadtest.harness.processes import get, peak_rss_kib

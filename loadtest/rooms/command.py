@@ -17,8 +17,8 @@ from typing import NamedTuple
 
 from wsproto import ConnectionType, WSConnection, events
 
-from agent.core.yjs.awareness import State, encode_states
-from agent.core.yjs.messages import Kind, encode
+from agent.documents.yjs.awareness import State, encode_states
+from agent.documents.yjs.messages import Kind, encode
 from agent.rooms.tokens import Grant, issue
 from loadtest.harness.processes import Process, cpu_s, files_allowed, free_port, get, memory, until
 

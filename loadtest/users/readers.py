@@ -7,8 +7,8 @@ import time
 from typing import Any
 from urllib.parse import urlencode
 
-from agent.core.yjs.encoding import prefixed, uints
-from agent.core.yjs.messages import Kind, encode
+from agent.documents.yjs.encoding import prefixed, uints
+from agent.documents.yjs.messages import Kind, encode
 from loadtest.users.deliveries import Deliveries
 from loadtest.users.frames import handshake, masked, split_frame
 from loadtest.users.typists import Author

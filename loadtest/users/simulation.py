@@ -20,16 +20,16 @@ from unittest.mock import patch
 import uvloop
 from msgspec.msgpack import decode
 
-from agent.core.crdt.editor import Editor
-from agent.core.replication.partitions import PARTITIONS, partition_of
 from agent.documents.changes.streams import ChangeStream, ChangeStreams
 from agent.documents.changes.subscriptions import FOLLOW, HOLD_S, NEWS, Notice, Subscriptions, Topic
 from agent.documents.config import DocumentsConfig
+from agent.documents.crdt.editor import Editor
 from agent.documents.forwarding.forwarder import Forwarder, Operation
 from agent.documents.forwarding.rpc import Part
 from agent.documents.keys import DocumentKey
 from agent.documents.partitions.leases import Candidate, Leases
 from agent.documents.replica import Write
+from agent.documents.replication.core.partitions import PARTITIONS, partition_of
 from agent.documents.replication.network import Advertisement, GossipedAgent, Network
 from agent.documents.scanner import Scanner
 from agent.documents.service import DocumentService

@@ -2,7 +2,7 @@
 
 from random import getrandbits
 
-from agent.core.yjs.encoding import prefixed, uints
+from agent.documents.yjs.encoding import prefixed, uints
 
 ROOM_SIZE = 5
 _STRING = 4

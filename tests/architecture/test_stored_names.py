@@ -6,11 +6,11 @@ from itertools import permutations
 
 import pytest
 
-from agent.core import stored_names
+from agent.documents import stored_names
 from tests.harness.agent import ROOT
 
 NAMESPACES = dict(inspect.getmembers(stored_names, inspect.isclass))
-PACKAGES = ("core/crdt", "documents", "chat", "rooms", "scenes", "events")
+PACKAGES = ("documents/crdt", "documents", "chat", "rooms", "scenes", "events")
 UNDECLARED = re.compile(r"""(= |return |\()f?"\\x0[1-9a-f]|Final\S* = "_[a-z]|= \("", "[a-z]|name_hash\(f?"[a-z]""")
 
 

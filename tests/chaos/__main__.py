@@ -13,7 +13,7 @@ import time
 from pathlib import Path
 from random import Random
 
-from agent.core.modes.epoch import BYZANTINE_VOTERS
+from agent.consensus.modes.core.epoch import BYZANTINE_VOTERS
 from tests.chaos import regions
 from tests.harness.consensus.partitioned_group import MISSING, FaultableGroup, PartitionedGroup
 from tests.harness.consensus.workload import Load

@@ -6,7 +6,7 @@ import time
 import pytest
 
 from agent.cli.main import main
-from agent.core.replication.partitions import assign, partition_of
+from agent.documents.replication.core.partitions import assign, partition_of
 from pilotfish import Sidecar, Update
 from tests.harness.agent import AgentProcess
 from tests.harness.documents.regions import DocumentRegions

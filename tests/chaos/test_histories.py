@@ -142,7 +142,7 @@ def test_requests_queued_in_a_paused_leader_get_correct_responses() -> None:
 
 def test_build_without_session_deduplication_is_caught() -> None:
     group = FaultableGroup("a", "b", "c")
-    change = "from agent.core.machine.sessions import Session\nSession.keep = lambda self, request, outcome, bytes_max: None"
+    change = "from agent.consensus.machine.sessions import Session\nSession.keep = lambda self, request, outcome, bytes_max: None"
     group.wrappers = dict.fromkeys(group.hosts, broken(change))
     with group:
         assert any("counted twice" in text for text in wrong_with_what_waits_in_a_stopped_leader(group))

@@ -9,14 +9,14 @@ from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
-from agent.core.raft import confchange
-from agent.core.raft import messages as m
-from agent.core.raft.config import RaftConfig
-from agent.core.raft.context import LEADER
-from agent.core.raft.core import Raft
-from agent.core.raft.progress import PROBE, REPLICATE
-from agent.core.replica import io
-from agent.core.replica.log import COMMAND, MEMBERS, NOOP, Entry, Members, Peer, Recovered, SnapshotMeta
+from agent.consensus.raft import confchange
+from agent.consensus.raft import messages as m
+from agent.consensus.raft.config import RaftConfig
+from agent.consensus.raft.context import LEADER
+from agent.consensus.raft.core import Raft
+from agent.consensus.raft.progress import PROBE, REPLICATE
+from agent.consensus.replica import io
+from agent.consensus.replica.log import COMMAND, MEMBERS, NOOP, Entry, Members, Peer, Recovered, SnapshotMeta
 from tests.conformance.datadriven import Step, listed
 
 STATES = {0: "StateProbe", 1: "StateReplicate", 2: "StateSnapshot"}

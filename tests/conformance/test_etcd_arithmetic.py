@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from agent.core.raft import confchange, quorum
-from agent.core.replica.log import Members
+from agent.consensus.raft import confchange, quorum
+from agent.consensus.replica.log import Members
 from tests.conformance.datadriven import FOLDER, Step, listed, steps
 
 QUORUM = sorted((FOLDER / "quorum" / "testdata").glob("*.txt"))

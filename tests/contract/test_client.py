@@ -16,7 +16,7 @@ from agent.client import (
     TooLarge,
     Written,
 )
-from agent.core.machine.config import Limits
+from agent.consensus.machine.config import Limits
 from tests.harness.state.sidecar import LossyRelay, StateThread, client, run
 from tests.harness.wait import BOUND_S, until
 

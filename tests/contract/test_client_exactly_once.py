@@ -11,7 +11,7 @@ from agent.client import (
     OutcomeUnknown,
     Unavailable,
 )
-from agent.core.machine.config import Limits
+from agent.consensus.machine.config import Limits
 from pilotfish import Full
 from tests.harness.state.sidecar import LossyRelay, StateThread, client, run
 from tests.harness.wait import until

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from agent.core.replication.partitions import partition_of
+from agent.documents.replication.core.partitions import partition_of
 from pilotfish import Conflict, InvalidRequest, Sidecar, TooLarge
 from tests.contract.document_stores import ENGINES, running_store
 

@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
-from agent.core.replica.io import Persist
-from agent.core.replica.log import HardState, Members, Peer, Recovered, SnapshotMeta
-from agent.core.wal.opening import InitialLog
+from agent.consensus.replica.io import Persist
+from agent.consensus.replica.log import HardState, Members, Peer, Recovered, SnapshotMeta
+from agent.consensus.wal.core.opening import InitialLog
+from agent.consensus.wal.memory import MemoryWal
+from agent.consensus.wal.store import Wal
 from agent.runtime.log import Logger
-from agent.runtime.wal.memory import MemoryWal
-from agent.runtime.wal.store import Wal
 from tests.harness.consensus.wal import RecordingWalHost, batch
 
 Open = Callable[..., tuple[Any, Recovered]]

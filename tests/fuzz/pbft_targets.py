@@ -3,12 +3,12 @@
 from collections.abc import Callable
 from typing import Final
 
-from agent.core.pbft import messages as m
-from agent.core.pbft.config import PbftConfig
-from agent.core.pbft.core import Pbft
-from agent.core.pbft.wire import WireError, decode, encode
-from agent.core.replica import io
-from agent.core.replica.log import Members, Peer, Recovered, SnapshotMeta
+from agent.consensus.pbft import messages as m
+from agent.consensus.pbft.config import PbftConfig
+from agent.consensus.pbft.core import Pbft
+from agent.consensus.pbft.wire import WireError, decode, encode
+from agent.consensus.replica import io
+from agent.consensus.replica.log import Members, Peer, Recovered, SnapshotMeta
 from agent.tools.sim.byzantine.keys import Keys
 
 MEMBERS: Final = Members(voters=(1, 2, 3, 4), peers=tuple(Peer(one, f"n{one}") for one in (1, 2, 3, 4)))

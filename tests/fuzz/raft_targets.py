@@ -4,11 +4,11 @@ from collections.abc import Callable
 from random import Random
 from typing import Final
 
-from agent.core.raft.config import RaftConfig
-from agent.core.raft.core import Raft
-from agent.core.raft.wire import WireError, decode, encode
-from agent.core.replica import io
-from agent.core.replica.log import COMMAND, Entry, HardState, Members, Peer, Recovered, SnapshotMeta
+from agent.consensus.raft.config import RaftConfig
+from agent.consensus.raft.core import Raft
+from agent.consensus.raft.wire import WireError, decode, encode
+from agent.consensus.replica import io
+from agent.consensus.replica.log import COMMAND, Entry, HardState, Members, Peer, Recovered, SnapshotMeta
 
 MEMBERS: Final = Members(voters=(1, 2, 3), learners=(4,), peers=tuple(Peer(one, f"n{one}") for one in (1, 2, 3, 4)))
 BEGIN: Final = Recovered(

@@ -4,14 +4,14 @@ from collections.abc import Callable
 from random import Random
 from typing import Final
 
-from agent.core.replica.log import HardState
-from agent.core.wal import frame, records
-from agent.core.wal.disk import segment_name
-from agent.core.wal.errors import REASONS, WalCorrupt
-from agent.core.wal.log import WalConfig
-from agent.core.wal.opening import open_log
-from agent.core.wal.records import FORMAT, HEAD, EntryPosition, Head
-from agent.core.wal.recover import recover
+from agent.consensus.replica.log import HardState
+from agent.consensus.wal.core import frame, records
+from agent.consensus.wal.core.disk import segment_name
+from agent.consensus.wal.core.errors import REASONS, WalCorrupt
+from agent.consensus.wal.core.log import WalConfig
+from agent.consensus.wal.core.opening import open_log
+from agent.consensus.wal.core.records import FORMAT, HEAD, EntryPosition, Head
+from agent.consensus.wal.core.recover import recover
 from agent.tools.sim.disk import SimDisk
 from agent.tools.sim.folder import SimFolder
 

@@ -2,8 +2,8 @@
 
 from random import Random
 
-from agent.core.anomaly.incidents import Analyzer
-from agent.core.anomaly.observations import InsightsReport, Observation
+from agent.coordinator.anomaly.incidents import Analyzer
+from agent.coordinator.anomaly.observations import InsightsReport, Observation
 from agent.core.control.sections import ServiceReport
 
 

@@ -12,7 +12,7 @@ class Area(NamedTuple):
 
 AREAS = {
     "raft": Area(
-        ["core/raft/*.py"],
+        ["consensus/raft/*.py"],
         [
             "transcripts/test_raft.py",
             "unit/raft",
@@ -25,7 +25,12 @@ AREAS = {
         ["unit/database/test_commit.py", "unit/database/test_commit_interleavings.py"],
     ),
     "replication": Area(
-        ["core/clocks/session_token.py", "core/replication/*.py", "documents/replication/*.py", "documents/partitions/snapshots.py"],
+        [
+            "core/clocks/session_token.py",
+            "documents/replication/core/*.py",
+            "documents/replication/*.py",
+            "documents/partitions/snapshots.py",
+        ],
         ["unit/replication", "unit/documents", "sim/documents"],
     ),
     "erasure": Area(
@@ -92,7 +97,7 @@ AREAS = {
         ["unit/routing", "property/routing", "sim/routing"],
     ),
     "planner": Area(
-        [f"core/sql/{name}.py" for name in ("analysis", "gather", "planner", "scatter")],
+        [f"database/sql/{name}.py" for name in ("analysis", "gather", "planner", "scatter")],
         [
             "unit/database/test_sql_analysis.py",
             "unit/database/test_sql_plans.py",

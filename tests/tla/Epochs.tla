@@ -1,5 +1,5 @@
 ------------------------------ MODULE Epochs ------------------------------
-(* How a group passes from one epoch to the next (agent/core/modes/epochs.py), whatever protocol decides within one.
+(* How a group passes from one epoch to the next (agent/consensus/modes/core/epochs.py), whatever protocol decides within one.
 
    An epoch's protocol is a log per epoch: a quorum of its members that are still in it may commit the next entry; what a member has
    delivered is a prefix of it. (Raft and PBFT are that to their users; their own proofs are others'.) An entry is a command (the epoch

@@ -17,9 +17,9 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from agent.core.pbft import messages as m
-from agent.core.pbft.state import genesis, render
-from agent.core.replica import io
+from agent.consensus.pbft import messages as m
+from agent.consensus.pbft.state import genesis, render
+from agent.consensus.replica import io
 from tests.transcripts.dialogue import replayed
 from tests.unit.pbft.rig import CONFIG, Rig, pre_prepare, prepared, request, signed
 

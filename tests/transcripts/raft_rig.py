@@ -26,13 +26,13 @@ from pathlib import Path
 
 import msgspec
 
-from agent.core.raft import messages as m
-from agent.core.raft.config import RaftConfig
-from agent.core.raft.core import Raft
-from agent.core.raft.fast.keys import keys_of
-from agent.core.raft.progress import NAMES
-from agent.core.replica import io
-from agent.core.replica.log import COMMAND, MEMBERS, NOOP, Entry, HardState, Members, Peer, Recovered, SnapshotMeta
+from agent.consensus.raft import messages as m
+from agent.consensus.raft.config import RaftConfig
+from agent.consensus.raft.core import Raft
+from agent.consensus.raft.fast.keys import keys_of
+from agent.consensus.raft.progress import NAMES
+from agent.consensus.replica import io
+from agent.consensus.replica.log import COMMAND, MEMBERS, NOOP, Entry, HardState, Members, Peer, Recovered, SnapshotMeta
 from tests.transcripts.dialogue import replayed
 
 FOLDER = Path(__file__).with_name("raft")

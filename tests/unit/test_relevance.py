@@ -6,9 +6,9 @@ from unittest.mock import Mock
 
 import pytest
 
+from agent.chat import words
 from agent.chat.scoring import relevance
 from agent.chat.scoring.relevance import Occurrences, Scorer, Texts, numpy
-from agent.core import words
 
 SHARES = {-2: 0.2, -1: 0.4, 0: 1.0, 1: 0.4, 2: 0.2}
 

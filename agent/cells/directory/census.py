@@ -17,12 +17,12 @@ from agent.cells.cell import Cell
 from agent.cells.directory import records
 from agent.cells.directory.records import Home
 from agent.cells.responses import CellStatus, CellUsers
-from agent.core.replication.partitions import PARTITIONS
 from agent.documents.erasure import intents
 from agent.documents.interface.jobs import Replica
 from agent.documents.interface.owners import Operation
 from agent.documents.interface.scans import id_scans
 from agent.documents.keys import PREFIXES, DocumentKey, public
+from agent.documents.replication.core.partitions import PARTITIONS
 from agent.documents.residency import CELL_UNAVAILABLE
 from agent.runtime.api.errors import NO, ApiError, bad
 

@@ -19,10 +19,10 @@ from agent.cells.directory.records import Home, Record, Stage
 from agent.cells.directory.started import started_cells
 from agent.cells.directory.tenancy import Role, Tenancy
 from agent.cells.names import key_of_chat, name_in
-from agent.core.crdt.editor import EditError
-from agent.core.replication.partitions import partition_of
+from agent.documents.crdt.editor import EditError
 from agent.documents.interface.jobs import Need, Replica
 from agent.documents.interface.owners import Operation
+from agent.documents.replication.core.partitions import partition_of
 from agent.runtime.api.errors import ApiError
 from agent.runtime.ticks import next_tick
 

@@ -30,9 +30,8 @@ from agent.cells.moves.removal import in_steps
 from agent.cells.ownership.private_names import PrivateNames
 from agent.cells.ownership.recording import replace_tenancy
 from agent.chat.personas.model import COLLECTION as PERSONAS
-from agent.core.crdt.editor import EditError
-from agent.core.crdt.partial import Selection
-from agent.core.replication.partitions import partition_of
+from agent.documents.crdt.editor import EditError
+from agent.documents.crdt.partial import Selection
 from agent.documents.interface.jobs import Replica
 from agent.documents.interface.owners import Operation
 from agent.documents.interface.scans import id_scans
@@ -40,6 +39,7 @@ from agent.documents.interface.service import Changed, NotOwnerError, State
 from agent.documents.interface.subjects import erasure_state
 from agent.documents.keys import DocumentKey, public
 from agent.documents.replica import ERASURES
+from agent.documents.replication.core.partitions import partition_of
 from agent.rooms.storage.entries import markers_of
 from agent.runtime.api.errors import ApiError
 from agent.runtime.ticks import next_tick

@@ -18,13 +18,13 @@ from agent.cells.directory import records
 from agent.cells.directory.records import Home, Record, Stage
 from agent.cells.directory.started import meet
 from agent.cells.names import has_prefix, name_in
-from agent.core.crdt.editor import EditError
-from agent.core.crdt.partial import Selection
-from agent.core.replication.partitions import partition_of
+from agent.documents.crdt.editor import EditError
+from agent.documents.crdt.partial import Selection
 from agent.documents.erasure.records import erasure_state, repeat_erasure
 from agent.documents.interface.jobs import Need, Replica, Write
 from agent.documents.interface.owners import Operation
 from agent.documents.interface.service import NotOwnerError
+from agent.documents.replication.core.partitions import partition_of
 from agent.runtime.api.errors import ApiError
 
 SEARCH_S: Final = 1.0

@@ -10,14 +10,14 @@ from agent.cells.directory import records
 from agent.cells.directory.homes import SEARCH_S, Homes
 from agent.cells.directory.records import Home
 from agent.cells.directory.second_homes import DESCRIBE
-from agent.core.crdt.editor import Editor
-from agent.core.replication.partitions import partition_of
-from agent.core.stored_names import SubjectPrefix
+from agent.documents.crdt.editor import Editor
 from agent.documents.interface.jobs import Replica, Write
 from agent.documents.interface.owners import Operation
 from agent.documents.interface.scans import id_scans
 from agent.documents.interface.service import NotOwnerError
 from agent.documents.keys import public
+from agent.documents.replication.core.partitions import partition_of
+from agent.documents.stored_names import SubjectPrefix
 from agent.runtime.api.errors import ApiError
 from agent.runtime.ticks import next_tick
 

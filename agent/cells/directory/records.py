@@ -15,13 +15,13 @@ from msgspec.structs import replace
 
 from agent.cells import names
 from agent.cells.directory.tenancy import Role, Tenancy
-from agent.core.crdt.editor import Editor
-from agent.core.crdt.entries import Kind
-from agent.core.replication.partitions import partition_of
-from agent.core.stored_names import InternalCollection, SubjectPrefix
+from agent.documents.crdt.editor import Editor
+from agent.documents.crdt.entries import Kind
 from agent.documents.interface.jobs import Replica, Write
 from agent.documents.interface.service import DocumentService, NotOwnerError
 from agent.documents.keys import PREFIXES, DocumentKey
+from agent.documents.replication.core.partitions import partition_of
+from agent.documents.stored_names import InternalCollection, SubjectPrefix
 
 COLLECTION: Final = InternalCollection.CELLS
 _FIELD: Final = ("home",)

@@ -15,8 +15,8 @@ from agent.cells.directory.census import PAGE_S, homes_in
 from agent.cells.directory.homes import Homes
 from agent.cells.directory.records import Home
 from agent.cells.directory.tenancy import Author
-from agent.core.replication.partitions import partition_of
 from agent.documents.interface.owners import Operation
+from agent.documents.replication.core.partitions import partition_of
 
 _MERGE: Final = Operation("cells.merge_home", tuple[str, Home, bool], bool)
 """Runs `Homes.give_up` in the cell that may be a second home."""

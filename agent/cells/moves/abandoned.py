@@ -13,11 +13,11 @@ from agent.cells.moves.late_writes import send_late_writes
 from agent.cells.moves.recovery import LOOKUP_S, RECORD
 from agent.cells.moves.removal import remove_documents
 from agent.cells.moves.source import change_record, check_unchanged
-from agent.core.replication.partitions import partition_of
-from agent.core.stored_names import SubjectPrefix
 from agent.documents.interface.scans import id_scans
 from agent.documents.interface.service import NotOwnerError
 from agent.documents.keys import public
+from agent.documents.replication.core.partitions import partition_of
+from agent.documents.stored_names import SubjectPrefix
 from agent.runtime.api.errors import ApiError
 from agent.runtime.ticks import next_tick
 

@@ -20,9 +20,9 @@ from agent.chat.conversations.changes import touched_between
 from agent.chat.conversations.conversation_model import MESSAGES
 from agent.chat.personas import ids
 from agent.core.clocks.vector import descends
-from agent.core.crdt.editor import EditError
-from agent.core.crdt.entries import EntryId
-from agent.core.crdt.partial import Selection
+from agent.documents.crdt.editor import EditError
+from agent.documents.crdt.entries import EntryId
+from agent.documents.crdt.partial import Selection
 from agent.documents.interface.jobs import Need, Replica
 from agent.documents.interface.owners import Operation, Q, R
 from agent.documents.interface.subjects import erasure_state

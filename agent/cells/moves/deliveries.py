@@ -12,8 +12,8 @@ from agent.chat.conversations.changes import touched_between
 from agent.chat.conversations.conversation_model import MESSAGES
 from agent.chat.personas import ids
 from agent.core.clocks.vector import descends
-from agent.core.crdt.document import Document
-from agent.core.crdt.partial import Selection
+from agent.documents.crdt.document import Document
+from agent.documents.crdt.partial import Selection
 from agent.documents.interface.changes import delivered_by_webhook
 from agent.documents.keys import DocumentKey
 from agent.runtime.api.errors import NO, ApiError

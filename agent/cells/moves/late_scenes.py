@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from msgspec import json
 
 from agent.cells.routing.scenes import SceneRequest
-from agent.core.crdt.entries import Entry
+from agent.documents.crdt.entries import Entry
 from agent.documents.keys import DocumentKey
 from agent.scenes.api import TURN_S_MIN
 from agent.scenes.documents import GLOBAL_GROUP

@@ -26,15 +26,15 @@ from agent.cells.names import chat_name, key_of_chat, name_in, narrowest_name
 from agent.cells.routing.router import Routed, Router, Use
 from agent.cells.routing.scenes import SCENE, parse_response
 from agent.chat.personas import ids
-from agent.core.crdt.document import Document
-from agent.core.crdt.editor import EditError
-from agent.core.crdt.entries import Entry, EntryId, Kind
-from agent.core.replication.partitions import partition_of
+from agent.documents.crdt.document import Document
+from agent.documents.crdt.editor import EditError
+from agent.documents.crdt.entries import Entry, EntryId, Kind
 from agent.documents.erasure.ownership import share_of
 from agent.documents.erasure.records import extents_of
 from agent.documents.interface.jobs import Need, Replica
 from agent.documents.interface.owners import Operation
 from agent.documents.keys import DocumentKey
+from agent.documents.replication.core.partitions import partition_of
 from agent.runtime.api.errors import ApiError
 from agent.scenes.model import SceneState
 from agent.scenes.records import COLLECTION as SCENES

@@ -15,8 +15,8 @@ from agent.cells.moves import parcels
 from agent.cells.moves.parcels import START, Parcel
 from agent.chat.indexes.memory_model import own_key
 from agent.chat.personas import ids
-from agent.core.crdt.editor import EditError, Editor
-from agent.core.crdt.entries import Entry
+from agent.documents.crdt.editor import EditError, Editor
+from agent.documents.crdt.entries import Entry
 from agent.documents.interface.jobs import Replica, Write
 from agent.documents.keys import DocumentKey
 

@@ -10,7 +10,6 @@ from functools import partial
 from typing import Final
 
 from agent.cells.cell import Cell
-from agent.core.replication.partitions import partition_of
 from agent.documents.damage import DAMAGE
 from agent.documents.erasure.recent import SKEW_S
 from agent.documents.erasure.records import Extent, extents_of, replay_erasure
@@ -18,6 +17,7 @@ from agent.documents.interface.jobs import Replica
 from agent.documents.interface.owners import Operation
 from agent.documents.interface.scans import id_scans
 from agent.documents.replica import ERASURES
+from agent.documents.replication.core.partitions import partition_of
 from agent.runtime.api.errors import ApiError
 
 PAGE_SUBJECTS: Final = 32

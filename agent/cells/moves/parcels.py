@@ -18,11 +18,10 @@ from agent.chat.personas import ids
 from agent.chat.personas.layout import record_spreading
 from agent.chat.personas.model import COLLECTION as PERSONAS
 from agent.chat.personas.ownership import has_story_mark, indexing_conversation
-from agent.core.crdt.document import Document
-from agent.core.crdt.editor import Editor
-from agent.core.crdt.entries import Entry, EntryId, Kind
-from agent.core.crdt.partial import Selection
-from agent.core.stored_names import MarkerPath
+from agent.documents.crdt.document import Document
+from agent.documents.crdt.editor import Editor
+from agent.documents.crdt.entries import Entry, EntryId, Kind
+from agent.documents.crdt.partial import Selection
 from agent.documents.erasure import deletion
 from agent.documents.erasure.ownership import is_content
 from agent.documents.erasure.scrubbing import scrub_document
@@ -31,6 +30,7 @@ from agent.documents.interface.jobs import Replica, Write, decode_entry
 from agent.documents.interface.service import DocumentService
 from agent.documents.keys import FIRST_PUBLIC, DocumentKey, public
 from agent.documents.replica import decode_change
+from agent.documents.stored_names import MarkerPath
 from agent.scenes.records import COLLECTION as SCENES
 from agent.scenes.records import log_outcome, outcome_entry
 

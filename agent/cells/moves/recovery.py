@@ -27,11 +27,11 @@ from agent.cells.directory.records import Home, Record, Stage
 from agent.cells.directory.second_homes import SecondHomes
 from agent.cells.moves.missed_erasures import MissedErasures
 from agent.cells.names import has_prefix, name_in
-from agent.core.replication.partitions import partition_of
 from agent.documents.interface.jobs import Replica
 from agent.documents.interface.owners import Operation
 from agent.documents.interface.service import NotOwnerError
 from agent.documents.interface.subjects import erasure_state
+from agent.documents.replication.core.partitions import partition_of
 from agent.runtime.api.errors import NO, ApiError
 from agent.runtime.ticks import next_tick
 

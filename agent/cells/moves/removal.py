@@ -10,13 +10,13 @@ from agent.cells.directory import records
 from agent.cells.directory.records import Stage
 from agent.cells.moves import memory_ids, parcels
 from agent.cells.names import has_prefix
-from agent.core.crdt.partial import Selection
-from agent.core.replication.partitions import partition_of
+from agent.documents.crdt.partial import Selection
 from agent.documents.erasure.removal import scrub_log
 from agent.documents.erasure.scrubbing import scrub_document
 from agent.documents.interface.jobs import Need, Replica
 from agent.documents.interface.service import Changed, NotOwnerError, State
 from agent.documents.keys import DocumentKey, public
+from agent.documents.replication.core.partitions import partition_of
 from agent.runtime.api.errors import ApiError
 from agent.runtime.ticks import next_tick
 

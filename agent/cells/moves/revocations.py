@@ -14,14 +14,14 @@ from msgspec import json
 from agent.cells.cell import Cell
 from agent.cells.directory import records
 from agent.chat.turns.api_keys import COLLECTION
-from agent.core.crdt.editor import Editor
-from agent.core.replication.partitions import partition_of
+from agent.documents.crdt.editor import Editor
 from agent.documents.interface.jobs import Write
 from agent.documents.interface.owners import Operation
 from agent.documents.interface.scans import id_scans
 from agent.documents.interface.service import NotOwnerError
 from agent.documents.interface.subjects import erasure_state
 from agent.documents.keys import DocumentKey
+from agent.documents.replication.core.partitions import partition_of
 from agent.runtime.api.errors import ApiError
 from agent.runtime.ticks import next_tick
 

@@ -23,8 +23,8 @@ from agent.cells.moves.removal import STEP_DOCUMENTS
 from agent.chat.characters.model import SHARED as CHARACTERS
 from agent.chat.personas import ids
 from agent.chat.personas.model import COLLECTION as PERSONAS
-from agent.core.crdt.editor import EditError, encode_value
-from agent.core.crdt.entries import Entry
+from agent.documents.crdt.editor import EditError, encode_value
+from agent.documents.crdt.entries import Entry
 from agent.documents.interface.jobs import Need, Replica
 from agent.documents.interface.owners import Operation
 from agent.documents.interface.scans import Reader, id_scans

@@ -34,9 +34,7 @@ from agent.cells.moves.target import SYNC_S, Attempt
 from agent.cells.names import has_prefix
 from agent.cells.responses import UserMove
 from agent.core.backoff import Backoff
-from agent.core.crdt.editor import EditError
-from agent.core.replication.partitions import partition_of
-from agent.core.stored_names import SubjectPrefix
+from agent.documents.crdt.editor import EditError
 from agent.documents.erasure.removal import scrub_log
 from agent.documents.interface.jobs import Need, Replica, Write
 from agent.documents.interface.owners import Operation
@@ -44,6 +42,8 @@ from agent.documents.interface.scans import id_scans
 from agent.documents.interface.service import NotOwnerError
 from agent.documents.interface.subjects import erasure_state
 from agent.documents.keys import DocumentKey, public
+from agent.documents.replication.core.partitions import partition_of
+from agent.documents.stored_names import SubjectPrefix
 from agent.runtime.api.errors import NO, ApiError, bad
 from agent.runtime.ticks import next_tick
 

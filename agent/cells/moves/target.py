@@ -21,12 +21,12 @@ from agent.cells.moves.recent import RecentMoves
 from agent.cells.moves.removal import in_steps, needs_of, remove_documents
 from agent.cells.names import name_in, narrowest_name
 from agent.core.clocks.hybrid import physical_ms
-from agent.core.crdt.editor import EditError
-from agent.core.replication.partitions import partition_of
+from agent.documents.crdt.editor import EditError
 from agent.documents.erasure.records import erasure_state, repeat_erasure
 from agent.documents.interface.jobs import Need, Replica, Write
 from agent.documents.interface.owners import Operation
 from agent.documents.keys import DocumentKey
+from agent.documents.replication.core.partitions import partition_of
 
 SYNC_S: Final = 10.0
 

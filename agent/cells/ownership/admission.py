@@ -26,7 +26,7 @@ from agent.cells.ownership.guests import Guests
 from agent.cells.ownership.recording import replace_tenancy
 from agent.cells.ownership.users import LOOKUP_S, Users
 from agent.cells.routing.router import REPORT_S, Handle, Routed, Router, Use
-from agent.core.replication.partitions import partition_of
+from agent.documents.replication.core.partitions import partition_of
 from agent.runtime.api.errors import NO, ApiError
 
 HEAD_START_S: Final = 0.5

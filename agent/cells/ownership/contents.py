@@ -8,10 +8,10 @@ from agent.cells.cell import Cell
 from agent.cells.directory.tenancy import Role, Tenancy, digest, role_of_write
 from agent.chat.personas import ids
 from agent.chat.personas.model import COLLECTION as PERSONAS
-from agent.core.replication.partitions import partition_of
-from agent.core.yjs.versions import SUFFIX as VERSIONS_SUFFIX
 from agent.documents.interface.scans import Reader
 from agent.documents.keys import FIRST_PUBLIC, DocumentKey
+from agent.documents.replication.core.partitions import partition_of
+from agent.documents.yjs.versions import SUFFIX as VERSIONS_SUFFIX
 from agent.scenes.records import COLLECTION as SCENES
 
 _SUBJECTS: Final = "SELECT DISTINCT subject || '' FROM $entries WHERE {scope} AND collection = ? AND document = ?"

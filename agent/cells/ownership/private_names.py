@@ -17,10 +17,10 @@ from agent.cells.ownership.contents import authors_of, contents_of, speaks_for_n
 from agent.cells.ownership.recording import replace_tenancy
 from agent.cells.ownership.users import LOOKUP_S, Users
 from agent.chat.personas import ids
-from agent.core.replication.partitions import partition_of
 from agent.documents.interface.owners import Operation
 from agent.documents.interface.scans import Reader, documents_of_subject
 from agent.documents.keys import DocumentKey, public
+from agent.documents.replication.core.partitions import partition_of
 
 STEP_CHATS: Final = 128
 

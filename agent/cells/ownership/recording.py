@@ -4,8 +4,8 @@ from agent.cells.cell import Cell
 from agent.cells.directory import records
 from agent.cells.directory.records import Stage
 from agent.cells.directory.tenancy import Tenancy
-from agent.core.replication.partitions import partition_of
 from agent.documents.interface.jobs import Need, Replica
+from agent.documents.replication.core.partitions import partition_of
 
 
 async def replace_tenancy(cell: Cell, name: str, former: Tenancy, tenancy: Tenancy, *, stays_in_region: bool = False) -> bool:

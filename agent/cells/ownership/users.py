@@ -14,8 +14,8 @@ from agent.cells.moves.source import MOVE, MoveQuery
 from agent.cells.ownership.contents import contents_of
 from agent.cells.ownership.recording import replace_tenancy
 from agent.cells.routing.router import CONFIRM, Routed, Router, Use
-from agent.core.replication.partitions import partition_of
 from agent.documents.interface.owners import Operation
+from agent.documents.replication.core.partitions import partition_of
 from agent.runtime.api.errors import NO, ApiError
 
 LOOKUP_S: Final = 3.0

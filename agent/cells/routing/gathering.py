@@ -28,13 +28,13 @@ from agent.chat.memories.writes import FIND as FIND_MEMORY
 from agent.chat.memories.writes import Search
 from agent.chat.personas.model import COLLECTION as PERSONAS
 from agent.chat.personas.routing import user_in
-from agent.core.replication.partitions import partition_of
 from agent.documents.api.subjects import ErasurePart
 from agent.documents.erasure.records import is_replay, requests_of
 from agent.documents.interface.jobs import Replica
 from agent.documents.interface.owners import Operation
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import ERASURES
+from agent.documents.replication.core.partitions import partition_of
 from agent.documents.residency import CELL_UNAVAILABLE
 from agent.runtime.api.errors import ApiError
 

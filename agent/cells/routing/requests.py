@@ -20,11 +20,11 @@ from agent.chat.personas import ids
 from agent.chat.personas.model import COLLECTION as PERSONAS
 from agent.chat.personas.request_names import persona_name
 from agent.chat.turns import api_keys
-from agent.core.replication.partitions import partition_of
 from agent.documents.api.routes import ForwardedRequest, Reply, Routes
 from agent.documents.interface.owners import Operation
 from agent.documents.interface.routes import DocumentEndpoint, path_name, wait_time
 from agent.documents.keys import DocumentKey
+from agent.documents.replication.core.partitions import partition_of
 from agent.documents.residency import AT_HOME_PARAMETER, held_watch
 from agent.runtime.api.call import Call
 from pilotfish.adapters.graph_ids import is_item_of

@@ -17,12 +17,12 @@ from agent.cells.routing.spans import SPANS
 from agent.chat.personas import ids
 from agent.chat.personas.model import COLLECTION as PERSONAS
 from agent.core.clocks.vector import Vector
-from agent.core.replication.partitions import REPLICA_ID_LENGTH
 from agent.documents.interface.jobs import Replica
 from agent.documents.interface.owners import Operation, Q, R
 from agent.documents.interface.service import NotOwnerError
 from agent.documents.keys import DocumentKey
 from agent.documents.partitions.partition import Partition
+from agent.documents.replication.core.partitions import REPLICA_ID_LENGTH
 
 SYNC_S: Final = 2.0
 FOREIGN_MAX: Final = 4096

@@ -23,9 +23,9 @@ from agent.cells.directory.placements import Placements
 from agent.cells.directory.records import Home, Stage
 from agent.cells.moves.recovery import Recovery
 from agent.cells.names import has_prefix, name_in
-from agent.core.replication.partitions import partition_of
 from agent.documents.interface.owners import Operation
 from agent.documents.keys import check_name
+from agent.documents.replication.core.partitions import partition_of
 from agent.documents.residency import held_watch
 from agent.runtime.api.errors import NO, ApiError
 

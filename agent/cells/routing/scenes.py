@@ -13,9 +13,9 @@ from typing import Any, Final
 from msgspec import Struct, json
 from msgspec.msgpack import Decoder
 
-from agent.core.replication.partitions import partition_of
 from agent.documents.api.requests import path_name, sender_of, wait_time
 from agent.documents.interface.owners import Forwarder, Operation
+from agent.documents.replication.core.partitions import partition_of
 from agent.runtime.api import wire
 from agent.runtime.api.call import Call, RelayWriter
 from agent.runtime.api.errors import NO, ApiError

@@ -16,6 +16,7 @@ from agent.chat.completions.model_call import ModelCaller, ModelProxy
 from agent.chat.completions.request import parse_request
 from agent.chat.completions.turn import Turn
 from agent.chat.completions_config import CompletionsConfig
+from agent.chat.local_request import ResponseError
 from agent.chat.turns import api_keys
 from agent.chat.turns.begin import PATIENCE_SHARE
 from agent.chat.turns.calls import PersonaCalls, RouteCaller
@@ -27,7 +28,6 @@ from agent.runtime.api.errors import NO, ApiError, bad
 from agent.runtime.api.server import ApiServer
 from agent.runtime.api.user_grant import VerifiedToken
 from agent.runtime.api.user_request import forbidden
-from agent.runtime.local_request import ResponseError
 from agent.runtime.log import Logger
 from agent.runtime.task_set import TaskSet
 

@@ -9,7 +9,7 @@ from msgspec import MsgspecError, Struct
 from msgspec.json import Decoder, encode
 
 from agent.chat.transcripts.messages import FINISH_REASON, MODEL_ERROR
-from agent.core.inference.text_events import TextParser
+from agent.proxy.inference.core.text_events import TextParser
 from agent.runtime.api.typed import well_formed
 
 _EVENT_END: Final = re.compile(rb"\n\r?\n|\r\r")

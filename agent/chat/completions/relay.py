@@ -13,12 +13,12 @@ from msgspec.json import decode, encode
 from agent.chat.completions.endpoints import openai_error
 from agent.chat.completions.recorder import Recorder
 from agent.chat.completions.turn import Turn
+from agent.chat.local_request import BUFFER_BYTES_MAX, LocalRequest, ResponseError
 from agent.core.http.body import LAST_CHUNK, encode_chunk
 from agent.core.http.head import ResponseHead
 from agent.runtime.api import wire
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError
-from agent.runtime.local_request import BUFFER_BYTES_MAX, LocalRequest, ResponseError
 
 _PASSED_HEADERS: Final = (b"retry-after", b"x-should-retry", b"x-ratelimit-", b"ratelimit")
 """By prefix. Others may describe the operator's account."""

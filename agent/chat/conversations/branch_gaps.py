@@ -7,7 +7,7 @@ a message into it. These functions run on the storage thread.
 from typing import Final
 
 from agent.chat.conversations import branches
-from agent.core.crdt.entries import Entry
+from agent.documents.crdt.entries import Entry
 from agent.documents.interface.jobs import Replica, UnfinishedError
 from agent.documents.keys import DocumentKey
 

@@ -18,10 +18,10 @@ from msgspec import UNSET, Struct
 from msgspec.structs import replace
 
 from agent.chat.conversations.stored_message import Alternative, StoredMessage
-from agent.core.crdt.document import Document
-from agent.core.crdt.editor import EditError, Editor
-from agent.core.crdt.entries import Entry, FieldPath, Kind
-from agent.core.stored_names import MarkerPath
+from agent.documents.crdt.document import Document
+from agent.documents.crdt.editor import EditError, Editor
+from agent.documents.crdt.entries import Entry, FieldPath, Kind
+from agent.documents.stored_names import MarkerPath
 
 MARKER: Final[FieldPath] = MarkerPath.CHAT_BRANCH
 TRUNK: Final = ""

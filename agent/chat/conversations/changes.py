@@ -18,15 +18,15 @@ from agent.chat.conversations import conversation_model as conversation
 from agent.chat.conversations.conversation_model import MESSAGES
 from agent.core.clocks.session_token import decode_token, encode_token
 from agent.core.clocks.vector import descends, merge
-from agent.core.crdt.document import Document
-from agent.core.crdt.entries import Entry, Kind
-from agent.core.crdt.partial import Selection
-from agent.core.replication import folding
+from agent.documents.crdt.document import Document
+from agent.documents.crdt.entries import Entry, Kind
+from agent.documents.crdt.partial import Selection
 from agent.documents.interface.jobs import Need, Replica
 from agent.documents.interface.routes import ReadResult
 from agent.documents.interface.scans import Reader, Scanner, changes_between
 from agent.documents.interface.service import DocumentService, Versioned
 from agent.documents.keys import DocumentKey
+from agent.documents.replication.core import folding
 from agent.runtime.api.errors import bad
 
 TOUCHED_MAX: Final = 256

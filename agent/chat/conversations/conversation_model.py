@@ -14,13 +14,13 @@ from agent.chat.conversations import branches, deleted_branches, forgetting
 from agent.chat.conversations.payloads import checked_payload, text_of
 from agent.chat.conversations.stored_message import LEASE_S, STREAMING, Alternative, StoredMessage, merge_versions
 from agent.chat.personas.model import METADATA_BYTES_MAX, ConversationEdit, MessageEdit, Metadata, NewMessage, Payload
-from agent.core.crdt import plain
-from agent.core.crdt.document import Document
-from agent.core.crdt.editor import EditError, Editor, encode_value
-from agent.core.crdt.entries import Entry, Kind
-from agent.core.crdt.owners import former_of
-from agent.core.crdt.partial import PartialDocument, has_duplicates, surplus
-from agent.core.crdt.render import MISSING, value_at
+from agent.documents.crdt import plain
+from agent.documents.crdt.document import Document
+from agent.documents.crdt.editor import EditError, Editor, encode_value
+from agent.documents.crdt.entries import Entry, Kind
+from agent.documents.crdt.owners import former_of
+from agent.documents.crdt.partial import PartialDocument, has_duplicates, surplus
+from agent.documents.crdt.render import MISSING, value_at
 
 MESSAGES: Final = ("messages",)
 METADATA: Final = ("metadata",)

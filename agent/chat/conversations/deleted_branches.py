@@ -7,10 +7,10 @@ from msgspec import Struct
 
 from agent.chat.conversations import branches
 from agent.chat.conversations.stored_message import Alternative
-from agent.core.crdt.document import Document
-from agent.core.crdt.editor import Editor
-from agent.core.crdt.entries import Entry
-from agent.core.stored_names import MarkerPath
+from agent.documents.crdt.document import Document
+from agent.documents.crdt.editor import Editor
+from agent.documents.crdt.entries import Entry
+from agent.documents.stored_names import MarkerPath
 
 MARKER: Final = MarkerPath.CHAT_DELETED_BRANCHES
 

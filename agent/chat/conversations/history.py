@@ -9,8 +9,8 @@ from typing import Final
 from agent.chat.conversations import branch_gaps, branches
 from agent.chat.conversations.conversation_model import MESSAGES
 from agent.chat.conversations.stored_message import merge_versions
-from agent.core.crdt.document import Document
-from agent.core.crdt.entries import FOREVER, Entry, Kind
+from agent.documents.crdt.document import Document
+from agent.documents.crdt.entries import FOREVER, Entry, Kind
 from agent.documents.interface.jobs import Replica
 from agent.documents.keys import DocumentKey
 

@@ -4,7 +4,7 @@ from agent.chat.conversations import conversation_model as conversation
 from agent.chat.conversations.conversation_model import MESSAGES
 from agent.chat.conversations.stored_message import merge_versions
 from agent.chat.personas.model import ConversationEdit, ImportedMessage, MessageImport, NewMessage
-from agent.core.crdt.editor import EditError, Editor
+from agent.documents.crdt.editor import EditError, Editor
 
 
 def append_batch(editor: Editor, persona: str, batch: MessageImport, keep: int) -> int:

@@ -16,8 +16,8 @@ from agent.chat.personas.model import COLLECTION
 from agent.chat.personas.routing import user_in
 from agent.core.clocks.hybrid import physical_ms
 from agent.core.clocks.vector import merge
-from agent.core.crdt.document import Document
-from agent.core.crdt.partial import Selection
+from agent.documents.crdt.document import Document
+from agent.documents.crdt.partial import Selection
 from agent.documents.interface.jobs import Replica
 from agent.documents.interface.owners import Operation
 from agent.documents.interface.routes import Response

@@ -6,7 +6,7 @@ from zlib import crc32
 from msgspec.json import encode
 
 from agent.chat.personas.model import MESSAGE_LENGTH_MAX, Payload
-from agent.core.crdt.editor import EditError, encode_value
+from agent.documents.crdt.editor import EditError, encode_value
 from agent.runtime.api.errors import bad
 
 PAYLOAD_BYTES_MAX: Final = 1024 * 1024

@@ -15,9 +15,9 @@ from agent.chat.conversations import conversation_model as conversation
 from agent.chat.conversations.conversation_model import MESSAGES
 from agent.chat.conversations.deleted_branches import DeletedBranches
 from agent.chat.conversations.stored_message import merge_versions
-from agent.core.crdt.editor import Editor
-from agent.core.crdt.entries import Entry
-from agent.core.crdt.partial import Selection
+from agent.documents.crdt.editor import Editor
+from agent.documents.crdt.entries import Entry
+from agent.documents.crdt.partial import Selection
 from agent.documents.interface.jobs import Replica, Write
 from agent.documents.interface.service import DocumentService, NotOwnerError
 from agent.documents.keys import DocumentKey

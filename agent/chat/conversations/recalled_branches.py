@@ -4,8 +4,8 @@ from typing import Final
 
 from agent.chat.conversations import branches
 from agent.chat.conversations import conversation_model as conversation
-from agent.core.crdt.document import Document
-from agent.core.crdt.entries import Entry
+from agent.documents.crdt.document import Document
+from agent.documents.crdt.entries import Entry
 
 KEY: Final = "recalled_branches"
 _PREFIX: Final = "branch:"

@@ -13,8 +13,8 @@ from agent.chat.conversations.stored_message import merge_versions
 from agent.chat.personas import ids
 from agent.chat.personas.routing import user_in
 from agent.core.clocks.hybrid import physical_ms
-from agent.core.crdt.document import Document
-from agent.core.crdt.entries import Change, Entry, EntryId
+from agent.documents.crdt.document import Document
+from agent.documents.crdt.entries import Change, Entry, EntryId
 from agent.documents.interface import ranked
 from agent.documents.interface.jobs import Replica
 from agent.documents.keys import DocumentKey

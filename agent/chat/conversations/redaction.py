@@ -11,7 +11,7 @@ from agent.chat.conversations import forgetting
 from agent.chat.conversations.conversation_model import MESSAGES
 from agent.chat.conversations.stored_message import StoredMessage, merge_versions
 from agent.chat.personas.model import ConversationEdit, MessageEdit
-from agent.core.crdt.editor import EditError, Editor
+from agent.documents.crdt.editor import EditError, Editor
 
 LATEST_MESSAGES: Final = 2
 """How many of the chat's last messages a write must load."""

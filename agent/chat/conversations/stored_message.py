@@ -10,7 +10,7 @@ from msgspec import UNSET, Struct, UnsetType
 from msgspec.structs import replace
 
 from agent.chat.personas.model import Metadata, Part, Payload
-from agent.core.crdt.entries import Entry
+from agent.documents.crdt.entries import Entry
 
 STREAMING: Final = "streaming"
 STOPPED: Final = "stopped"

@@ -16,12 +16,12 @@ from agent.chat.indexes.persona_index import PersonaIndex
 from agent.chat.personas import ids
 from agent.chat.personas.model import COLLECTION
 from agent.chat.scoring.meaning import Model
-from agent.core.stored_names import FlagPrefix
 from agent.documents.interface.jobs import Phase, Replica
 from agent.documents.interface.scans import id_scans
 from agent.documents.interface.service import Changed, DocumentService, State
 from agent.documents.interface.terms import backfill
 from agent.documents.keys import DocumentKey
+from agent.documents.stored_names import FlagPrefix
 
 PAGE_DOCUMENTS: Final = 64
 QUEUED_MAX: Final = 256

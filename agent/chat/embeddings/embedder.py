@@ -12,11 +12,11 @@ from msgspec import Struct
 
 from agent.chat.config import EmbeddingsConfig
 from agent.chat.embeddings.pieces import PIECE_BYTES, pieces_of
+from agent.chat.local_request import ResponseError
 from agent.chat.model_server import ModelServer
 from agent.chat.scoring.meaning import Meaning, Model
 from agent.chat.scoring.relevance import Array, numpy
 from agent.runtime.destinations.webhook import requested_pause_s
-from agent.runtime.local_request import ResponseError
 from agent.runtime.log import Logger
 from agent.runtime.task_set import TaskSet
 

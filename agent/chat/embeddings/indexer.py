@@ -18,7 +18,7 @@ from agent.chat.scoring import vectors
 from agent.chat.scoring.meaning import Model
 from agent.chat.scoring.relevance import Array, numpy
 from agent.core.backoff import Backoff
-from agent.core.crdt.partial import Selection
+from agent.documents.crdt.partial import Selection
 from agent.documents.interface.jobs import Need, Phase, Replica
 from agent.documents.interface.scans import Scanner
 from agent.documents.interface.service import DocumentService, NotOwnerError, ReplicaStatus

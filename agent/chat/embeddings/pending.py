@@ -13,7 +13,7 @@ from agent.chat.indexes.vector_rows import Progress
 from agent.chat.personas import ids
 from agent.chat.scoring.fingerprints import fingerprint
 from agent.chat.scoring.meaning import Model
-from agent.core.crdt.entries import Entry, EntryId, Kind
+from agent.documents.crdt.entries import Entry, EntryId, Kind
 from agent.documents.interface import terms
 from agent.documents.interface.jobs import Replica, decode_entry
 from agent.documents.interface.terms import Rows

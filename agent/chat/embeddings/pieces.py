@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from agent.core.words import sentences_of
+from agent.chat.words import sentences_of
 
 PIECE_BYTES: Final = 400
 PIECES_MAX: Final = 16

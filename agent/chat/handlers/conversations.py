@@ -25,9 +25,9 @@ from agent.chat.personas.layout import ChatRequests
 from agent.chat.personas.request_names import new_id, persona_name, required_id
 from agent.chat.personas.routing import user_in
 from agent.chat.replies.live import Replies, ReplyKey
-from agent.core.crdt.editor import EditError, Editor
-from agent.core.crdt.entries import Entry
-from agent.core.crdt.partial import Selection
+from agent.documents.crdt.editor import EditError, Editor
+from agent.documents.crdt.entries import Entry
+from agent.documents.crdt.partial import Selection
 from agent.documents.interface.jobs import Need, Replica
 from agent.documents.interface.routes import ReadResult, Response, envelope, wait_time
 from agent.documents.interface.scans import Scanner

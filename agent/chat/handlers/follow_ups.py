@@ -8,8 +8,8 @@ from agent.chat.conversations.pruning import Pruner
 from agent.chat.indexes import message_index
 from agent.chat.indexes.persona_index import PersonaIndex
 from agent.chat.personas.model import COLLECTION
-from agent.core.crdt.entries import EntryId
-from agent.core.crdt.partial import Selection
+from agent.documents.crdt.entries import EntryId
+from agent.documents.crdt.partial import Selection
 from agent.documents.interface.jobs import Need, Phase
 from agent.documents.interface.service import Changed, DocumentService, NotOwnerError, State
 from agent.documents.keys import DocumentKey

@@ -17,9 +17,9 @@ from agent.chat.personas.relationships import Relationships
 from agent.chat.personas.request_names import new_id, persona_name, required_id
 from agent.chat.personas.routing import user_in
 from agent.core.clocks.vector import merge
-from agent.core.crdt.document import Document
-from agent.core.crdt.editor import Editor
-from agent.core.crdt.render import Renderer
+from agent.documents.crdt.document import Document
+from agent.documents.crdt.editor import Editor
+from agent.documents.crdt.render import Renderer
 from agent.documents.interface.jobs import Write
 from agent.documents.interface.routes import Response, envelope, write_of
 from agent.documents.interface.service import Versioned

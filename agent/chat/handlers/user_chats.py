@@ -20,7 +20,7 @@ from agent.chat.scoring.meaning import Meaning
 from agent.chat.search.message_search import Match
 from agent.chat.search.searches import Searches
 from agent.core.clocks.vector import merge
-from agent.core.crdt.partial import Selection
+from agent.documents.crdt.partial import Selection
 from agent.documents.interface import ranked
 from agent.documents.interface.jobs import DocumentCache, Replica
 from agent.documents.interface.owners import Operation

@@ -10,8 +10,8 @@ from agent.chat.conversations.pruning import Pruner
 from agent.chat.personas import model
 from agent.chat.personas.erasure_fence import ErasureFence
 from agent.chat.replies.live import Replies, ReplyKey
-from agent.core.crdt.editor import Editor
-from agent.core.crdt.partial import Selection
+from agent.documents.crdt.editor import Editor
+from agent.documents.crdt.partial import Selection
 from agent.documents.interface.jobs import Replica, Write
 from agent.documents.interface.routes import PlannedWrite, Response
 from agent.documents.keys import DocumentKey

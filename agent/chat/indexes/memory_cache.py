@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from agent.chat.indexes import memory_model
 from agent.chat.personas import ids
-from agent.core.crdt.document import Document
+from agent.documents.crdt.document import Document
 from agent.documents.interface.jobs import Replica
 from agent.documents.interface.scans import Row
 from agent.documents.keys import DocumentKey

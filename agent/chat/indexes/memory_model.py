@@ -15,13 +15,13 @@ from msgspec import Struct
 from agent.chat.personas import ids
 from agent.chat.personas.model import COLLECTION as COLLECTION
 from agent.chat.personas.model import Metadata
-from agent.core.crdt.document import Document, Field
-from agent.core.crdt.editor import Editor
-from agent.core.crdt.entries import Entry, Kind
-from agent.core.stored_names import IndexName
-from agent.core.words import analyze, terms_of
+from agent.chat.words import analyze, terms_of
+from agent.documents.crdt.document import Document, Field
+from agent.documents.crdt.editor import Editor
+from agent.documents.crdt.entries import Entry, Kind
 from agent.documents.interface.terms import Term, name_hash
 from agent.documents.keys import DocumentKey
+from agent.documents.stored_names import IndexName
 
 Order = Literal["importance", "time"]
 PAIR: Final = struct.Struct(">dd")

@@ -15,8 +15,8 @@ from agent.chat.indexes.scope_cache import Section
 from agent.chat.indexes.scopes import Scope
 from agent.chat.personas import ids
 from agent.chat.personas.model import COLLECTION
-from agent.core.crdt.entries import Entry
-from agent.core.crdt.partial import Selection, has_duplicates
+from agent.documents.crdt.entries import Entry
+from agent.documents.crdt.partial import Selection, has_duplicates
 from agent.documents.interface import terms
 from agent.documents.interface.jobs import DAMAGE, Replica, decode_entry
 from agent.documents.interface.service import Edit, NotOwnerError, Versioned

@@ -14,13 +14,13 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
-from agent.core import words
-from agent.core.crdt.entries import Change, EntryId
-from agent.core.stored_names import IndexName
+from agent.chat import words
+from agent.documents.crdt.entries import Change, EntryId
 from agent.documents.interface import terms
 from agent.documents.interface.jobs import Replica
 from agent.documents.interface.terms import Rows, Term, name_hash
 from agent.documents.keys import DocumentKey
+from agent.documents.stored_names import IndexName
 
 CHECKED_ENTRIES_MAX: Final = 8192
 """One job checks the validity of segments with up to this many entries."""

@@ -11,8 +11,8 @@ from msgspec.msgpack import Decoder, encode
 
 from agent.chat.conversations import branches, recalled_branches
 from agent.chat.conversations.conversation_model import MESSAGES
-from agent.core.crdt.document import Document
-from agent.core.crdt.entries import Entry, EntryId, Kind
+from agent.documents.crdt.document import Document
+from agent.documents.crdt.entries import Entry, EntryId, Kind
 from agent.documents.interface.service import Edit
 
 BLOCK_MESSAGES: Final = 100

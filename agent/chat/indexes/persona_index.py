@@ -4,14 +4,14 @@ from collections import deque
 from functools import cached_property
 from typing import NamedTuple
 
+from agent.chat import words
 from agent.chat.conversations import branch_gaps, deleted_branches, recency
 from agent.chat.conversations.deleted_branches import DeletedBranches
 from agent.chat.indexes import memory_model, message_index, vector_rows
 from agent.chat.indexes.memory_cache import MemoryCache
 from agent.chat.personas import ids, ownership
-from agent.core import words
-from agent.core.crdt.document import Document
-from agent.core.crdt.entries import Change, Entry, EntryId, Kind
+from agent.documents.crdt.document import Document
+from agent.documents.crdt.entries import Change, Entry, EntryId, Kind
 from agent.documents.interface.jobs import Replica, UnfinishedError
 from agent.documents.interface.terms import CollectionIndex, Term
 from agent.documents.keys import DocumentKey

@@ -6,7 +6,7 @@ from agent.chat.conversations import quoting
 from agent.chat.conversations.stored_message import merge_versions
 from agent.chat.personas.context_model import Passage
 from agent.chat.scoring.fingerprints import without_reasoning
-from agent.core.crdt.entries import Entry
+from agent.documents.crdt.entries import Entry
 
 FILE_LENGTH_MIN: Final = 100
 TYPED_LENGTH_MAX: Final = 4000

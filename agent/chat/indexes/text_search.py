@@ -8,13 +8,13 @@ from collections.abc import Iterable, Mapping
 from itertools import compress, zip_longest
 from typing import Final
 
+from agent.chat import words
 from agent.chat.indexes.memory_model import score
 from agent.chat.indexes.ranking import Ranking
 from agent.chat.scoring import relevance
 from agent.chat.scoring.relevance import Array, Occurrences, Scorer, Texts, numpy
 from agent.chat.scoring.topics import Topic
-from agent.core import words
-from agent.core.words import Word
+from agent.chat.words import Word
 from agent.documents.interface.scans import Row
 
 _KEY: Final = numpy.dtype([("user", ">u8"), ("time", ">f8"), ("importance", ">f8")])

@@ -13,13 +13,13 @@ from msgspec import Struct
 
 from agent.chat.indexes.memory_model import user_key
 from agent.chat.scoring.meaning import Model
-from agent.core.crdt.entries import EntryId
-from agent.core.stored_names import IndexName
+from agent.documents.crdt.entries import EntryId
 from agent.documents.interface import terms
 from agent.documents.interface.jobs import Replica
 from agent.documents.interface.scans import Row
 from agent.documents.interface.terms import Rows, Term, name_hash
 from agent.documents.keys import DocumentKey
+from agent.documents.stored_names import IndexName
 
 PAGE_ROWS: Final = 1024
 _PROGRESS: Final = b""

@@ -28,11 +28,11 @@ from agent.chat.indexes import memory_model
 from agent.chat.indexes.memory_model import StoredMemory
 from agent.chat.personas import ids
 from agent.chat.personas.model import COLLECTION
-from agent.core.replication.partitions import partition_of
 from agent.documents.interface.jobs import Replica
 from agent.documents.interface.scans import id_scans
 from agent.documents.interface.service import DocumentService, NotOwnerError
 from agent.documents.keys import DocumentKey
+from agent.documents.replication.core.partitions import partition_of
 from agent.runtime.api.errors import NO, ApiError
 from agent.runtime.outbound_http import route_httpx_request
 

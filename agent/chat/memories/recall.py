@@ -25,8 +25,8 @@ from agent.chat.personas.model import COLLECTION, Filter, RecallQuery
 from agent.chat.personas.stories import MEMORY_KEY
 from agent.chat.scoring.meaning import Meaning, MeaningOf
 from agent.chat.scoring.topics import topics_of
+from agent.chat.words import query_words
 from agent.core.clocks.vector import merge
-from agent.core.words import query_words
 from agent.documents.interface.jobs import Phase, Replica
 from agent.documents.interface.owners import Operation
 from agent.documents.interface.scans import Reader, Row, Scanner

@@ -27,14 +27,14 @@ from agent.chat.personas.layout import ChatRequests
 from agent.chat.personas.model import COLLECTION
 from agent.chat.personas.routing import user_in
 from agent.core.clocks.vector import merge
-from agent.core.crdt.editor import EditError, Editor
-from agent.core.crdt.entries import Change
-from agent.core.replication.partitions import partition_of
+from agent.documents.crdt.editor import EditError, Editor
+from agent.documents.crdt.entries import Change
 from agent.documents.interface.jobs import Need, Replica, Write
 from agent.documents.interface.owners import Operation
 from agent.documents.interface.scans import Reader, Scanner
 from agent.documents.interface.service import NotOwnerError, Versioned
 from agent.documents.keys import DocumentKey
+from agent.documents.replication.core.partitions import partition_of
 from agent.runtime.api.errors import NO, ApiError
 
 MOVES_PER_WRITE: Final = 250

@@ -11,7 +11,7 @@ from typing import Final, TypeVar
 
 from agent.chat.personas.layout import ChatRequests
 from agent.chat.personas.model import COLLECTION
-from agent.core.crdt.editor import EditError
+from agent.documents.crdt.editor import EditError
 from agent.documents.interface.jobs import Replica
 from agent.documents.interface.subjects import HAS_WRITTEN, WrittenQuery, erased_since, token_user
 from agent.documents.keys import DocumentKey

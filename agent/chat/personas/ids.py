@@ -13,13 +13,13 @@ from functools import lru_cache
 from typing import Final, NamedTuple
 
 from agent.chat.personas.model import COLLECTION
-from agent.core.replication.partitions import PARTITIONS, partition_of
 from agent.documents.keys import FIRST_PUBLIC as FIRST_PUBLIC
 from agent.documents.keys import PREFIXES as PREFIXES
 from agent.documents.keys import DocumentKey
 from agent.documents.keys import is_spread as is_spread
 from agent.documents.keys import public as public
 from agent.documents.keys import range_below as range_below
+from agent.documents.replication.core.partitions import PARTITIONS, partition_of
 
 CONVERSATIONS: Final = "conversations"
 MEMORIES: Final = "memories"

@@ -15,13 +15,13 @@ from agent.chat.config import ChatConfig
 from agent.chat.personas import ids
 from agent.chat.personas.model import COLLECTION
 from agent.chat.personas.ownership import indexing_conversation, move_progress
-from agent.core.replication.partitions import PARTITIONS, partition_of
-from agent.core.stored_names import InternalCollection
 from agent.documents.interface.jobs import Replica, Write
 from agent.documents.interface.owners import Forwarder, Operation
 from agent.documents.interface.routes import Consistency, Layout, Requests
 from agent.documents.interface.service import DocumentService, NotOwnerError, ReplicaStatus, State, Status, outdated_agents
 from agent.documents.keys import DocumentKey
+from agent.documents.replication.core.partitions import PARTITIONS, partition_of
+from agent.documents.stored_names import InternalCollection
 from agent.runtime.api.errors import NO, ApiError
 
 Q = TypeVar("Q")

@@ -14,18 +14,18 @@ from msgspec.json import decode
 from agent.chat.personas import ids
 from agent.chat.personas.model import COLLECTION, SHARED_CHARACTERS
 from agent.chat.personas.stories import story_of
-from agent.core.crdt.editor import Editor
-from agent.core.crdt.partial import Selection
-from agent.core.stored_names import (
+from agent.documents.crdt.editor import Editor
+from agent.documents.crdt.partial import Selection
+from agent.documents.interface.jobs import Replica
+from agent.documents.interface.scans import id_scans
+from agent.documents.interface.subjects import Share
+from agent.documents.keys import DocumentKey
+from agent.documents.stored_names import (
     FlagPrefix,
     InternalCollection,
     MarkerPath,
     SubjectPrefix,
 )
-from agent.documents.interface.jobs import Replica
-from agent.documents.interface.scans import id_scans
-from agent.documents.interface.subjects import Share
-from agent.documents.keys import DocumentKey
 
 STORY_MARK: Final = b"story"
 """The marker's value in a story's chat. Releases up to 0.6 left it empty: see `story_names.py`."""

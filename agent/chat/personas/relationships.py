@@ -10,7 +10,7 @@ from agent.chat.personas import ids
 from agent.chat.personas.layout import ChatRequests
 from agent.chat.personas.model import COLLECTION
 from agent.core.clocks.vector import merge
-from agent.core.crdt.render import Renderer
+from agent.documents.crdt.render import Renderer
 from agent.documents.interface.jobs import Replica
 from agent.documents.interface.owners import Operation
 from agent.documents.interface.scans import Reader, Scanner, id_scans

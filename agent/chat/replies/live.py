@@ -33,10 +33,10 @@ from agent.chat.conversations.stored_message import CHECKPOINT_S, SILENCE_S, STR
 from agent.chat.personas.model import COLLECTION, CONTENT_LENGTH_MAX, MESSAGE_LENGTH_MAX, Part, ReplyTokens
 from agent.chat.replies import reply_model
 from agent.chat.replies.reply_model import Output
-from agent.core.crdt.document import Document
-from agent.core.crdt.editor import Editor
-from agent.core.crdt.entries import Entry
-from agent.core.crdt.partial import Selection
+from agent.documents.crdt.document import Document
+from agent.documents.crdt.editor import Editor
+from agent.documents.crdt.entries import Entry
+from agent.documents.crdt.partial import Selection
 from agent.documents.interface.changes import Broadcasts
 from agent.documents.interface.jobs import Write
 from agent.documents.interface.service import Changed, DocumentService, Edit, NotOwnerError, State, Versioned

@@ -12,8 +12,8 @@ from agent.chat.conversations import conversation_model as conversation
 from agent.chat.conversations.conversation_model import MESSAGES
 from agent.chat.conversations.stored_message import INTERRUPTED, LEASE_S, STOPPED, STREAMING, Alternative, StoredMessage, merge_versions
 from agent.chat.personas.model import Part, ReplyTokens
-from agent.core.crdt.editor import EditError, Editor
-from agent.core.crdt.entries import Entry
+from agent.documents.crdt.editor import EditError, Editor
+from agent.documents.crdt.entries import Entry
 from pilotfish.parts import joined, last_pieces, length_of
 
 PARTS_BYTES_MAX: Final = 2 * 1024 * 1024

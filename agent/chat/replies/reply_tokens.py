@@ -11,7 +11,7 @@ from agent.chat.conversations.stored_message import INTERRUPTED
 from agent.chat.personas import ids, model
 from agent.chat.replies.live import Reply, ReplyKey
 from agent.chat.replies.reply_model import Output
-from agent.core.crdt.editor import EditError, encode_value
+from agent.documents.crdt.editor import EditError, encode_value
 from agent.documents.interface.routes import Response
 from agent.runtime.api.errors import NO, ApiError, bad
 

@@ -9,8 +9,8 @@ from collections.abc import Callable
 from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
-from agent.core import words
-from agent.core.words import Word
+from agent.chat import words
+from agent.chat.words import Word
 
 os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # NumPy would otherwise start a thread for each core of the node
 

@@ -26,13 +26,13 @@ from agent.chat.search.passage_reader import PassageReader, shortened
 from agent.chat.search.searches import Searches
 from agent.chat.search.story_names import StoryNames
 from agent.chat.search.word_cache import LOADING_WAIT_S
-from agent.core.replication.partitions import partition_of
-from agent.core.words import terms_of
+from agent.chat.words import terms_of
 from agent.documents.interface.owners import Operation
 from agent.documents.interface.routes import Response
 from agent.documents.interface.service import Versioned
 from agent.documents.interface.subjects import guard_of
 from agent.documents.keys import check_name
+from agent.documents.replication.core.partitions import partition_of
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import bad
 

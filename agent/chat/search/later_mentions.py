@@ -16,7 +16,7 @@ from agent.chat.scoring.fingerprints import fingerprint
 from agent.chat.scoring.relevance import Occurrences, numpy
 from agent.chat.search.corpus import Corpus
 from agent.chat.search.postings import Hit
-from agent.core.words import Word, asks, names_in, plain_words, sentences_of
+from agent.chat.words import Word, asks, names_in, plain_words, sentences_of
 
 STATEMENTS_MAX: Final = 4
 PASSAGES_MAX: Final = 8

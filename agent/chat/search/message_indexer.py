@@ -7,7 +7,7 @@ from agent.chat.indexes.message_index import Manifest, Segment
 from agent.chat.search import postings
 from agent.chat.search.postings import Pages, Searched, Wanted
 from agent.core.clocks.vector import merge
-from agent.core.crdt.entries import Entry, EntryId
+from agent.documents.crdt.entries import Entry, EntryId
 from agent.documents.interface import terms
 from agent.documents.interface.jobs import DAMAGE, decode_entry
 from agent.documents.interface.terms import Rows, Term

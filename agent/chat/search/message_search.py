@@ -25,11 +25,11 @@ from agent.chat.memories.recall import import_scoring
 from agent.chat.personas import ids
 from agent.chat.personas.model import COLLECTION
 from agent.chat.scoring.meaning import Meaning
+from agent.chat.words import query_words
 from agent.core.clocks.vector import merge
-from agent.core.crdt.document import Document
-from agent.core.crdt.entries import EntryId
-from agent.core.crdt.partial import Selection
-from agent.core.words import query_words
+from agent.documents.crdt.document import Document
+from agent.documents.crdt.entries import EntryId
+from agent.documents.crdt.partial import Selection
 from agent.documents.interface.jobs import DAMAGE, PREFETCH_DOCUMENTS, Need, Phase, Replica
 from agent.documents.interface.scans import Scanner
 from agent.documents.interface.service import DocumentService, NotOwnerError, Versioned

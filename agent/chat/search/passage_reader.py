@@ -13,8 +13,8 @@ from agent.chat.personas import ids
 from agent.chat.personas.context_model import Fact, Passage
 from agent.chat.scoring.topics import Topic
 from agent.chat.search.message_search import MessageSearch
-from agent.core.crdt.entries import EntryId
-from agent.core.words import plain_words
+from agent.chat.words import plain_words
+from agent.documents.crdt.entries import EntryId
 from agent.documents.keys import DocumentKey
 
 if TYPE_CHECKING:

@@ -14,7 +14,7 @@ from agent.chat.scoring.topics import Topic
 from agent.chat.scoring.vectors import VectorSet
 from agent.chat.search.corpus import Corpus
 from agent.chat.search.postings import Hit
-from agent.core.words import ABOUT_SPEAKER, ASKS, Word, terms_of
+from agent.chat.words import ABOUT_SPEAKER, ASKS, Word, terms_of
 
 CANDIDATES_MAX: Final = 1024
 SHORTLIST_FROM: Final = 4096

@@ -10,18 +10,18 @@ from collections.abc import Iterable
 from itertools import chain
 from typing import Final, NamedTuple
 
+from agent.chat import words
 from agent.chat.conversations.conversation_model import MESSAGES
 from agent.chat.conversations.forgetting import fingerprint_of
 from agent.chat.conversations.stored_message import merge_versions
 from agent.chat.indexes.message_index import Segment
 from agent.chat.scoring import relevance
 from agent.chat.scoring.relevance import Array, numpy
-from agent.core import words
-from agent.core.crdt.entries import Entry, EntryId, Kind
-from agent.core.stored_names import IndexName
+from agent.documents.crdt.entries import Entry, EntryId, Kind
 from agent.documents.interface import terms
 from agent.documents.interface.terms import Rows, Term, name_hash
 from agent.documents.keys import DocumentKey
+from agent.documents.stored_names import IndexName
 
 PAGE_POSTINGS: Final = 256
 """Pages of words hold up to this many on average."""

@@ -19,11 +19,11 @@ from agent.chat.personas import ids
 from agent.chat.personas.ownership import has_story_mark
 from agent.chat.personas.stories import story_of
 from agent.core.clocks.hybrid import physical_ms
-from agent.core.crdt.partial import Selection
-from agent.core.stored_names import FlagPrefix
+from agent.documents.crdt.partial import Selection
 from agent.documents.interface.jobs import Need, Replica
 from agent.documents.interface.service import Changed, DocumentService, State
 from agent.documents.keys import DocumentKey
+from agent.documents.stored_names import FlagPrefix
 
 READ_MESSAGES: Final = 64
 KNOWN_MAX: Final = 100_000

@@ -22,7 +22,7 @@ from agent.chat.indexes.scope_cache import ScopeCache, Section
 from agent.chat.indexes.scopes import Scope
 from agent.chat.memories.recall import import_scoring
 from agent.chat.search.message_search import MessageSearch
-from agent.core.crdt.entries import Entry
+from agent.documents.crdt.entries import Entry
 from agent.documents.interface.service import Edit, NotOwnerError
 from agent.documents.keys import DocumentKey
 from agent.runtime.api.errors import ApiError

@@ -20,17 +20,17 @@ from agent.chat.personas.model import COLLECTION
 from agent.chat.personas.ownership import indexing_conversation, share_of_namesake
 from agent.chat.personas.routing import user_in
 from agent.core.clocks.hybrid import physical_ms
-from agent.core.crdt.document import Document
-from agent.core.crdt.editor import Editor
-from agent.core.crdt.entries import Change, Entry, EntryId, Kind
-from agent.core.replication.partitions import REPLICA_ID_LENGTH
-from agent.core.replication.roster import KnownReplica
-from agent.core.stored_names import MarkerPath
+from agent.documents.crdt.document import Document
+from agent.documents.crdt.editor import Editor
+from agent.documents.crdt.entries import Change, Entry, EntryId, Kind
 from agent.documents.interface.changes import delivered_entries
 from agent.documents.interface.jobs import Replica, Write
 from agent.documents.interface.service import NotOwnerError
 from agent.documents.interface.subjects import erasure_state
 from agent.documents.keys import DocumentKey
+from agent.documents.replication.core.partitions import REPLICA_ID_LENGTH
+from agent.documents.replication.core.roster import KnownReplica
+from agent.documents.stored_names import MarkerPath
 
 ROUND_ENTRIES: Final = 500
 ROUND_BYTES: Final = 1024 * 1024

@@ -26,8 +26,8 @@ from agent.chat.search.context_api import ContextApi
 from agent.chat.turns.begin import begin, turn_away
 from agent.chat.turns.calls import PersonaCalls, RouteCaller, read_message
 from agent.chat.turns.model import TurnRequest
-from agent.core.crdt.editor import Editor
-from agent.core.crdt.partial import Selection
+from agent.documents.crdt.editor import Editor
+from agent.documents.crdt.partial import Selection
 from agent.documents.interface.routes import CONSISTENCY, Response
 from agent.documents.interface.service import NotOwnerError
 from agent.runtime.api.call import Call

@@ -13,12 +13,12 @@ import msgspec
 
 from agent.cli import cluster_text as text
 from agent.cli import series_options
-from agent.core.anomaly.detector import WARM_UP, Anomaly, alarms
-from agent.core.anomaly.root_cause import Graph, Metrics, rank_causes, traffic_metric
-from agent.core.timeseries.reader import Options, Points, read_edges, read_series
-from agent.core.timeseries.spelling import Spelling
-from agent.core.timeseries.table import BYTES_MAX
-from agent.core.timeseries.times import iso, parse_time
+from agent.coordinator.anomaly.detector import WARM_UP, Anomaly, alarms
+from agent.coordinator.anomaly.root_cause import Graph, Metrics, rank_causes, traffic_metric
+from agent.coordinator.timeseries.reader import Options, Points, read_edges, read_series
+from agent.coordinator.timeseries.spelling import Spelling
+from agent.coordinator.timeseries.table import BYTES_MAX
+from agent.coordinator.timeseries.times import iso, parse_time
 
 PANELS_MAX: Final = 12
 

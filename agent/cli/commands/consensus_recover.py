@@ -14,18 +14,18 @@ import msgspec
 
 from agent.consensus import member_state as kept
 from agent.consensus.bootstrap import floor_now
+from agent.consensus.hierarchy.core.part import regional_registry
+from agent.consensus.machine.machine import Machine
+from agent.consensus.machine.registry import Registry, SnapshotError, UnknownCommand
+from agent.consensus.machine.snapshot import read_snapshot
 from agent.consensus.member_state import MemberState, MemberStateError
+from agent.consensus.modes.core.epoch import decode_kept
 from agent.consensus.recovery import sole_member, write_group
-from agent.core.hierarchy.part import regional_registry
-from agent.core.machine.machine import Machine
-from agent.core.machine.registry import Registry, SnapshotError, UnknownCommand
-from agent.core.machine.snapshot import read_snapshot
-from agent.core.modes.epoch import decode_kept
-from agent.core.replica.log import MEMBERS, Members, Recovered, SnapshotMeta
-from agent.core.wal.errors import WalCorrupt
+from agent.consensus.replica.log import MEMBERS, Members, Recovered, SnapshotMeta
+from agent.consensus.wal.core.errors import WalCorrupt
+from agent.consensus.wal.folder import WalInUse
+from agent.consensus.wal.store import Wal
 from agent.runtime.log import Logger
-from agent.runtime.wal.folder import WalInUse
-from agent.runtime.wal.store import Wal
 
 LOST_WAL_PREFIX: Final = "wal.lost-"
 

@@ -13,7 +13,7 @@ from agent.cli import cluster_text as text
 from agent.cli import coordinator_client
 from agent.cli.admin_client import Admin, AdminError
 from agent.cli.coordinator_client import CoordinatorError
-from agent.core.failure.trend import WARM_UP
+from agent.coordinator.failure.trend import WARM_UP
 
 Rows = list[dict[str, Any]]
 COORDINATOR_ONLY: Final = ("recoveries", "models")

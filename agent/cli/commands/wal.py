@@ -8,10 +8,10 @@ from typing import Any
 
 import msgspec
 
-from agent.core.wal.disk import SEGMENT
-from agent.core.wal.errors import REMEDY
-from agent.core.wal.inspect import Report, dump, inspect
-from agent.runtime.wal.folder import RealFolder
+from agent.consensus.wal.core.disk import SEGMENT
+from agent.consensus.wal.core.errors import REMEDY
+from agent.consensus.wal.core.inspect import Report, dump, inspect
+from agent.consensus.wal.folder import RealFolder
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:

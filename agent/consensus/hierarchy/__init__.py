@@ -1,4 +1,4 @@
 """Runs the global, multi-region consensus group: the region's replica, cross-region transport, commands and reads.
 
-It builds on `agent.core.hierarchy` and on the regional group in `agent.consensus`.
+It builds on `agent.consensus.hierarchy.core` and on the regional group in `agent.consensus`.
 """

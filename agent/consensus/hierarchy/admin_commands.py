@@ -12,7 +12,7 @@ from agent.consensus.hierarchy.messages import HOPS_MAX, AdminRequest, AdminResp
 from agent.consensus.hierarchy.messaging import GlobalMessenger
 from agent.consensus.hierarchy.recovery import LOCAL_ACTIONS, RegionCommandError, regroup
 from agent.consensus.hierarchy.region_replica import RegionReplica
-from agent.core.replica.log import Members, Peer
+from agent.consensus.replica.log import Members, Peer
 
 WAIT_S: Final = 10.0
 LEADER_S: Final = 10.0

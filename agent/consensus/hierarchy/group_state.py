@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING, Final
 from agent.cluster.region_endpoints import EndpointsByRegion
 from agent.consensus.hierarchy.bootstrap import GlobalBootstrap
 from agent.consensus.hierarchy.config import HierarchyConfig
+from agent.consensus.hierarchy.core.part import GlobalPart
 from agent.consensus.hierarchy.region_replica import RegionReplica
 from agent.consensus.hierarchy.stats import GlobalStats
 from agent.consensus.hierarchy.status_cache import StatusCache
 from agent.consensus.hierarchy.transport import RegionTransport
 from agent.consensus.leader_loss import LeaderLoss
 from agent.consensus.service import Consensus
-from agent.core.hierarchy.part import GlobalPart
 
 if TYPE_CHECKING:
     from agent.runtime.transport.tls import MutualTls

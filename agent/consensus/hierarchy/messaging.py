@@ -11,9 +11,9 @@ from agent.consensus.hierarchy import messages
 from agent.consensus.hierarchy.group_state import GlobalState
 from agent.consensus.hierarchy.region_replica import RegionReplica
 from agent.consensus.messages import GlobalEnvelope, Queries, QueryResults
-from agent.core.raft import wire as raft_wire
-from agent.core.raft.messages import Message as RaftMessage
-from agent.core.replica.io import Unreachable
+from agent.consensus.raft import wire as raft_wire
+from agent.consensus.raft.messages import Message as RaftMessage
+from agent.consensus.replica.io import Unreachable
 
 UNREACHABLE_S: Final = 0.25
 """Minimum interval between `Unreachable` inputs for one region."""

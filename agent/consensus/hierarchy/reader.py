@@ -1,7 +1,8 @@
 """Reads of the local copy of the global state, and tracking of its freshness.
 
 Linearizable: the global group commits a mark after the read starts, and the read waits until the local copy has applied it.
-Concurrent reads share a mark. ReadIndex and leases are unsafe here (`agent.core.hierarchy.representative`), so `lease` does the same.
+Concurrent reads share a mark. ReadIndex and leases are unsafe here (`agent.consensus.hierarchy.core.representative`), so `lease` does
+the same.
 
 Stale: served locally if the copy is known to hold everything committed up to `max_staleness` ago, otherwise through a mark. The
 region's representative commits marks periodically, more often while such reads arrive. Other agents ask it which index was fresh at
@@ -14,10 +15,10 @@ from collections.abc import Callable
 from math import inf
 from typing import Final, Protocol
 
+from agent.consensus.hierarchy.core.commands import Mark
 from agent.consensus.interfaces import Ready
-from agent.core.hierarchy.commands import Mark
-from agent.core.machine.envelope import encode_command
-from agent.core.machine.outcome import Outcome
+from agent.consensus.machine.envelope import encode_command
+from agent.consensus.machine.outcome import Outcome
 
 MARK: Final = encode_command(Mark())
 READS_MAX: Final = 20_000

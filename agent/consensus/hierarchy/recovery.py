@@ -10,13 +10,13 @@ from typing import Final
 
 from agent.consensus.bootstrap import floor_now
 from agent.consensus.hierarchy.bootstrap import groups_of
+from agent.consensus.hierarchy.core.commands import Recover, Regroup
 from agent.consensus.hierarchy.group_state import GlobalState
 from agent.consensus.interfaces import Job
+from agent.consensus.machine.envelope import encode_command
+from agent.consensus.machine.outcome import Outcome
 from agent.consensus.member_state import draw_id
-from agent.core.hierarchy.commands import Recover, Regroup
-from agent.core.machine.envelope import encode_command
-from agent.core.machine.outcome import Outcome
-from agent.core.replica.log import Members, Peer
+from agent.consensus.replica.log import Members, Peer
 
 LOCAL_ACTIONS: Final = ("recover", "join")
 

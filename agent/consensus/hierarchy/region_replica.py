@@ -1,7 +1,7 @@
 """The region's replica in the global group. It uses the regional log as its disk and lasts for one regional leadership term.
 
-It follows the host contract of `agent.core.hierarchy.representative`: ordered inputs, one local persist proposal at a time, and `progress`
-after entries are applied. Inputs are batched per event loop iteration.
+It follows the host contract of `agent.consensus.hierarchy.core.representative`: ordered inputs, one local persist proposal at a time, and
+`progress` after entries are applied. Inputs are batched per event loop iteration.
 """
 
 import asyncio
@@ -13,17 +13,17 @@ from random import Random, SystemRandom
 from typing import Final
 
 from agent.consensus.hierarchy.config import HierarchyTiming
+from agent.consensus.hierarchy.core.part import LOG_BYTES, GlobalPart
+from agent.consensus.hierarchy.core.representative import ActingEffect, CommandApplied, Representative, ToRegion
 from agent.consensus.hierarchy.stats import GlobalStats
 from agent.consensus.host import Host
 from agent.consensus.interfaces import Job
-from agent.core.hierarchy.part import LOG_BYTES, GlobalPart
-from agent.core.hierarchy.representative import ActingEffect, CommandApplied, Representative, ToRegion
-from agent.core.machine.envelope import seal
-from agent.core.machine.outcome import Outcome
-from agent.core.raft.config import RaftConfig
-from agent.core.raft.core import Raft
-from agent.core.replica.io import Change, Changed, Input, Propose, Proposed, Refused, Transfer, Wake
-from agent.core.replica.log import Members
+from agent.consensus.machine.envelope import seal
+from agent.consensus.machine.outcome import Outcome
+from agent.consensus.raft.config import RaftConfig
+from agent.consensus.raft.core import Raft
+from agent.consensus.replica.io import Change, Changed, Input, Propose, Proposed, Refused, Transfer, Wake
+from agent.consensus.replica.log import Members
 
 RETRY_S: Final = 0.02
 """Delay before retrying a write that the regional group refused."""

@@ -16,6 +16,7 @@ from agent.consensus.hierarchy import messages, report
 from agent.consensus.hierarchy.admin_commands import RegionCommands
 from agent.consensus.hierarchy.bootstrap import rivals_of
 from agent.consensus.hierarchy.config import HierarchyConfig
+from agent.consensus.hierarchy.core.part import LIMITS
 from agent.consensus.hierarchy.forwarding import GlobalForwarder
 from agent.consensus.hierarchy.group_state import POLL_S, GlobalState
 from agent.consensus.hierarchy.messaging import GlobalMessenger
@@ -23,18 +24,17 @@ from agent.consensus.hierarchy.reader import WANTED_S, GlobalReader
 from agent.consensus.hierarchy.region_replica import RegionReplica
 from agent.consensus.hierarchy.status import GlobalStatus
 from agent.consensus.interfaces import Job
+from agent.consensus.machine.commands import SetLimits
+from agent.consensus.machine.envelope import encode_command
+from agent.consensus.machine.machine import Machine
+from agent.consensus.machine.outcome import Outcome
 from agent.consensus.query_server import QueryHandler, QueryServer
+from agent.consensus.raft import wire as raft_wire
 from agent.consensus.reader import Consistency
 from agent.consensus.remote_reads import Answer, RemoteReader
+from agent.consensus.replica.io import Changed, Receive
+from agent.consensus.replica.log import Members
 from agent.core.gossip.facts import RegionEndpoint
-from agent.core.hierarchy.part import LIMITS
-from agent.core.machine.commands import SetLimits
-from agent.core.machine.envelope import encode_command
-from agent.core.machine.machine import Machine
-from agent.core.machine.outcome import Outcome
-from agent.core.raft import wire as raft_wire
-from agent.core.replica.io import Changed, Receive
-from agent.core.replica.log import Members
 from agent.core.swim.messages import Place
 from agent.runtime.peers.wire import Frame
 

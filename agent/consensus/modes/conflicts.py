@@ -6,10 +6,10 @@ Inspecting a command's keys costs microseconds, so only part of the traffic is s
 from collections import deque
 from typing import Final
 
-from agent.core.machine.envelope import TICK
-from agent.core.machine.footprints import keys_in
-from agent.core.machine.registry import Registry
-from agent.core.raft.fast.keys import Pending
+from agent.consensus.machine.envelope import TICK
+from agent.consensus.machine.footprints import keys_in
+from agent.consensus.machine.registry import Registry
+from agent.consensus.raft.fast.keys import Pending
 
 COMMANDS_MAX: Final = 4_096
 """Commands per sampling period."""

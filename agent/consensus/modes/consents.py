@@ -11,9 +11,9 @@ from typing import Final
 from msgspec import Struct
 
 from agent.consensus.machine_time import MachineTime
-from agent.core.modes.epoch import decode_epoch
-from agent.core.pbft.context import faults, quorum
-from agent.core.replica.log import COMMAND, EPOCH
+from agent.consensus.modes.core.epoch import decode_epoch
+from agent.consensus.pbft.context import faults, quorum
+from agent.consensus.replica.log import COMMAND, EPOCH
 
 LASTS_S: Final = 120.0
 """How long a consent remains valid."""

@@ -1,7 +1,7 @@
-"""Collects per-window measurements and feeds them to the mode controller (`core/modes/controller.py`).
+"""Collects per-window measurements and feeds them to the mode controller (`consensus/modes/core/controller.py`).
 
 The leader measures its traffic, and followers report their errors each window. In a Byzantine epoch each voter uses only its own
-observations. Runs only if `consensus.mode` is `auto` or a model is configured (`core/modes/adviser.py`).
+observations. Runs only if `consensus.mode` is `auto` or a model is configured (`consensus/modes/core/adviser.py`).
 """
 
 from statistics import median
@@ -11,11 +11,11 @@ from agent.consensus.group_state import GroupState
 from agent.consensus.lifecycle import Membership
 from agent.consensus.messages import Window
 from agent.consensus.modes.conflicts import Conflicts
+from agent.consensus.modes.core import controller
+from agent.consensus.modes.core.adviser import Advice, Adviser
+from agent.consensus.modes.core.controller import Controller, GroupStats, ModeRecommendation
+from agent.consensus.modes.core.epoch import BYZANTINE, NAMES
 from agent.consensus.status import SelectorStatus
-from agent.core.modes import controller
-from agent.core.modes.adviser import Advice, Adviser
-from agent.core.modes.controller import Controller, GroupStats, ModeRecommendation
-from agent.core.modes.epoch import BYZANTINE, NAMES
 
 SAMPLE_INTERVAL_S: Final = 1.0
 SAMPLE_S: Final = 0.2

@@ -16,12 +16,12 @@ from agent.consensus.group_state import GroupState
 from agent.consensus.lifecycle import Membership
 from agent.consensus.messages import Consent, Window
 from agent.consensus.modes.consents import EpochProposal
+from agent.consensus.modes.core.epoch import BYZANTINE, BYZANTINE_VOTERS, FAST, NAMES, Epoch, EpochState, Tuning, encode_epoch, without_key
+from agent.consensus.modes.core.path_choice import PathChoice
+from agent.consensus.modes.core.signing import context_of
 from agent.consensus.modes.selector import ModeSelector
+from agent.consensus.replica.io import EpochStarted
 from agent.consensus.status import ModeStatus
-from agent.core.modes.epoch import BYZANTINE, BYZANTINE_VOTERS, FAST, NAMES, Epoch, EpochState, Tuning, encode_epoch, without_key
-from agent.core.modes.path_choice import PathChoice
-from agent.core.modes.signing import context_of
-from agent.core.replica.io import EpochStarted
 
 AUTO: Final = "auto"
 AGAIN_S: Final = 1.0

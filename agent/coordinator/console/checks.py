@@ -9,10 +9,10 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from agent.coordinator.anomaly.observations import InsightsReport
 from agent.coordinator.console.components import consensus_groups, sections
 from agent.coordinator.console.overview import Reading
 from agent.coordinator.record import AgentRecord
-from agent.core.anomaly.observations import InsightsReport
 from agent.core.control.components import CachingReport, CommandsReport, ConsensusReport, RoomsReport
 from agent.core.control.health import Finding
 from agent.core.text import plural

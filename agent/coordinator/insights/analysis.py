@@ -8,16 +8,16 @@ from typing import Final
 import msgspec
 from aiohttp import web
 
+from agent.coordinator.anomaly.incidents import Analyzer, Change
+from agent.coordinator.anomaly.observations import Observation
+from agent.coordinator.anomaly.view import Insights, gauges, view
+from agent.coordinator.failure.trend import FAILURE_MODEL
 from agent.coordinator.insights.reports import observation_of
 from agent.coordinator.insights.stored_incidents import StoredIncidents
 from agent.coordinator.part import Context, Part, Route
 from agent.coordinator.store.interfaces import StoreError, Term
 from agent.coordinator.workloads.replica import service_of
-from agent.core.anomaly.incidents import Analyzer, Change
-from agent.core.anomaly.observations import Observation
-from agent.core.anomaly.view import Insights, gauges, view
 from agent.core.control.health import Finding
-from agent.core.failure.trend import FAILURE_MODEL
 from agent.core.models.lifecycle import Lifecycle
 from agent.core.schema import Schema, operation, response_schemas
 from agent.core.text import plural

@@ -6,9 +6,9 @@ from typing import Final
 
 from msgspec import Struct, field
 
+from agent.coordinator.anomaly.observations import Failure
+from agent.coordinator.failure.pod_usage import PodUsage
 from agent.coordinator.scaling.pod_metrics import SIDECAR, MeasuredPod
-from agent.core.anomaly.observations import Failure
-from agent.core.failure.pod_usage import PodUsage
 from agent.core.quantities import amount
 from agent.runtime.reflector import Metadata, Resource
 

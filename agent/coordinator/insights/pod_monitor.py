@@ -10,12 +10,12 @@ from contextlib import suppress
 
 import msgspec
 
+from agent.coordinator.failure.pod_usage import COMMAND, PodUsage
 from agent.coordinator.fleet import AgentCommandError
 from agent.coordinator.insights.pod import Pod
 from agent.coordinator.part import Context
 from agent.coordinator.record import AgentRecord
 from agent.coordinator.scaling.pod_metrics import MeasuredPod, list_pod_metrics
-from agent.core.failure.pod_usage import COMMAND, PodUsage
 from agent.runtime.kubernetes import Kubernetes, KubernetesError, own_cluster
 from agent.runtime.reflector import Key, Reflector
 

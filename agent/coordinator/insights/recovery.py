@@ -14,18 +14,9 @@ import msgspec
 from aiohttp import web
 from msgspec.structs import replace
 
+from agent.coordinator.anomaly.observations import Prediction
 from agent.coordinator.audit import AuditEvent
-from agent.coordinator.fleet import AgentCommandError
-from agent.coordinator.insights.pod_monitor import PodMonitor
-from agent.coordinator.insights.reports import insights_of, retirement_of
-from agent.coordinator.insights.restart import RestartError, preflight, restart
-from agent.coordinator.insights.stored_evidence import StoredEvidence
-from agent.coordinator.part import Context, Part, Route
-from agent.coordinator.record import AgentRecord
-from agent.coordinator.store.interfaces import Term
-from agent.coordinator.workloads.replica import service_of
-from agent.core.anomaly.observations import Prediction
-from agent.core.failure.budget import (
+from agent.coordinator.failure.budget import (
     HOUR_S,
     Group,
     Phase,
@@ -38,8 +29,17 @@ from agent.core.failure.budget import (
     shortage,
     total_load,
 )
-from agent.core.failure.evidence import missing_evidence
-from agent.core.failure.memory import Baseline, next_baseline
+from agent.coordinator.failure.evidence import missing_evidence
+from agent.coordinator.failure.memory import Baseline, next_baseline
+from agent.coordinator.fleet import AgentCommandError
+from agent.coordinator.insights.pod_monitor import PodMonitor
+from agent.coordinator.insights.reports import insights_of, retirement_of
+from agent.coordinator.insights.restart import RestartError, preflight, restart
+from agent.coordinator.insights.stored_evidence import StoredEvidence
+from agent.coordinator.part import Context, Part, Route
+from agent.coordinator.record import AgentRecord
+from agent.coordinator.store.interfaces import Term
+from agent.coordinator.workloads.replica import service_of
 from agent.core.schema import Schema, operation, response_schemas
 
 PREFIX: Final = "recovery/v1/"

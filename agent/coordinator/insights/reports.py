@@ -2,11 +2,11 @@
 
 import msgspec
 
+from agent.coordinator.anomaly.observations import InsightsReport, Observation
+from agent.coordinator.failure.budget import RetirementReport
 from agent.coordinator.record import AgentRecord
 from agent.coordinator.workloads.replica import service_of
-from agent.core.anomaly.observations import InsightsReport, Observation
 from agent.core.control.sections import ServiceReport
-from agent.core.failure.budget import RetirementReport
 
 
 def insights_of(record: AgentRecord) -> InsightsReport:

@@ -6,8 +6,8 @@ from pathlib import Path
 from typing import Final
 
 from agent.coordinator.config import CoordinatorConfig
+from agent.coordinator.failure.budget import Recovery
 from agent.coordinator.scaling import webhook
-from agent.core.failure.budget import Recovery
 from agent.core.webhook_signature import secret_of
 from agent.runtime.kubernetes import Kubernetes, KubernetesError, own_cluster
 

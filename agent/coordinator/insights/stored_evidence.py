@@ -6,9 +6,9 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
+from agent.coordinator.failure.budget import HOUR_S, Group
+from agent.coordinator.failure.evidence import Evidence
 from agent.coordinator.store.interfaces import OutcomeUnknown, Store, StoreUnavailable, Term
-from agent.core.failure.budget import HOUR_S, Group
-from agent.core.failure.evidence import Evidence
 
 PREFIX: Final = "recovery-evidence/v1/"
 REFRESH_S: Final = 24 * HOUR_S

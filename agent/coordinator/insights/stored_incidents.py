@@ -5,8 +5,8 @@ from typing import Final
 
 import msgspec
 
+from agent.coordinator.anomaly.incidents import Analyzer, Change, Incident
 from agent.coordinator.store.interfaces import OutcomeUnknown, Store, StoreUnavailable, Term, TermOver, TooLarge
-from agent.core.anomaly.incidents import Analyzer, Change, Incident
 from agent.runtime.log import Logger
 
 PREFIX: Final = "insights/v1/"

@@ -8,11 +8,11 @@ from msgspec.structs import replace
 
 from agent.coordinator.fleet import Fleet
 from agent.coordinator.record import AgentRecord
+from agent.coordinator.rollouts.core.counts import Meter, Window, late_after_s, not_sent, slow_bucket, totals
+from agent.coordinator.rollouts.core.signals import DELAYS, FAILURES, LATE, SignalGroup, rate_bounds
+from agent.coordinator.rollouts.core.steps import StepObservation, bar
 from agent.coordinator.rollouts.model import Rollout
 from agent.coordinator.workloads.traffic import traffic_of
-from agent.core.rollout.counts import Meter, Window, late_after_s, not_sent, slow_bucket, totals
-from agent.core.rollout.signals import DELAYS, FAILURES, LATE, SignalGroup, rate_bounds
-from agent.core.rollout.steps import StepObservation, bar
 from agent.core.text import plural
 
 BEGIN_REQUESTS: Final = 100

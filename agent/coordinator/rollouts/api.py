@@ -10,9 +10,9 @@ from msgspec.structs import replace
 from agent.coordinator.access_control import caller
 from agent.coordinator.api.body import read_body
 from agent.coordinator.part import Context, Route
+from agent.coordinator.rollouts.core.steps import RolloutPlan, bar
 from agent.coordinator.rollouts.model import Phase, Restart, RestartPlan, Rollout, RolloutEvent
 from agent.coordinator.rollouts.runner import RolloutsPart
-from agent.core.rollout.steps import RolloutPlan, bar
 from agent.core.schema import TEXT, Schema, operation, response_schemas
 from agent.core.units import Count
 from agent.runtime.api.errors import NO, ApiError

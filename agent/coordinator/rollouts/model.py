@@ -4,7 +4,7 @@ from typing import Final, Literal
 
 from msgspec import Struct
 
-from agent.core.rollout.steps import RolloutPlan
+from agent.coordinator.rollouts.core.steps import RolloutPlan
 from agent.core.units import Duration, Positive, Share
 
 Phase = Literal["running", "paused", "done", "back"]

@@ -11,13 +11,13 @@ from agent.coordinator.fleet import AgentCommandError
 from agent.coordinator.part import Context, Part
 from agent.coordinator.record import AgentState
 from agent.coordinator.rollouts.analysis import CanaryAnalysis, blocking_reason
+from agent.coordinator.rollouts.core.steps import Move, RolloutPlan, StepObservation, judge, problems
 from agent.coordinator.rollouts.model import HISTORY_MAX, ROLLOUTS, Phase, Restart, RestartPlan, Rollout, RolloutEvent
 from agent.coordinator.rollouts.preflight import obstacles
 from agent.coordinator.rollouts.restarts import Watch, advance, chosen
 from agent.coordinator.store.interfaces import Term
 from agent.coordinator.workloads.traffic import services_of
 from agent.core.control import topics
-from agent.core.rollout.steps import Move, RolloutPlan, StepObservation, judge, problems
 from agent.core.routing.shift import Shift, is_discovered
 from agent.runtime.api.errors import NO, ApiError
 from agent.runtime.task_set import TaskSet

@@ -5,17 +5,17 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from agent.coordinator.scaling.core.daily_forecast import DailyForecaster
+from agent.coordinator.scaling.core.engine import Decision, Engine, Observation, horizon
+from agent.coordinator.scaling.core.forecast import Forecaster, Seasonal
+from agent.coordinator.scaling.core.learned_forecast import LearnedForecast, forecast_model
+from agent.coordinator.scaling.core.pools import mix
+from agent.coordinator.scaling.core.targets import Reading, round_up
 from agent.coordinator.scaling.observations import Observations, Scope
 from agent.coordinator.scaling.policy import ScalingDecision, ScalingPolicy, ScalingStatus
 from agent.coordinator.scaling.rollouts import ReplicaFloor
 from agent.coordinator.scaling.workload import Workload
 from agent.core.models.lifecycle import Lifecycle
-from agent.core.scaling.daily_forecast import DailyForecaster
-from agent.core.scaling.engine import Decision, Engine, Observation, horizon
-from agent.core.scaling.forecast import Forecaster, Seasonal
-from agent.core.scaling.learned_forecast import LearnedForecast, forecast_model
-from agent.core.scaling.pools import mix
-from agent.core.scaling.targets import Reading, round_up
 
 HISTORY_MAX: Final = 50
 UNKNOWN: Final = -1

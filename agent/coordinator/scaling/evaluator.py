@@ -11,6 +11,8 @@ from agent.coordinator.audit import AuditEvent
 from agent.coordinator.part import Context, Part
 from agent.coordinator.rollouts.model import ROLLOUTS, Rollout
 from agent.coordinator.scaling.autoscaler import NO_FLOOR, Autoscaler
+from agent.coordinator.scaling.core.engine import Decision
+from agent.coordinator.scaling.core.learned_forecast import MODEL_PREFIX
 from agent.coordinator.scaling.kubernetes import selector_of
 from agent.coordinator.scaling.observations import Observations, Scope, without_port
 from agent.coordinator.scaling.outputs import Actuator, ScalerServers
@@ -25,8 +27,6 @@ from agent.coordinator.store.interfaces import StoreError, StoreUnavailable, Ter
 from agent.core.control import topics
 from agent.core.control.health import Finding
 from agent.core.models.lifecycle import Lifecycle
-from agent.core.scaling.engine import Decision
-from agent.core.scaling.learned_forecast import MODEL_PREFIX
 from agent.core.text import plural
 from agent.runtime.kubernetes import KubernetesError
 

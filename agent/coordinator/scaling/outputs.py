@@ -11,14 +11,14 @@ from agent.coordinator.config import CoordinatorTls
 from agent.coordinator.part import Context
 from agent.coordinator.scaling.autoscaler import UNKNOWN, Autoscaler
 from agent.coordinator.scaling.config import CoordinatorScaling, ExternalMetrics
+from agent.coordinator.scaling.core.engine import Decision
+from agent.coordinator.scaling.core.targets import round_up
 from agent.coordinator.scaling.external import application
 from agent.coordinator.scaling.kubernetes import ScaleClient, replicas_of
 from agent.coordinator.scaling.status_cache import StatusCache
 from agent.coordinator.scaling.webhook import deliver
 from agent.coordinator.tls import ApiTls
 from agent.core.host_port import host_and_port, host_of, join_address
-from agent.core.scaling.engine import Decision
-from agent.core.scaling.targets import round_up
 from agent.runtime.runner import make_runner
 
 AGAIN_S: Final = 5.0

@@ -5,7 +5,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from agent.core.scaling.policy import Policy, problems
+from agent.coordinator.scaling.core.policy import Policy, problems
 
 NAME: Final = re.compile(r"[0-9a-z]([0-9a-z.-]{0,251}[0-9a-z])?")
 """A Kubernetes object name (DNS subdomain)."""

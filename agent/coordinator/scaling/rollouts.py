@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 from msgspec import Struct
 
 from agent.coordinator.rollouts.model import Rollout
-from agent.core.scaling.targets import round_up
+from agent.coordinator.scaling.core.targets import round_up
 
 
 class ReplicaFloor(Struct, frozen=True):

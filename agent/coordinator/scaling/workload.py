@@ -2,9 +2,9 @@
 
 from typing import Final, NamedTuple, Protocol
 
+from agent.coordinator.scaling.core.policy import Policy
+from agent.coordinator.scaling.core.targets import UTILIZATIONS, Reading, round_up
 from agent.coordinator.workloads.replica import Replica
-from agent.core.scaling.policy import Policy
-from agent.core.scaling.targets import UTILIZATIONS, Reading, round_up
 
 CPU_START_UP_S: Final = 300.0
 """For this long after a pod's start, CPU samples count only if it was Ready throughout. The HPA has the same period."""

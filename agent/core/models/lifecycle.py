@@ -5,8 +5,8 @@ from math import sqrt
 from statistics import fmean
 from typing import Final, NamedTuple
 
+from agent.core.models.forest import Forest
 from agent.core.models.spec import Model, ModelSpec, Sample
-from agent.core.modes.forest import Forest
 
 STANDARD_ERRORS: Final = 2.0
 """A lead smaller than this could be chance."""

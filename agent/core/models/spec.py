@@ -5,7 +5,7 @@ from typing import Annotated, Final, Literal
 
 from msgspec import Meta, Struct
 
-from agent.core.modes.forest import Forest, problem_with
+from agent.core.models.forest import Forest, problem_with
 
 BATCH_MAX: Final = 64
 TRAINER_UNAVAILABLE: Final = 3

@@ -1,6 +1,6 @@
 """Loads the JSON ranking model written by `agent.ml.prefetch`."""
 
-from agent.core.modes.forest import Forest, parse_forest
+from agent.core.models.forest import Forest, parse_forest
 from agent.core.prefetch.samples import FEATURES
 
 

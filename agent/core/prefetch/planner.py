@@ -10,7 +10,7 @@ from math import exp
 from typing import Final, NamedTuple
 
 from agent.core.hot.spacesaving import SpaceSaving
-from agent.core.modes.forest import Forest
+from agent.core.models.forest import Forest
 from agent.core.prefetch.cooccurrence import MARK, WINDOW, Cooccurrence
 from agent.core.prefetch.cost_model import Budget, Price, gain_ms
 from agent.core.prefetch.markov import Learner, Markov, VisitorHistories

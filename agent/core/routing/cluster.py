@@ -57,7 +57,7 @@ class Cluster(EndpointSet):
         """Set while cache advice wants samples. Takes an exchange and its response head, and returns a `BodyObserver` or None."""
         self.reads_prompts: bool = service.model_api is not None or service.balance.policy == "ml_optimized"
         self.model_service: object | None = None
-        """See `agent.core.inference.service`."""
+        """See `agent.proxy.inference.core.service`."""
         self._state_owners: StateOwners | None = None
         self._rotate_at = 0.0
         self.diverted: Endpoint | None = None

@@ -10,14 +10,14 @@ import msgspec
 import psycopg
 from psycopg.conninfo import make_conninfo
 
-from agent.core.sql.calls import Driver, Procedure
-from agent.core.sql.errors import SqlError
-from agent.core.sql.quoting import identifier
-from agent.core.sql.shard_map import ShardMap, Table, decode_map
 from agent.database.addresses import shard_url
 from agent.database.config import DatabaseConfig
-from agent.runtime.postgres.libpq import through_mesh
-from agent.runtime.postgres.url import ServerUrl
+from agent.database.postgres.url import ServerUrl
+from agent.database.sql.calls import Driver, Procedure
+from agent.database.sql.errors import SqlError
+from agent.database.sql.quoting import identifier
+from agent.database.sql.shard_map import ShardMap, Table, decode_map
+from agent.runtime.libpq import through_mesh
 
 LOCK_CLASS: Final = 1885957222
 OPERATOR_LOCK: Final = 1

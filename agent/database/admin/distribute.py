@@ -2,14 +2,14 @@
 
 from collections.abc import Sequence
 
-from agent.core.sql.hashing import bucket_sql
-from agent.core.sql.quoting import identifier, literal
-from agent.core.sql.schema_change import SETTLE, SchemaChange, shard_tables_sql
-from agent.core.sql.shard_map import DATA_SCHEMA, Table, partition_stem
 from agent.database.admin import migrations, prepared
 from agent.database.admin.cluster import AdminError, Cluster
 from agent.database.admin.fence import refresh_routers
 from agent.database.admin.operations import require_settled
+from agent.database.sql.hashing import bucket_sql
+from agent.database.sql.quoting import identifier, literal
+from agent.database.sql.schema_change import SETTLE, SchemaChange, shard_tables_sql
+from agent.database.sql.shard_map import DATA_SCHEMA, Table, partition_stem
 
 
 def distribute(cluster: Cluster, names: Sequence[str]) -> list[str]:

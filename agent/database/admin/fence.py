@@ -18,9 +18,9 @@ from typing import Final
 
 import psycopg
 
-from agent.core.sql.quoting import identifier
 from agent.database.admin import prepared
 from agent.database.admin.cluster import FENCE_LOCK, LOCK_CLASS, LOCK_HOLDERS, TURNSTILE_LOCK, AdminError, Cluster, Server, transactions
+from agent.database.sql.quoting import identifier
 
 _FIRST_WAIT_S: Final = 0.1
 _WORK_WAIT_MAX_S: Final = 2.0

@@ -9,10 +9,10 @@ from typing import Final
 
 import psycopg
 
-from agent.core.sql.quoting import identifier, literal
-from agent.core.sql.schema_change import UPDATE_FOREIGN_TABLES
-from agent.core.sql.shard_map import ShardMap
 from agent.database.admin.cluster import Cluster, Server, with_short_locks
+from agent.database.sql.quoting import identifier, literal
+from agent.database.sql.schema_change import UPDATE_FOREIGN_TABLES
+from agent.database.sql.shard_map import ShardMap
 
 _SERVER_OPTIONS: Final = {"async_capable": "true", "fetch_size": "1000", "updatable": "false", "truncatable": "false"}
 _SERVERS: Final = r"SELECT substr(srvname, 11), srvoptions FROM pg_foreign_server WHERE srvname LIKE 'pilotfish\_%'"

@@ -2,14 +2,14 @@
 
 from collections.abc import Callable
 
-from agent.core.sql.hashing import bucket_sql
-from agent.core.sql.quoting import identifier
-from agent.core.sql.shard_map import Table
 from agent.database.admin import layout, triggers
 from agent.database.admin.cluster import AdminError, Cluster, Server, transactions
 from agent.database.admin.fence import refresh_routers
 from agent.database.admin.inspection import USER_RELATIONS, read_columns
 from agent.database.admin.operations import recover, require_settled
+from agent.database.sql.hashing import bucket_sql
+from agent.database.sql.quoting import identifier
+from agent.database.sql.shard_map import Table
 
 
 def import_database(cluster: Cluster, source: Server, imported: Callable[[str, int], None]) -> None:

@@ -3,8 +3,8 @@
 from collections.abc import Iterable
 from typing import Final
 
-from agent.core.sql.hashing import TEXT, bucket_sql, hash_bytes
 from agent.database.admin.cluster import AdminError, Server
+from agent.database.sql.hashing import TEXT, bucket_sql, hash_bytes
 
 _NOT_FROM_EXTENSION: Final = "NOT EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = (c.tableoid, c.oid, 'e'))"
 USER_RELATIONS: Final = f"""(SELECT c.*, nspname FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace

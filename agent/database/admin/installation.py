@@ -5,8 +5,8 @@ from functools import partial
 from importlib.resources import files
 from typing import Final
 
-from agent.core.sql.shard_map import REVISION, ShardMap
 from agent.database.admin.cluster import Cluster, Server, with_short_locks
+from agent.database.sql.shard_map import REVISION, ShardMap
 
 _REPEATABLE: Final = (
     "schema",

@@ -5,9 +5,9 @@ from typing import Final
 
 import psycopg
 
-from agent.core.sql.quoting import identifier
-from agent.core.sql.shard_map import DATA_SCHEMA, ShardMap, partition_name
 from agent.database.admin.cluster import Server
+from agent.database.sql.quoting import identifier
+from agent.database.sql.shard_map import DATA_SCHEMA, ShardMap, partition_name
 
 SEQUENCE_STRIDE: Final = 64
 """Shard number n generates ids that are n modulo this, so it also limits how many shards can ever be created."""

@@ -10,16 +10,16 @@ from hashlib import sha256
 import msgspec
 from msgspec.structs import replace
 
-from agent.core.sql import reference_tables
-from agent.core.sql.placement import assign
-from agent.core.sql.schema_change import UPDATE_GUARDS, SchemaChange
-from agent.core.sql.shard_map import REVISION, Schema, Shard, ShardMap
 from agent.database.admin import foreign_tables
 from agent.database.admin.cluster import AdminError, Cluster, Server, with_short_locks
 from agent.database.admin.fence import refresh_routers
 from agent.database.admin.inspection import check_new_shard
 from agent.database.admin.installation import install
 from agent.database.admin.script import migration_statements, step_kind
+from agent.database.sql import reference_tables
+from agent.database.sql.placement import assign
+from agent.database.sql.schema_change import UPDATE_GUARDS, SchemaChange
+from agent.database.sql.shard_map import REVISION, Schema, Shard, ShardMap
 
 
 def first_map(cluster: Cluster, buckets: int) -> ShardMap:

@@ -14,14 +14,14 @@ from typing import Final
 import psycopg
 from msgspec.structs import replace
 
-from agent.core.sql.quoting import identifier, literal
-from agent.core.sql.schema_change import UPDATE_FOREIGN_TABLES
-from agent.core.sql.shard_map import DATA_SCHEMA, Move, ShardMap, Table, partition_name
 from agent.database.admin import layout, triggers
 from agent.database.admin.cluster import AdminError, Cluster, Server, conninfo, transactions, with_short_locks
 from agent.database.admin.fence import refresh_routers, run_fenced, wait_briefly
 from agent.database.admin.inspection import check_rows_are_valid
-from agent.runtime.postgres.url import ServerUrl
+from agent.database.postgres.url import ServerUrl
+from agent.database.sql.quoting import identifier, literal
+from agent.database.sql.schema_change import UPDATE_FOREIGN_TABLES
+from agent.database.sql.shard_map import DATA_SCHEMA, Move, ShardMap, Table, partition_name
 
 Progress = Callable[[Move, str], None]
 """Called before each step of a move, and with "done"."""

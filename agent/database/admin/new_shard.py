@@ -2,12 +2,12 @@
 
 import psycopg
 
-from agent.core.sql.ddl import adapt, register_sql
-from agent.core.sql.schema_change import SETTLE, keyed_routines_sql
-from agent.core.sql.schema_rules import check_identical
-from agent.core.sql.shard_map import Schema, ShardMap
 from agent.database.admin import catalog_facts, installation, layout, migrations, reference_copies, replay
 from agent.database.admin.cluster import AdminError, Cluster, Server
+from agent.database.sql.ddl import adapt, register_sql
+from agent.database.sql.schema_change import SETTLE, keyed_routines_sql
+from agent.database.sql.schema_rules import check_identical
+from agent.database.sql.shard_map import Schema, ShardMap
 
 
 def provision(cluster: Cluster, server: Server, shard_map: ShardMap, has_schema: bool) -> None:

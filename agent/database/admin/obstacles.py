@@ -7,14 +7,14 @@ from typing import Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from agent.core.sql.hashing import KEY_TYPES
-from agent.core.sql.keyed_policies import stays_within_key
-from agent.core.sql.keyed_routines import prove_routines
-from agent.core.sql.quoting import literal
-from agent.core.sql.schema_rules import usage_problems, with_policy_usage
-from agent.core.sql.shard_map import REVISION, Schema, Table, View
 from agent.database.admin.cluster import AdminError, Server
 from agent.database.admin.installation import read_sql
+from agent.database.sql.hashing import KEY_TYPES
+from agent.database.sql.keyed_policies import stays_within_key
+from agent.database.sql.keyed_routines import prove_routines
+from agent.database.sql.quoting import literal
+from agent.database.sql.schema_rules import usage_problems, with_policy_usage
+from agent.database.sql.shard_map import REVISION, Schema, Table, View
 
 _TABLES: Final = """SELECT relname, json_object_agg(attname, CASE typnamespace WHEN 'pg_catalog'::regnamespace THEN typname ELSE '' END
     ORDER BY attnum) FROM pg_class c JOIN pg_attribute ON attrelid = c.oid JOIN pg_type t ON t.oid = atttypid

@@ -7,16 +7,16 @@ from time import time
 
 from msgspec.structs import replace
 
-from agent.core.sql.placement import assign, moves_to
-from agent.core.sql.quoting import identifier
-from agent.core.sql.schema_change import SETTLE, SchemaChange
-from agent.core.sql.shard_map import INTERNAL_SCHEMAS, Move, Shard, ShardMap
 from agent.database.admin import foreign_tables, installation, layout, migrations, new_shard, prepared, replay
 from agent.database.admin.cluster import FAILURES, AdminError, Cluster, Server, with_short_locks
 from agent.database.admin.fence import refresh_routers
 from agent.database.admin.inspection import USER_RELATIONS, check_new_shard, check_rows_are_valid
 from agent.database.admin.moves import Mover, Progress, clean_up, preflight
 from agent.database.config import DatabaseConfig
+from agent.database.sql.placement import assign, moves_to
+from agent.database.sql.quoting import identifier
+from agent.database.sql.schema_change import SETTLE, SchemaChange
+from agent.database.sql.shard_map import INTERNAL_SCHEMAS, Move, Shard, ShardMap
 
 
 def recover(cluster: Cluster) -> None:

@@ -7,9 +7,9 @@ from typing import Final
 
 import psycopg
 
-from agent.core.sql import two_phase
-from agent.core.sql.quoting import identifier, literal
 from agent.database.admin.cluster import AdminError, Cluster, Server
+from agent.database.sql import two_phase
+from agent.database.sql.quoting import identifier, literal
 
 _FINISHING_ROLE: Final = """SELECT CASE WHEN current_setting('is_superuser')::bool THEN session_user
     WHEN pg_has_role(owner, 'SET') THEN owner END FROM pg_prepared_xacts WHERE gid = %s"""

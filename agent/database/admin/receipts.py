@@ -10,10 +10,10 @@ all shards are up and compared. Without a supervisor, routers delete them after 
 from datetime import datetime
 from typing import Final, NamedTuple
 
-from agent.core.sql import two_phase
 from agent.database.admin import prepared
 from agent.database.admin.cluster import Cluster, Server
 from agent.database.messages import PartialTransaction
+from agent.database.sql import two_phase
 
 _KEPT_FOR: Final = "5 minutes"
 _LISTED_MAX: Final = 20

@@ -3,9 +3,9 @@
 from functools import partial
 from typing import Final, NamedTuple
 
-from agent.core.sql.quoting import identifier
 from agent.database.admin import triggers
 from agent.database.admin.cluster import AdminError, Cluster, Server, with_short_locks
+from agent.database.sql.quoting import identifier
 
 _FOREIGN_KEYS: Final = """SELECT conname, conrelid::regclass::text, pilotfish.column_names(conrelid, conkey),
     pilotfish.column_names(confrelid, confkey) FROM pg_constraint WHERE contype = 'f' AND conparentid = 0 AND convalidated

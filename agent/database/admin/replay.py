@@ -6,14 +6,14 @@ from typing import Any, Final
 
 import msgspec
 
-from agent.core.sql.ddl import adapt, register_sql
-from agent.core.sql.quoting import identifier, literal
-from agent.core.sql.reference_tables import synchronize
-from agent.core.sql.schema_change import SETTLE, UPDATE_GUARDS, SchemaChange, Step, read_schema
-from agent.core.sql.shard_map import REVISION, ShardMap
 from agent.database.admin import foreign_tables, layout, migrations
 from agent.database.admin.cluster import AdminError, Cluster, Server, with_short_locks
 from agent.database.admin.installation import install
+from agent.database.sql.ddl import adapt, register_sql
+from agent.database.sql.quoting import identifier, literal
+from agent.database.sql.reference_tables import synchronize
+from agent.database.sql.schema_change import SETTLE, UPDATE_GUARDS, SchemaChange, Step, read_schema
+from agent.database.sql.shard_map import REVISION, ShardMap
 
 # Inside a SECURITY DEFINER function, a statement cannot return to the administrator's role.
 _AS_ROLE: Final = "CREATE FUNCTION pg_temp.replay(text) RETURNS void SECURITY DEFINER LANGUAGE plpgsql AS 'BEGIN EXECUTE $1; END'"

@@ -5,14 +5,14 @@ from typing import Final, Literal
 
 from postgast import pg_query_pb2 as pg
 
-from agent.core.sql import syntax
-from agent.core.sql.analysis import Analysis
-from agent.core.sql.ddl import ROLE_STATEMENTS
-from agent.core.sql.errors import SqlError
-from agent.core.sql.plan import SCHEMA_CHANGE
-from agent.core.sql.planner import plan_statement
-from agent.core.sql.shard_map import Schema, ShardMap, Table
 from agent.database.admin.cluster import AdminError
+from agent.database.sql import syntax
+from agent.database.sql.analysis import Analysis
+from agent.database.sql.ddl import ROLE_STATEMENTS
+from agent.database.sql.errors import SqlError
+from agent.database.sql.plan import SCHEMA_CHANGE
+from agent.database.sql.planner import plan_statement
+from agent.database.sql.shard_map import Schema, ShardMap, Table
 
 # pg_dump's preamble.
 _PSQL_GUARDS: Final = re.compile(r"^\\(un)?restrict \w+\r?$", re.MULTILINE)

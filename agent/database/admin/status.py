@@ -8,11 +8,11 @@ from typing import Final
 import msgspec
 import psycopg
 
-from agent.core.sql.placement import balance, hot_buckets, moves_to
-from agent.core.sql.shard_map import Move
 from agent.database.admin import receipts
 from agent.database.admin.cluster import Cluster
 from agent.database.messages import DatabaseStatus, LoadReport, ShardStatus
+from agent.database.sql.placement import balance, hot_buckets, moves_to
+from agent.database.sql.shard_map import Move
 
 _RATE_MAX: Final = 1e9
 _HOT_KEY_SHARE: Final = 0.05

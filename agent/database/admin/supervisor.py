@@ -10,12 +10,12 @@ from typing import Final, TypeVar
 from msgspec.structs import replace
 
 from agent.core.backoff import Backoff
-from agent.core.sql.shard_map import REVISION, Move
 from agent.database.admin import operations, prepared
 from agent.database.admin.cluster import FAILURES, LOCK_HOLDERS, OPERATOR_LOCK, Busy, Cluster
 from agent.database.admin.status import read_status
 from agent.database.config import DatabaseConfig
 from agent.database.messages import DatabaseStatus
+from agent.database.sql.shard_map import REVISION, Move
 from agent.runtime.log import Logger
 
 _INTERVAL_S: Final = 5.0

@@ -7,15 +7,15 @@ from typing import Final
 
 from msgspec.json import Decoder
 
-from agent.core.crdt import plain
-from agent.core.crdt.editor import EditError, Editor
-from agent.core.crdt.operations import DocumentUpdate
-from agent.core.crdt.partial import Selection
-from agent.core.crdt.render import Resolvers
 from agent.documents.api.endpoints import FormatUpgrade, RepairRequest
 from agent.documents.api.requests import Requests, Response, envelope, path_name, wait_time
 from agent.documents.changes.feed import FeedQuery
 from agent.documents.changes.listing import Listing
+from agent.documents.crdt import plain
+from agent.documents.crdt.editor import EditError, Editor
+from agent.documents.crdt.operations import DocumentUpdate
+from agent.documents.crdt.partial import Selection
+from agent.documents.crdt.render import Resolvers
 from agent.documents.engine.jobs import EDIT_STATUS, Phase
 from agent.documents.keys import DocumentKey, check_name
 from agent.documents.replication.comparison import findings

@@ -7,9 +7,9 @@ from typing import Final, Literal
 from msgspec import Struct
 
 from agent.core.access import RequiredGrant
-from agent.core.crdt.operations import DocumentUpdate
 from agent.core.schema import ANYTHING
 from agent.documents.api import responses, rules
+from agent.documents.crdt.operations import DocumentUpdate
 from agent.documents.indexes.planner import DocumentQuery
 from agent.runtime.api.call import Call
 from agent.runtime.api.declaration import Api, Endpoint, Named, Parameter, ShortForm, for_browsers, needs

@@ -6,9 +6,9 @@ The store imports no application. It receives a list of extensions when it is bu
 from collections.abc import Mapping
 from types import MappingProxyType
 
-from agent.core.crdt.entries import Entry
 from agent.documents.api.endpoints import DocumentEndpoint
 from agent.documents.api.watches import Watcher
+from agent.documents.crdt.entries import Entry
 from agent.documents.hooks import StorageHooks
 from agent.documents.queries import Rendered
 from agent.documents.replica import Replica

@@ -7,9 +7,9 @@ from functools import partial
 from typing import NamedTuple
 
 from agent.core.clocks.session_token import decode_token, encode_token
-from agent.core.crdt.editor import EditError
 from agent.documents.api.records import Answer, Declined, WriteRecord
 from agent.documents.api.requests import Requests, Response, sender_of
+from agent.documents.crdt.editor import EditError
 from agent.documents.engine.jobs import UnfinishedError
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import Replica, Write

@@ -9,16 +9,16 @@ from typing import Final, TypeVar
 from msgspec.msgpack import encode
 
 from agent.core.clocks.session_token import decode_token
-from agent.core.crdt.conditions import Conditions, etag
-from agent.core.crdt.editor import EditError, Editor
-from agent.core.crdt.partial import Selection
 from agent.core.http.head import RequestHead, parse_request_head
-from agent.core.replication.partitions import partition_of
 from agent.documents.config import LEVELS, Level
 from agent.documents.consistency.levels import Consistency, ReadResult, Requirement
+from agent.documents.crdt.conditions import Conditions, etag
+from agent.documents.crdt.editor import EditError, Editor
+from agent.documents.crdt.partial import Selection
 from agent.documents.forwarding.forwarder import Forwarder, Operation
 from agent.documents.keys import DocumentKey, check_name
 from agent.documents.replica import Replica, Write
+from agent.documents.replication.core.partitions import partition_of
 from agent.documents.service import DocumentService
 from agent.documents.status import Status
 from agent.documents.subjects.revocation import guard_of

@@ -10,9 +10,7 @@ from urllib.parse import quote
 
 from msgspec import Struct
 
-from agent.core.crdt.conditions import Conditions
 from agent.core.histogram import Histogram
-from agent.core.replication.partitions import partition_of
 from agent.documents.api.endpoints import DocumentEndpoint
 from agent.documents.api.extension import Extension
 from agent.documents.api.record_writer import RecordRoute, RecordWriter
@@ -20,9 +18,11 @@ from agent.documents.api.records import WRITE_RECORDS, Declined, RecordSender
 from agent.documents.api.requests import Requests, Response, conditions_of, path_name, sender_of, wait_time
 from agent.documents.api.watches import Watches
 from agent.documents.changes.streams import ChangeStreams
+from agent.documents.crdt.conditions import Conditions
 from agent.documents.forwarding.forwarder import Forwarder, Operation
 from agent.documents.forwarding.timeouts import serve_causes, timeout_error
 from agent.documents.keys import check_name
+from agent.documents.replication.core.partitions import partition_of
 from agent.documents.stats import LAG_BOUNDS_S
 from agent.documents.store import NotOwnerError
 from agent.documents.subjects.external import ExternalStores

@@ -9,20 +9,20 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from agent.core.crdt.document import Document
-from agent.core.crdt.entries import Entry, Kind
-from agent.core.crdt.partial import Selection
-from agent.core.replication.partitions import partition_of
-from agent.core.stored_names import InternalCollection
 from agent.documents.api.extension import Extension
+from agent.documents.crdt.document import Document
+from agent.documents.crdt.entries import Entry, Kind
+from agent.documents.crdt.partial import Selection
 from agent.documents.erasure.deletion import STEP_EVENTS, events_per_step, needs_steps
 from agent.documents.erasure.ownership import is_content, owned_documents, share_of
 from agent.documents.keys import DocumentKey, public
 from agent.documents.queries import Rendered, render
 from agent.documents.replica import Replica
+from agent.documents.replication.core.partitions import partition_of
 from agent.documents.scanner import Reader, Scanner
 from agent.documents.service import DocumentService
 from agent.documents.store import Need
+from agent.documents.stored_names import InternalCollection
 
 STEP_DOCUMENTS: Final = 16
 STEP_PARTITIONS: Final = 4

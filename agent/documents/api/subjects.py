@@ -12,8 +12,6 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from agent.core.clocks.hybrid import make
-from agent.core.replication.messages import RESPECTS_USER_ONLY
-from agent.core.replication.roster import KnownReplica
 from agent.documents import queries, stale_destinations
 from agent.documents.api.extension import Extension
 from agent.documents.api.requests import Requests, Response, path_name, wait_time
@@ -25,6 +23,8 @@ from agent.documents.erasure.intents import Intent
 from agent.documents.forwarding.forwarder import Operation
 from agent.documents.keys import check_name
 from agent.documents.replica import ERASURES, Replica
+from agent.documents.replication.core.messages import RESPECTS_USER_ONLY
+from agent.documents.replication.core.roster import KnownReplica
 from agent.documents.replication.replicator import HEARTBEAT_S
 from agent.documents.residency import CELL_UNAVAILABLE
 from agent.documents.scanner import Reader, Scanner

@@ -14,11 +14,11 @@ from typing import Final, NamedTuple, Protocol, TypeVar
 import msgspec
 from msgspec import Raw, Struct
 
-from agent.core.crdt.operations import NAME_LENGTH_MAX
-from agent.core.replication.partitions import PARTITIONS, partition_of
 from agent.documents.api.requests import path_name, wait_time
 from agent.documents.changes.streams import ChangeStreams, OwnerTooOldError
 from agent.documents.changes.subscriptions import Notice, Topic
+from agent.documents.crdt.operations import NAME_LENGTH_MAX
+from agent.documents.replication.core.partitions import PARTITIONS, partition_of
 from agent.documents.residency import AT_HOME_PARAMETER, HELD_WATCH
 from agent.runtime.api import wire
 from agent.runtime.api.call import BufferedCall, Call

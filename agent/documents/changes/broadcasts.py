@@ -6,10 +6,10 @@ from collections.abc import Callable
 from random import getrandbits
 from typing import Final
 
-from agent.core.replication.partitions import partition_of
 from agent.documents.changes.subscriptions import Subscriptions
 from agent.documents.forwarding.forwarder import Forwarder
 from agent.documents.keys import DocumentKey
+from agent.documents.replication.core.partitions import partition_of
 from agent.documents.replication.network import Broadcast, Network
 from agent.documents.service import DocumentService
 from agent.documents.watchers import Subscribers

@@ -8,7 +8,6 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from agent.core.clocks.vector import merge
-from agent.core.replication.partitions import partition_of
 from agent.documents.cache import DocumentCache
 from agent.documents.changes.feed import FeedPart, FeedQuery, FeedReader, RecentRenderings
 from agent.documents.forwarding.forwarder import Forwarder, Operation
@@ -16,6 +15,7 @@ from agent.documents.forwarding.rpc import PeerLostError
 from agent.documents.keys import DocumentKey
 from agent.documents.partitions.former_ids import shared_revisions
 from agent.documents.queries import PAGE_BYTES, Rendered
+from agent.documents.replication.core.partitions import partition_of
 from agent.documents.service import DocumentService, Versioned
 from agent.documents.store import NotOwnerError
 from agent.runtime.api.errors import NO, ApiError

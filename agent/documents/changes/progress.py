@@ -9,13 +9,13 @@ import msgspec
 from msgspec import Struct
 
 from agent.core.clocks.vector import merge
-from agent.core.crdt.document import Document
-from agent.core.crdt.editor import Editor
-from agent.core.crdt.entries import Entry, EntryId, Kind
-from agent.core.replication.partitions import partition_of
-from agent.core.stored_names import DocumentPrefix, InternalCollection
+from agent.documents.crdt.document import Document
+from agent.documents.crdt.editor import Editor
+from agent.documents.crdt.entries import Entry, EntryId, Kind
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import Replica
+from agent.documents.replication.core.partitions import partition_of
+from agent.documents.stored_names import DocumentPrefix, InternalCollection
 
 COLLECTION: Final = InternalCollection.WEBHOOKS
 LAPSED_S: Final = 180.0

@@ -9,9 +9,9 @@ from random import getrandbits
 from typing import Final
 
 from agent.core.backoff import Backoff
-from agent.core.replication.partitions import PARTITIONS
 from agent.documents.changes.subscriptions import FOLLOW, HOLD_S, NEWS, Follow, News, Notice, Topic, Vectors
 from agent.documents.forwarding.forwarder import Forwarder
+from agent.documents.replication.core.partitions import PARTITIONS
 from agent.runtime.api.errors import NO, ApiError
 from agent.runtime.log import Logger
 

@@ -15,11 +15,11 @@ from typing import Final, NamedTuple
 from msgspec import Struct
 
 from agent.core.clocks.vector import descends
-from agent.core.replication.partitions import partition_of
 from agent.documents.edits import Edit
 from agent.documents.engine.jobs import State
 from agent.documents.forwarding.forwarder import Forwarder, Notification, Operation
 from agent.documents.keys import DocumentKey, public
+from agent.documents.replication.core.partitions import partition_of
 from agent.documents.scanner import Reader, Scanner
 from agent.documents.service import DocumentService
 from agent.documents.store import Changed, NotOwnerError

@@ -8,15 +8,15 @@ partition, so a write that was already on its way has either committed before it
 from typing import Final
 
 from agent.core.clocks.vector import Vector, descends
-from agent.core.crdt.editor import EditError
-from agent.core.replication.clock import EMPTY
-from agent.core.replication.partitions import unapplied
-from agent.core.replication.positions import combine
 from agent.documents.consistency.claims import FenceUnsupportedError
 from agent.documents.consistency.registers import LevelUnavailable
+from agent.documents.crdt.editor import EditError
 from agent.documents.forwarding.forwarder import Forwarder, Operation
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import FENCES, Replica, Write
+from agent.documents.replication.core.clock import EMPTY
+from agent.documents.replication.core.partitions import unapplied
+from agent.documents.replication.core.positions import combine
 from agent.documents.service import DocumentService
 from agent.runtime.api.errors import ApiError
 

@@ -14,9 +14,6 @@ from zlib import crc32
 from agent.core.backoff import Backoff
 from agent.core.clocks.session_token import decode_token, encode_token
 from agent.core.clocks.vector import descends, merge
-from agent.core.replication.clock import EMPTY
-from agent.core.replication.partitions import REPLICA_ID_LENGTH, partition_of, unapplied
-from agent.core.replication.roster import KnownReplica
 from agent.documents.config import LEVELS, Level
 from agent.documents.consistency.claims import Claim, Claims
 from agent.documents.consistency.fences import REVOKED, FenceGuard, Fences
@@ -24,6 +21,9 @@ from agent.documents.consistency.registers import LastingOutage, LevelUnavailabl
 from agent.documents.forwarding.forwarder import Forwarder
 from agent.documents.keys import DocumentKey, public
 from agent.documents.replica import FENCES, Replica, Write
+from agent.documents.replication.core.clock import EMPTY
+from agent.documents.replication.core.partitions import REPLICA_ID_LENGTH, partition_of, unapplied
+from agent.documents.replication.core.roster import KnownReplica
 from agent.documents.service import DocumentService, Versioned
 from agent.documents.status import Status
 from agent.runtime.api.errors import NO, UNKNOWN, ApiError

@@ -3,11 +3,11 @@
 from collections.abc import Iterable
 from typing import Final
 
-from agent.core.replication.positions import IndexState
 from agent.documents import damage, id_scans
 from agent.documents.keys import DocumentKey
 from agent.documents.queries import PREFETCH_DOCUMENTS
 from agent.documents.replica import Replica
+from agent.documents.replication.core.positions import IndexState
 
 STEP_DOCUMENTS: Final = 128
 

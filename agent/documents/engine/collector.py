@@ -1,19 +1,19 @@
-"""Removes the last rows of ephemeral documents (see `core/crdt/expiry.py`), and archives old erasure records. All calls block.
+"""Removes the last rows of ephemeral documents (see `documents/crdt/expiry.py`), and archives old erasure records. All calls block.
 
 Each replica does so on its own, without a change. A tombstone goes once it is stable and has been listed for `documents.history`.
 """
 
-from agent.core.crdt import expiry
-from agent.core.replication.messages import READS_ARCHIVE
-from agent.core.replication.partitions import partition_of
-from agent.core.replication.stability import Stability
-from agent.core.stored_names import FORMER_EPHEMERAL_PREFIX
+from agent.documents.crdt import expiry
 from agent.documents.keys import DocumentKey
 from agent.documents.partitions import archiving
 from agent.documents.partitions.partition import Partition
 from agent.documents.partitions.store import PartitionedStore
+from agent.documents.replication.core.messages import READS_ARCHIVE
+from agent.documents.replication.core.partitions import partition_of
+from agent.documents.replication.core.stability import Stability
 from agent.documents.replication.partitioned import PartitionedReplicator
 from agent.documents.store import EXPIRY_BATCH, JOINING, RECOVERING
+from agent.documents.stored_names import FORMER_EPHEMERAL_PREFIX
 
 
 class Collector:

@@ -8,17 +8,17 @@ from enum import Enum, auto
 from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 
-from agent.core.crdt.editor import EditError
-from agent.core.replication.clock import EMPTY, CausalClock
-from agent.core.replication.messages import Owners
-from agent.core.replication.positions import Clocks, Position
-from agent.core.replication.roster import KnownReplica
+from agent.documents.crdt.editor import EditError
 from agent.documents.engine.collector import Collector
 from agent.documents.keys import DocumentKey
 from agent.documents.legacy import upgrade
 from agent.documents.legacy.replicator import UnpartitionedReplicator
 from agent.documents.legacy.store import UnpartitionedStore
 from agent.documents.partitions.store import PartitionedStore
+from agent.documents.replication.core.clock import EMPTY, CausalClock
+from agent.documents.replication.core.messages import Owners
+from agent.documents.replication.core.positions import Clocks, Position
+from agent.documents.replication.core.roster import KnownReplica
 from agent.documents.replication.partitioned import NO_OWNERS, PartitionedReplicator
 from agent.documents.replication.replicator import Replicator
 from agent.documents.storage import formats

@@ -15,12 +15,12 @@ from msgspec.msgpack import Decoder, encode
 from msgspec.structs import replace
 
 from agent.core.clocks.vector import Vector, descends
-from agent.core.stored_names import IndexName
 from agent.documents.damage import DAMAGE
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import ERASURES, decode_entry, decode_version
 from agent.documents.storage.batches import name_hash
 from agent.documents.storage.database import Row
+from agent.documents.stored_names import IndexName
 
 Query = Callable[..., list[Row]]
 OnDamage = Callable[[DocumentKey, Exception], None]

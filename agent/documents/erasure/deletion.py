@@ -10,14 +10,14 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from agent.core.crdt.document import Document
-from agent.core.crdt.editor import Editor
-from agent.core.crdt.entries import Change, Entry, Kind
-from agent.core.crdt.partial import Selection
-from agent.core.stored_names import MarkerPath, SubjectPrefix
 from agent.documents import damage
+from agent.documents.crdt.document import Document
+from agent.documents.crdt.editor import Editor
+from agent.documents.crdt.entries import Change, Entry, Kind
+from agent.documents.crdt.partial import Selection
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import Replica, Write
+from agent.documents.stored_names import MarkerPath, SubjectPrefix
 
 STEP_EVENTS: Final = 128
 STEP_BYTES: Final = 512 * 1024

@@ -4,8 +4,8 @@ from typing import Final, NamedTuple
 
 from msgspec.json import decode, encode
 
-from agent.core.stored_names import FlagPrefix, RequestPrefix
 from agent.documents.store import Store
+from agent.documents.stored_names import FlagPrefix, RequestPrefix
 
 _REPEAT_SUFFIX: Final = " again"
 

@@ -1,13 +1,13 @@
 """What a subject owns: the document with its name, those below `name/`, those that an extension names, and entries tagged with it."""
 
-from agent.core.crdt import expiry
-from agent.core.crdt.document import EMPTY_MARKER
-from agent.core.crdt.entries import Entry, Kind
-from agent.core.replication.partitions import partition_of
 from agent.documents import id_scans
+from agent.documents.crdt import expiry
+from agent.documents.crdt.document import EMPTY_MARKER
+from agent.documents.crdt.entries import Entry, Kind
 from agent.documents.hooks import Share
 from agent.documents.keys import DocumentKey, range_below
 from agent.documents.replica import ERASURES, Replica
+from agent.documents.replication.core.partitions import partition_of
 
 
 def owns(replica: Replica, subject: str, key: DocumentKey) -> bool:

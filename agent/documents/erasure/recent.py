@@ -2,11 +2,11 @@
 
 from typing import Final, NamedTuple
 
-from agent.core.replication.clock import CausalClock
 from agent.documents.erasure import archive
 from agent.documents.erasure.records import erasure_state
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import ERASURES, Replica
+from agent.documents.replication.core.clock import CausalClock
 
 SUBJECTS_MAX: Final = 256
 SKEW_S: Final = 60.0

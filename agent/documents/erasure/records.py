@@ -17,14 +17,14 @@ from msgspec.structs import replace
 
 from agent.core.clocks.hybrid import make, physical_ms
 from agent.core.clocks.vector import Vector
-from agent.core.crdt.document import Document, Field
-from agent.core.crdt.entries import Entry
-from agent.core.replication.messages import Progress
-from agent.core.replication.roster import KnownReplica
 from agent.documents import damage
+from agent.documents.crdt.document import Document, Field
+from agent.documents.crdt.entries import Entry
 from agent.documents.erasure import archive
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import ERASURES, Replica, Write
+from agent.documents.replication.core.messages import Progress
+from agent.documents.replication.core.roster import KnownReplica
 
 REQUEST: Final = "request"
 REPLAY: Final = "replay"

@@ -14,13 +14,12 @@ from msgspec.msgpack import Decoder, encode
 from msgspec.structs import replace
 
 from agent.core.clocks.vector import Vector
-from agent.core.crdt import owners
-from agent.core.crdt.document import Document
-from agent.core.crdt.editor import PLAIN, Editor, encode_value
-from agent.core.crdt.entries import Entry, EntryId, Kind, is_covered
-from agent.core.crdt.partial import Selection
-from agent.core.stored_names import FlagPrefix, IndexName
 from agent.documents import damage
+from agent.documents.crdt import owners
+from agent.documents.crdt.document import Document
+from agent.documents.crdt.editor import PLAIN, Editor, encode_value
+from agent.documents.crdt.entries import Entry, EntryId, Kind, is_covered
+from agent.documents.crdt.partial import Selection
 from agent.documents.erasure.deletion import STEP_EVENTS, drop_derived, events_per_step, needs_steps
 from agent.documents.erasure.ownership import is_content, owned_documents, share_of
 from agent.documents.erasure.records import Extent, is_replay, requests_of
@@ -29,6 +28,7 @@ from agent.documents.keys import DocumentKey
 from agent.documents.replica import ERASURES, Replica, Write
 from agent.documents.storage.batches import name_hash
 from agent.documents.storage.database import Row
+from agent.documents.stored_names import FlagPrefix, IndexName
 
 UNFINISHED: Final = name_hash(IndexName.ERASURES)
 """The name of the index terms that list a partition's unfinished erasures."""

@@ -6,12 +6,12 @@ from typing import Final
 from msgspec.msgpack import encode
 from msgspec.structs import replace
 
-from agent.core.crdt.entries import Change, Kind
-from agent.core.replication.partitions import partition_of
+from agent.documents.crdt.entries import Change, Kind
 from agent.documents.damage import DAMAGE
 from agent.documents.erasure.ownership import extension_documents
 from agent.documents.keys import range_below
 from agent.documents.replica import ERASURES, SEVERAL_SUBJECTS, Replica, decode_change
+from agent.documents.replication.core.partitions import partition_of
 from agent.documents.storage.database import Row
 
 GROUP_DOCUMENTS: Final = 32

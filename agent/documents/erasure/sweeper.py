@@ -3,10 +3,10 @@
 from collections.abc import Callable
 from functools import partial
 
-from agent.core.replication.partitions import partition_of
-from agent.core.stored_names import SubjectPrefix
 from agent.documents.erasure import deletion, removal
+from agent.documents.replication.core.partitions import partition_of
 from agent.documents.store import Store
+from agent.documents.stored_names import SubjectPrefix
 
 
 def step(store: Store) -> None:

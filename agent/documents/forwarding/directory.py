@@ -9,9 +9,9 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final
 
-from agent.core.replication.messages import Owners
-from agent.core.replication.partitions import PARTITIONS, rank
 from agent.documents.forwarding.rpc import PeerLostError, Rpc
+from agent.documents.replication.core.messages import Owners
+from agent.documents.replication.core.partitions import PARTITIONS, rank
 from agent.documents.replication.network import DIRECTORY, GossipedAgent, Network
 from agent.documents.replication.partitioned import NO_OWNERS
 from agent.documents.replication.streams import region_of

@@ -13,11 +13,11 @@ from msgspec import Raw, Struct
 from msgspec.msgpack import Decoder, encode
 
 from agent.core.backoff import Backoff
-from agent.core.replication.messages import Owners
-from agent.core.replication.partitions import PARTITIONS, rank
 from agent.documents.forwarding import relay
 from agent.documents.forwarding.directory import Directory
 from agent.documents.forwarding.rpc import PeerLostError, Rpc
+from agent.documents.replication.core.messages import Owners
+from agent.documents.replication.core.partitions import PARTITIONS, rank
 from agent.documents.replication.members import OnResponse
 from agent.documents.replication.network import CONGESTED_BYTES, Network
 from agent.documents.replication.partitioned import NO_OWNERS

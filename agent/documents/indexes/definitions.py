@@ -3,14 +3,14 @@
 from collections.abc import Mapping, Sequence
 from typing import Final, Generic, TypeVar
 
-from agent.core.crdt.document import Document
-from agent.core.crdt.entries import Change, Entry, EntryId, FieldPath
-from agent.core.crdt.index_keys import encode_key
-from agent.core.crdt.render import MISSING, Resolvers, value_at
-from agent.core.stored_names import IndexName
 from agent.documents.config import DocumentsConfig
+from agent.documents.crdt.document import Document
+from agent.documents.crdt.entries import Change, Entry, EntryId, FieldPath
+from agent.documents.crdt.index_keys import encode_key
+from agent.documents.crdt.render import MISSING, Resolvers, value_at
 from agent.documents.keys import DocumentKey
 from agent.documents.storage.batches import Term, name_hash
+from agent.documents.stored_names import IndexName
 
 ReplicaT = TypeVar("ReplicaT")
 """Always `Replica`, which depends on this module."""

@@ -7,7 +7,7 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta, Struct
 
-from agent.core.crdt.index_keys import END, Scalar, encode_key, type_range
+from agent.documents.crdt.index_keys import END, Scalar, encode_key, type_range
 from agent.runtime.api.errors import NO, ApiError, bad
 
 Bound = int | float | str | None

@@ -10,15 +10,15 @@ The rows are stored under IDs beside the document's, so replacing them leaves it
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
-from agent.core.crdt.document import Document
-from agent.core.replication.partitions import partition_of
-from agent.core.stored_names import DocumentPrefix, IndexName
+from agent.documents.crdt.document import Document
 from agent.documents.damage import readable_version
 from agent.documents.interface.scans import documents_of_subject
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import Replica
+from agent.documents.replication.core.partitions import partition_of
 from agent.documents.scanner import Reader
 from agent.documents.storage.batches import Term, name_hash, repeated_name_hash
+from agent.documents.stored_names import DocumentPrefix, IndexName
 
 _PAGE: Final = (
     "SELECT key, substr(document, 2), "

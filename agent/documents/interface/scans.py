@@ -4,11 +4,11 @@ from collections.abc import Sequence
 from typing import Final
 
 from agent.core.clocks.vector import Vector
-from agent.core.crdt.entries import Change
-from agent.core.replication.partitions import partition_of
 from agent.documents import id_scans
+from agent.documents.crdt.entries import Change
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import decode_change
+from agent.documents.replication.core.partitions import partition_of
 from agent.documents.scanner import Reader, Scanner
 from agent.documents.storage.database import Row
 

@@ -6,7 +6,7 @@ from itertools import groupby
 from operator import itemgetter
 from typing import Final, Protocol, TypeVar
 
-from agent.core.crdt.entries import EntryId
+from agent.documents.crdt.entries import EntryId
 from agent.documents.damage import readable_version
 from agent.documents.engine import backfill
 from agent.documents.indexes.definitions import CollectionIndex

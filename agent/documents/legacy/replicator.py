@@ -5,9 +5,9 @@ from typing import Final
 
 from msgspec.msgpack import encode
 
-from agent.core.replication.messages import Heartbeat, Message
-from agent.core.replication.roster import Roster
 from agent.documents.legacy.store import UnpartitionedStore
+from agent.documents.replication.core.messages import Heartbeat, Message
+from agent.documents.replication.core.roster import Roster
 from agent.documents.replication.replicator import Replicator
 from agent.documents.replication.streams import Streams
 from agent.documents.replication.trimming import LogTrimmer

@@ -7,20 +7,20 @@ from typing import Final
 from msgspec.msgpack import Decoder, encode
 
 from agent.core.clocks.vector import Vector
-from agent.core.crdt.document import Document
-from agent.core.crdt.entries import Change, Entry, EntryId
-from agent.core.replication.clock import CausalClock
-from agent.core.replication.messages import SnapshotEnd
-from agent.core.replication.positions import Clocks, Cut, IndexState
-from agent.core.stored_names import FlagPrefix
 from agent.documents.cache import DocumentCache
+from agent.documents.crdt.document import Document
+from agent.documents.crdt.entries import Change, Entry, EntryId
 from agent.documents.erasure import removal
 from agent.documents.keys import DocumentKey
 from agent.documents.partitions.snapshots import install
 from agent.documents.replica import ERASURES, Replica, decode_entry, memory_size
+from agent.documents.replication.core.clock import CausalClock
+from agent.documents.replication.core.messages import SnapshotEnd
+from agent.documents.replication.core.positions import Clocks, Cut, IndexState
 from agent.documents.storage.batches import Term
 from agent.documents.storage.database import UNPARTITIONED, Database, Row
 from agent.documents.store import EXPIRY_BATCH, TRACKED_MAX, Environment, Need, Store
+from agent.documents.stored_names import FlagPrefix
 
 INDEX_FLAG: Final = FlagPrefix.INDEX
 _decode_clock = Decoder(CausalClock).decode

@@ -9,17 +9,17 @@ from typing import Final
 from msgspec.msgpack import encode
 from msgspec.structs import replace
 
-from agent.core.crdt.document import Document
-from agent.core.replication.partitions import PARTITIONS, partition_of
-from agent.core.replication.positions import Position
-from agent.core.stored_names import FlagPrefix
+from agent.documents.crdt.document import Document
 from agent.documents.keys import DocumentKey
 from agent.documents.legacy.store import INDEX_FLAG, UnpartitionedStore
 from agent.documents.partitions.server import PENDING_BYTES_MAX, Server
 from agent.documents.replica import ERASURES, decode_change, decode_entry
+from agent.documents.replication.core.partitions import PARTITIONS, partition_of
+from agent.documents.replication.core.positions import Position
 from agent.documents.storage.database import PARTITIONED
 from agent.documents.storage.formats import FormatNumber
 from agent.documents.store import UNDECIDED
+from agent.documents.stored_names import FlagPrefix
 
 UPGRADE: Final = FlagPrefix.UPGRADE
 """The flag with the last copied revision of documents and of the log, and the latest revision. It stays as a record of the order."""

@@ -2,8 +2,6 @@
 
 from typing import Final
 
-from agent.core.replication.partitions import place
-from agent.core.stored_names import FlagPrefix
 from agent.documents import damage
 from agent.documents.erasure import archive
 from agent.documents.keys import DocumentKey
@@ -11,7 +9,9 @@ from agent.documents.partitions.partition import Partition
 from agent.documents.partitions.server import Server
 from agent.documents.partitions.store import PartitionedStore
 from agent.documents.replica import ERASURES
+from agent.documents.replication.core.partitions import place
 from agent.documents.storage.formats import ARCHIVE_RELEASE
+from agent.documents.stored_names import FlagPrefix
 
 STEP_SUBJECTS: Final = 8
 AGE_SHARE: Final = 0.25

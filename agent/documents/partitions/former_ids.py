@@ -9,7 +9,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.json import Decoder, encode
 
-from agent.core.stored_names import FlagPrefix
+from agent.documents.stored_names import FlagPrefix
 
 FLAG: Final = FlagPrefix.FORMER_IDS
 KEPT: Final = 8

@@ -7,9 +7,9 @@ from typing import Final, NamedTuple
 from msgspec import Struct
 from msgspec.msgpack import Decoder, encode
 
-from agent.core.replication.messages import Owners
-from agent.core.replication.partitions import assign
 from agent.documents.partitions.store import PartitionedStore
+from agent.documents.replication.core.messages import Owners
+from agent.documents.replication.core.partitions import assign
 from agent.documents.storage.database import Database, StorageError
 
 LEASE_S: Final = 3.0

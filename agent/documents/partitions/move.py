@@ -9,18 +9,18 @@ from typing import Final
 
 from msgspec.msgpack import encode
 
-from agent.core.crdt.document import Document
-from agent.core.replication.partitions import place
-from agent.core.replication.positions import Position
-from agent.core.stored_names import DocumentPrefix
+from agent.documents.crdt.document import Document
 from agent.documents.erasure import archive
 from agent.documents.keys import DocumentKey
 from agent.documents.partitions.partition import Partition
 from agent.documents.partitions.server import Server
 from agent.documents.partitions.store import PartitionedStore
 from agent.documents.replica import ERASURES, decode_entry
+from agent.documents.replication.core.partitions import place
+from agent.documents.replication.core.positions import Position
 from agent.documents.storage.batches import Term
 from agent.documents.storage.database import FencedError
+from agent.documents.stored_names import DocumentPrefix
 
 STEP_ROWS: Final = 200
 STEP_BYTES: Final = 4 * 1024 * 1024

@@ -8,23 +8,23 @@ from msgspec.msgpack import Decoder, encode
 from msgspec.structs import replace
 
 from agent.core.clocks.vector import Vector, descends
-from agent.core.crdt.document import Document
-from agent.core.crdt.entries import Change, Entry, EntryId
-from agent.core.crdt.partial import DUPLICATES_MAX, PartialDocument, Selection, duplicates_of, events_of_rows, surplus
-from agent.core.replication.clock import EMPTY, CausalClock
-from agent.core.replication.inbox import Inbox, Waiting
-from agent.core.replication.messages import ArchiveCut, SnapshotEnd
-from agent.core.replication.partitions import origin_of, qualify
-from agent.core.replication.positions import Clocks, Cut, IndexState, Position, StagedSnapshot
-from agent.core.stored_names import RequestPrefix
 from agent.documents import damage
+from agent.documents.crdt.document import Document
+from agent.documents.crdt.entries import Change, Entry, EntryId
+from agent.documents.crdt.partial import DUPLICATES_MAX, PartialDocument, Selection, duplicates_of, events_of_rows, surplus
 from agent.documents.erasure import archive, removal
 from agent.documents.keys import DocumentKey
 from agent.documents.partitions.snapshots import install, staged_keys
 from agent.documents.replica import ERASURES, INDEX_BYTES_PER_ENTRY, Replica, decode_change, decode_entry, memory_size
+from agent.documents.replication.core.clock import EMPTY, CausalClock
+from agent.documents.replication.core.inbox import Inbox, Waiting
+from agent.documents.replication.core.messages import ArchiveCut, SnapshotEnd
+from agent.documents.replication.core.partitions import origin_of, qualify
+from agent.documents.replication.core.positions import Clocks, Cut, IndexState, Position, StagedSnapshot
 from agent.documents.storage.batches import Term, name_hash
 from agent.documents.storage.database import Database, FencedError, MergingError, ReopenError, Row, StorageError
 from agent.documents.store import JOINING
+from agent.documents.stored_names import RequestPrefix
 
 if TYPE_CHECKING:
     from agent.documents.partitions.store import PartitionedStore

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from agent.core.replication.partitions import PARTITIONS
+from agent.documents.replication.core.partitions import PARTITIONS
 from agent.documents.storage.batches import Rows
 from agent.documents.storage.database import Database, Row
 

@@ -13,17 +13,17 @@ from msgspec.msgpack import Decoder, encode
 
 from agent.core.clocks.hybrid import make
 from agent.core.clocks.vector import Vector, descends
-from agent.core.crdt.document import Document
-from agent.core.crdt.entries import is_covered
-from agent.core.replication.messages import DocumentState, SnapshotEnd
-from agent.core.stored_names import DocumentPrefix
 from agent.documents import damage
+from agent.documents.crdt.document import Document
+from agent.documents.crdt.entries import is_covered
 from agent.documents.erasure.recent import SKEW_S
 from agent.documents.erasure.records import request_in
 from agent.documents.erasure.removal import scrub_log
 from agent.documents.erasure.scrubbing import MENTIONS
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import ERASURES, Replica, decode_entry
+from agent.documents.replication.core.messages import DocumentState, SnapshotEnd
+from agent.documents.stored_names import DocumentPrefix
 
 PREFETCH_DOCUMENTS: Final = 256
 _decode_states = Decoder(list[DocumentState]).decode

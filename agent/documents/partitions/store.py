@@ -9,19 +9,18 @@ from msgspec import DecodeError
 from msgspec.msgpack import Decoder
 
 from agent.core.backoff import Backoff
-from agent.core.crdt.document import Document
-from agent.core.crdt.entries import Change, Summary
-from agent.core.crdt.partial import PartialDocument, Selection
-from agent.core.replication.partitions import PARTITIONS, partition_of, qualify
-from agent.core.replication.positions import Clocks, Position
-from agent.core.replication.region_view import RegionView
-from agent.core.stored_names import DocumentPrefix, FlagPrefix
 from agent.documents.cache import DocumentCache
+from agent.documents.crdt.document import Document
+from agent.documents.crdt.entries import Change, Summary
+from agent.documents.crdt.partial import PartialDocument, Selection
 from agent.documents.keys import DocumentKey
 from agent.documents.partitions import former_ids
 from agent.documents.partitions.partition import Loaded, Partition, decode_position
 from agent.documents.partitions.server import Server
 from agent.documents.replica import ERASURES, Replica, decode_change, decode_entry, decode_version, may_repeat
+from agent.documents.replication.core.partitions import PARTITIONS, partition_of, qualify
+from agent.documents.replication.core.positions import Clocks, Position
+from agent.documents.replication.core.region_view import RegionView
 from agent.documents.storage.batches import Found, Lookup
 from agent.documents.storage.database import (
     FLAGS_SCHEMA,
@@ -45,6 +44,7 @@ from agent.documents.store import (
     Store,
     cause_of_move,
 )
+from agent.documents.stored_names import DocumentPrefix, FlagPrefix
 
 APPLY_BATCH: Final = 256
 INSTALL_ROWS: Final = 4000

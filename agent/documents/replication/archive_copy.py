@@ -16,17 +16,17 @@ from typing import Final
 from msgspec import Struct, json
 
 from agent.core.clocks.vector import descends
-from agent.core.replication.clock import EMPTY
-from agent.core.replication.messages import COPIES_ARCHIVE, ArchiveCut, ArchivePage, ArchiveRequest, Progress
-from agent.core.replication.partitions import PARTITIONS
-from agent.core.stored_names import FlagPrefix
 from agent.documents.damage import DAMAGE
 from agent.documents.erasure import archive
 from agent.documents.erasure.recent import SKEW_S
 from agent.documents.partitions.store import PartitionedStore
 from agent.documents.replica import ERASURES
+from agent.documents.replication.core.clock import EMPTY
+from agent.documents.replication.core.messages import COPIES_ARCHIVE, ArchiveCut, ArchivePage, ArchiveRequest, Progress
+from agent.documents.replication.core.partitions import PARTITIONS
 from agent.documents.storage.formats import ARCHIVE_RELEASE
 from agent.documents.store import JOINING
+from agent.documents.stored_names import FlagPrefix
 
 FLAG: Final = FlagPrefix.COPYING_ARCHIVE
 CHANGES_MIN: Final = 200 * PARTITIONS

@@ -6,13 +6,13 @@ from contextlib import closing, suppress
 from functools import partial
 from typing import Final
 
-from agent.core.replication.clock import EMPTY
-from agent.core.replication.messages import ArchiveCut, ArchivePage, ArchiveRequest
-from agent.core.replication.partitions import PARTITIONS
 from agent.documents.damage import DAMAGE
 from agent.documents.erasure import archive
 from agent.documents.partitions.partition import decode_position
 from agent.documents.replica import ERASURES
+from agent.documents.replication.core.clock import EMPTY
+from agent.documents.replication.core.messages import ArchiveCut, ArchivePage, ArchiveRequest
+from agent.documents.replication.core.partitions import PARTITIONS
 from agent.documents.storage.database import Database, Row, StorageError
 from agent.documents.store import Environment
 

@@ -16,13 +16,13 @@ from zlib import crc32
 
 from msgspec.structs import replace
 
-from agent.core.crdt.editor import Editor
-from agent.core.crdt.entries import Change, Entry, Kind
-from agent.core.replication.messages import Fingerprint, LogSample
-from agent.core.stored_names import RequestPrefix
+from agent.documents.crdt.editor import Editor
+from agent.documents.crdt.entries import Change, Entry, Kind
 from agent.documents.damage import DAMAGE
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import ERASURES, Replica, Write, decode_change
+from agent.documents.replication.core.messages import Fingerprint, LogSample
+from agent.documents.stored_names import RequestPrefix
 
 LOOKUPS_PER_STATEMENT: Final = 32
 PAGE_CHANGES: Final = 64

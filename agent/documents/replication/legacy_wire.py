@@ -4,7 +4,7 @@ from typing import Final
 
 from msgspec.msgpack import Decoder
 
-from agent.core.replication.messages import Message
+from agent.documents.replication.core.messages import Message
 from agent.documents.storage.database import UNPARTITIONED
 
 PROTOCOL: Final = "documents.1"

@@ -9,11 +9,11 @@ import zstandard
 from msgspec import Struct
 
 from agent.core.gossip.facts import RegionEndpoint
-from agent.core.replication.messages import PartitionMessages, Report
-from agent.core.replication.roster import RegionState
 from agent.core.swim.messages import Place
 from agent.documents.config import DocumentsConfig
 from agent.documents.replication import legacy_wire
+from agent.documents.replication.core.messages import PartitionMessages, Report
+from agent.documents.replication.core.roster import RegionState
 from agent.documents.replication.members import MemberGuard, MemberTransport, is_member
 from agent.documents.replication.streams import peer_name, region_of
 from agent.documents.storage.formats import has_partitions, has_single_log

@@ -11,7 +11,13 @@ from typing import Final
 from msgspec import Raw
 from msgspec.msgpack import encode
 
-from agent.core.replication.messages import (
+from agent.documents.partitions.leases import Leases, balance, owners
+from agent.documents.partitions.move import Mover
+from agent.documents.partitions.store import PartitionedStore
+from agent.documents.replication.archive_copy import ArchiveCopy, is_source
+from agent.documents.replication.archive_source import ArchiveSource
+from agent.documents.replication.comparison.comparer import Comparer
+from agent.documents.replication.core.messages import (
     COPIES_ARCHIVE,
     READS_OLDEST_RELEASE,
     ArchiveRequest,
@@ -21,15 +27,9 @@ from agent.core.replication.messages import (
     Progress,
     Report,
 )
-from agent.core.replication.partitions import PARTITIONS
-from agent.core.replication.positions import Clocks, combine
-from agent.core.replication.roster import RegionState, Roster
-from agent.documents.partitions.leases import Leases, balance, owners
-from agent.documents.partitions.move import Mover
-from agent.documents.partitions.store import PartitionedStore
-from agent.documents.replication.archive_copy import ArchiveCopy, is_source
-from agent.documents.replication.archive_source import ArchiveSource
-from agent.documents.replication.comparison.comparer import Comparer
+from agent.documents.replication.core.partitions import PARTITIONS
+from agent.documents.replication.core.positions import Clocks, combine
+from agent.documents.replication.core.roster import RegionState, Roster
 from agent.documents.replication.replicator import Replicator
 from agent.documents.replication.streams import Streams, peer_name
 from agent.documents.replication.trimming import LogTrimmer

@@ -6,10 +6,10 @@ from collections.abc import Sequence
 from msgspec import MsgspecError, Raw
 from msgspec.msgpack import Decoder, encode
 
-from agent.core.replication.clock import EMPTY, is_next
-from agent.core.replication.messages import Changes, LogSample, SnapshotChunk, SnapshotEnd, StreamMessage, Subscribe
 from agent.documents.partitions.snapshots import discard_chunks
 from agent.documents.replica import Replica, decode_change
+from agent.documents.replication.core.clock import EMPTY, is_next
+from agent.documents.replication.core.messages import Changes, LogSample, SnapshotChunk, SnapshotEnd, StreamMessage, Subscribe
 from agent.runtime.peers.wire import RECORD_BYTES_MAX
 
 _decode_changes = Decoder(list[Raw]).decode

@@ -10,14 +10,14 @@ from typing import Any, Final
 from msgspec.msgpack import Decoder, encode
 
 from agent.core.clocks.vector import descends
-from agent.core.replication.clock import EMPTY
-from agent.core.replication.messages import PROTOCOL, Progress
-from agent.core.replication.positions import Clocks, combine
-from agent.core.replication.roster import DATABASE_PREFIX, KnownReplica, Roster
-from agent.core.stored_names import FlagPrefix
 from agent.documents import stale_destinations
+from agent.documents.replication.core.clock import EMPTY
+from agent.documents.replication.core.messages import PROTOCOL, Progress
+from agent.documents.replication.core.positions import Clocks, combine
+from agent.documents.replication.core.roster import DATABASE_PREFIX, KnownReplica, Roster
 from agent.documents.replication.sender import Sender
 from agent.documents.store import JOINING, RECOVERING, UNDECIDED, Store
+from agent.documents.stored_names import FlagPrefix
 
 HEARTBEAT_S: Final = 0.2
 _decode_roster = Decoder(dict[str, KnownReplica]).decode

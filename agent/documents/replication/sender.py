@@ -11,12 +11,12 @@ from msgspec import Raw
 from msgspec.msgpack import encode
 
 from agent.core.clocks.vector import Vector, merge
-from agent.core.crdt.entries import Change
-from agent.core.replication.clock import is_next
-from agent.core.replication.messages import Changes, SnapshotChunk, SnapshotEnd, Subscribe
-from agent.core.replication.positions import Cut
+from agent.documents.crdt.entries import Change
 from agent.documents.damage import DAMAGE
 from agent.documents.replica import Replica, decode_change
+from agent.documents.replication.core.clock import is_next
+from agent.documents.replication.core.messages import Changes, SnapshotChunk, SnapshotEnd, Subscribe
+from agent.documents.replication.core.positions import Cut
 from agent.documents.replication.snapshot_reader import SnapshotReader
 
 BATCH_BYTES: Final = 256 * 1024

@@ -10,12 +10,12 @@ from msgspec.msgpack import encode
 from msgspec.structs import replace
 
 from agent.core.clocks.vector import Vector, descends
-from agent.core.crdt.entries import EntryId
-from agent.core.replication.positions import Cut
 from agent.documents import damage
+from agent.documents.crdt.entries import EntryId
 from agent.documents.erasure import archive
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import ERASURES, Replica, decode_entry
+from agent.documents.replication.core.positions import Cut
 from agent.documents.storage.database import Database
 from agent.runtime.garbage_collection import trim_heap
 

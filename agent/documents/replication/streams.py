@@ -6,10 +6,10 @@ from typing import Final
 
 from msgspec.msgpack import encode
 
-from agent.core.replication.clock import EMPTY
-from agent.core.replication.messages import Changes, Heartbeat, LogSample, Message, Progress, StreamMessage, Subscribe
 from agent.documents.replica import Replica
 from agent.documents.replication import forks
+from agent.documents.replication.core.clock import EMPTY
+from agent.documents.replication.core.messages import Changes, Heartbeat, LogSample, Message, Progress, StreamMessage, Subscribe
 from agent.documents.replication.receiver import Receiver
 from agent.documents.replication.sender import Sender
 

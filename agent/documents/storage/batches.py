@@ -9,9 +9,9 @@ from typing import Any, Final, NamedTuple
 from msgspec import Struct
 from msgspec.msgpack import encode
 
-from agent.core.crdt.document import Document
-from agent.core.crdt.entries import Entry, EntryId, Kind
-from agent.core.crdt.partial import Selection, summarize
+from agent.documents.crdt.document import Document
+from agent.documents.crdt.entries import Entry, EntryId, Kind
+from agent.documents.crdt.partial import Selection, summarize
 from agent.documents.keys import DocumentKey
 
 PREFETCH_BYTES_MAX: Final = 256 * 1024

@@ -35,7 +35,7 @@ from agent.documents.storage.database import (
 from agent.documents.storage.hosts import Hosts, with_addresses
 from agent.documents.storage.postgres_functions import FENCED, FUNCTIONS
 from agent.documents.storage.watchdog import WatchedSocket
-from agent.runtime.postgres.libpq import through_mesh
+from agent.runtime.libpq import through_mesh
 
 T = TypeVar("T")
 NAMESPACE: Final = "pilotfish_documents"

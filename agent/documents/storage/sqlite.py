@@ -8,11 +8,11 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import BinaryIO, ClassVar, Final
 
-from agent.core.stored_names import FlagPrefix
 from agent.documents.storage.batches import PREFETCH_BYTES_MAX, Found, Lookup, Rows
 from agent.documents.storage.database import PARTITIONED, UNPARTITIONED, Database, FencedError, RejectedError, Row, StorageError
 from agent.documents.storage.formats import FormatNumber
 from agent.documents.storage.reserve import Reserve
+from agent.documents.stored_names import FlagPrefix
 from agent.runtime import scratch
 from agent.runtime.atomic_file import sync_directory
 

@@ -16,12 +16,12 @@ from typing import Final, NamedTuple
 from msgspec import Struct
 
 from agent.core.backoff import Backoff
-from agent.core.replication.partitions import PARTITIONS
 from agent.documents import damage
 from agent.documents.erasure.records import erasure_state, request_in
 from agent.documents.forwarding.forwarder import Forwarder, Operation
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import ERASURES, Replica, decode_entry
+from agent.documents.replication.core.partitions import PARTITIONS
 from agent.documents.service import DocumentService
 from agent.documents.subjects.revocation import Issued
 from agent.runtime.api.errors import ApiError

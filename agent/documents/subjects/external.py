@@ -15,10 +15,9 @@ from typing import Final, NamedTuple, Protocol
 from msgspec import Raw, Struct
 from msgspec.json import decode, encode
 
-from agent.core.crdt.editor import Editor
-from agent.core.crdt.entries import Entry, EntryId
-from agent.core.stored_names import DocumentPrefix, FlagPrefix
 from agent.documents import damage
+from agent.documents.crdt.editor import Editor
+from agent.documents.crdt.entries import Entry, EntryId
 from agent.documents.engine.jobs import Phase
 from agent.documents.erasure import records as erasure
 from agent.documents.forwarding.forwarder import Forwarder, Operation
@@ -26,6 +25,7 @@ from agent.documents.keys import DocumentKey
 from agent.documents.queries import Rendered
 from agent.documents.replica import ERASURES, Replica, Write
 from agent.documents.service import DocumentService
+from agent.documents.stored_names import DocumentPrefix, FlagPrefix
 
 REGISTER: Final = DocumentKey(ERASURES, f"{DocumentPrefix.INTERNAL}external")
 """No subject can have this name."""

@@ -10,11 +10,11 @@ from typing import Final
 
 from msgspec import Struct
 
-from agent.core.crdt.editor import EditError
-from agent.core.replication.partitions import partition_of
+from agent.documents.crdt.editor import EditError
 from agent.documents.erasure.recent import erased_since
 from agent.documents.forwarding.forwarder import Forwarder, Operation
 from agent.documents.replica import Replica
+from agent.documents.replication.core.partitions import partition_of
 from agent.documents.service import DocumentService
 from agent.runtime.api.errors import ApiError, bad
 from agent.runtime.api.plan import CallPlan

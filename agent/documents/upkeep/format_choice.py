@@ -4,15 +4,15 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from agent.core.replication.messages import READS_ARCHIVE
-from agent.core.stored_names import FlagPrefix
 from agent.documents.engine.jobs import Phase
 from agent.documents.legacy.upgrade import UPGRADE
+from agent.documents.replication.core.messages import READS_ARCHIVE
 from agent.documents.replication.network import Advertisement
 from agent.documents.service import DocumentService
 from agent.documents.status import Status
 from agent.documents.storage.database import UNPARTITIONED
 from agent.documents.store import UNDECIDED
+from agent.documents.stored_names import FlagPrefix
 from agent.runtime.api.errors import NO, ApiError
 
 UPGRADE_PAUSE_S: Final = 0.005

@@ -8,14 +8,13 @@ from functools import partial
 from random import SystemRandom
 from typing import Final
 
-from agent.core.replication.messages import PROTOCOL
-from agent.core.stored_names import FlagPrefix
 from agent.documents import stale_destinations
 from agent.documents.engine import backfill
 from agent.documents.engine.jobs import Phase
 from agent.documents.erasure import sweeper
 from agent.documents.partitions.leases import RENEW_S, Candidate, LeaseKeeper, Leases, sole_lease
 from agent.documents.replica import ERASURES
+from agent.documents.replication.core.messages import PROTOCOL
 from agent.documents.replication.network import Advertisement
 from agent.documents.replication.partitioned import PartitionedReplicator
 from agent.documents.replication.replicator import HEARTBEAT_S
@@ -25,6 +24,7 @@ from agent.documents.status import Status
 from agent.documents.storage.database import ReadOnlyError, StorageError
 from agent.documents.storage.formats import has_partitions
 from agent.documents.store import DEPARTURE, FAILOVER, JOINING, NotOwnerError
+from agent.documents.stored_names import FlagPrefix
 from agent.documents.upkeep.format_choice import FormatChoice
 from agent.documents.upkeep.size import stored_bytes
 from agent.runtime.api.errors import ApiError

@@ -9,8 +9,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from agent.core.replication.messages import Progress
 from agent.documents.engine.jobs import Phase
+from agent.documents.replication.core.messages import Progress
 from agent.documents.service import DocumentService
 from agent.documents.status import Status
 from agent.documents.store import NotOwnerError

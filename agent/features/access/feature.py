@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, cast
 from agent.access.admin_guard import AdminGuard
 from agent.access.audit import AuditLog
 from agent.access.policy import Policy
+from agent.consensus.state import system_keys
 from agent.coordinator.config import UNAUTHENTICATED_STORE_TOKEN
 from agent.coordinator.tls import ApiTls
 from agent.core.host_port import host_and_port
@@ -24,7 +25,6 @@ from agent.runtime.api.connection import ApiConnection
 from agent.runtime.api.errors import ApiError
 from agent.runtime.api.guard import Guard
 from agent.runtime.api.live import LiveConnection
-from agent.state import system_keys
 
 if TYPE_CHECKING:
     from agent.access.member_guard import GrantGuard

@@ -23,8 +23,8 @@ from agent.runtime.local_caller import is_local_caller
 
 if TYPE_CHECKING:
     from agent.consensus.hierarchy.service import Hierarchy
+    from agent.consensus.machine.machine import Machine
     from agent.consensus.service import Consensus
-    from agent.core.machine.machine import Machine
     from agent.documents.service import DocumentService
 
 CHUNK_BYTES: Final = 256 << 10

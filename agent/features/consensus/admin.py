@@ -84,7 +84,7 @@ class ConsensusApi(AdminApi):
     async def _change_region(self, hierarchy: "Hierarchy", action: str, region: str) -> None:
         """The membership changes last, so that an interrupted command can be repeated."""
         from agent.consensus.hierarchy.admin_commands import not_a_member
-        from agent.state.retired_regions import RetiredRegions
+        from agent.consensus.state.retired_regions import RetiredRegions
 
         commands = hierarchy.admin_commands
         retired = RetiredRegions(self.agent.require(GLOBAL_STATE))

@@ -11,11 +11,12 @@ from msgspec.structs import replace
 from agent.cluster.identity import WILDCARDS, advertised
 from agent.consensus import health_text, member_state
 from agent.consensus.gossip_directory import GossipDirectory
+from agent.consensus.machine.registry import Registry
 from agent.consensus.service import Consensus
+from agent.consensus.state.api import StateApi
 from agent.consensus.status import GroupHealthStatus
 from agent.core.control.components import CommandsReport, ConsensusReport
 from agent.core.host_port import host_and_port
-from agent.core.machine.registry import Registry
 from agent.core.swim.members import place_of
 from agent.core.swim.messages import Place
 from agent.features.api.spec import API
@@ -30,7 +31,6 @@ from agent.framework.feature import Feature
 from agent.framework.metrics import Families
 from agent.runtime.discovery import parse_place
 from agent.runtime.transport.tls import MutualTls, TlsFiles
-from agent.state.api import StateApi
 
 if TYPE_CHECKING:
     from agent.cluster.node import ClusterNode
@@ -59,8 +59,8 @@ class ConsensusFeature(Feature):
             control.report("commands", self._commands_report)
         node = agent.require(CLUSTER)
         if node.config.wan is not None and (global_state := agent.get(GLOBAL_STATE)):
+            from agent.consensus.state.retired_regions import RetiredRegions
             from agent.features.consensus.retirement import announce_retired_regions
-            from agent.state.retired_regions import RetiredRegions
 
             self._retirement = asyncio.create_task(announce_retired_regions(node, RetiredRegions(global_state)))
 
@@ -140,7 +140,7 @@ async def start_consensus(
     own = replace(config, group=config.group_in(node.region))
     registry: Registry | None = None
     if config.role != "client":
-        from agent.core.hierarchy.part import regional_registry
+        from agent.consensus.hierarchy.core.part import regional_registry
 
         _refuse_renaming(config, node.region)
         registry = regional_registry()
@@ -161,7 +161,7 @@ async def start_consensus(
         emit_event=lambda kind, text: node.events.emit(kind, node.name, text),
     )
     if config.model:
-        from agent.core.modes.adviser import Adviser, parse
+        from agent.consensus.modes.core.adviser import Adviser, parse
 
         consensus.modes.selector.adviser = Adviser(parse(Path(config.model).read_bytes()), round(config.timing.election * 1000))
     if config.data:

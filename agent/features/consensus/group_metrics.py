@@ -3,8 +3,8 @@
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final
 
+from agent.consensus.wal.interfaces import SYNC_BUCKETS_S
 from agent.framework.metrics import Buckets, Families, MetricDefinitions, MetricSource
-from agent.runtime.wal.interfaces import SYNC_BUCKETS_S
 
 if TYPE_CHECKING:
     from agent.consensus.lifecycle import Membership

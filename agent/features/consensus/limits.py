@@ -5,9 +5,9 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from agent.admin.api import RequestError
-from agent.core.machine.commands import Count, SetLimits
-from agent.core.machine.config import Limits
-from agent.core.machine.envelope import encode_command
+from agent.consensus.machine.commands import Count, SetLimits
+from agent.consensus.machine.config import Limits
+from agent.consensus.machine.envelope import encode_command
 
 if TYPE_CHECKING:
     from agent.consensus.service import Consensus

@@ -5,9 +5,9 @@ from contextlib import suppress
 from typing import Final
 
 from agent.cluster.node import ClusterNode
+from agent.consensus.state.retired_regions import RetiredRegions
 from agent.runtime.api.errors import ApiError
 from agent.runtime.ticks import until_tick
-from agent.state.retired_regions import RetiredRegions
 
 INTERVAL_S: Final = 2.0
 

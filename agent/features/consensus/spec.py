@@ -9,9 +9,9 @@ if TYPE_CHECKING:
 
     from agent.consensus.hierarchy.service import Hierarchy
     from agent.consensus.service import Consensus
+    from agent.consensus.state.api import StateApi
     from agent.core.control.components import ConsensusReport
     from agent.framework.config import Settings
-    from agent.state.api import StateApi
 
 CONSENSUS: "ServiceKey[Consensus]" = ServiceKey("consensus")
 STATE: "ServiceKey[StateApi]" = ServiceKey("state")
@@ -63,9 +63,9 @@ SPEC = FeatureSpec(
 def validate(settings: "Settings") -> list[tuple[str, str]]:
     from pathlib import Path
 
+    from agent.consensus.modes.core.adviser import parse as parse_adviser
     from agent.consensus.validate import problems as consensus_problems
-    from agent.core.modes.adviser import parse as parse_adviser
-    from agent.core.modes.forest import ModelError
+    from agent.core.models.forest import ModelError
     from agent.framework.addresses import parse_address
 
     config = settings.consensus

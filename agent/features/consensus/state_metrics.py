@@ -5,8 +5,8 @@ from typing import TYPE_CHECKING, Final
 from agent.framework.metrics import Families, MetricDefinitions, MetricSource
 
 if TYPE_CHECKING:
-    from agent.core.machine.machine import Machine
-    from agent.state.api import StateApi
+    from agent.consensus.machine.machine import Machine
+    from agent.consensus.state.api import StateApi
 
 
 METRICS: Final[MetricDefinitions] = {}

@@ -5,9 +5,9 @@ from collections.abc import Iterator
 from importlib.util import find_spec
 
 from agent.database.config import DatabaseConfig
+from agent.database.postgres.url import parse_url
 from agent.framework.addresses import parse_address
 from agent.framework.config import Settings
-from agent.runtime.postgres.url import parse_url
 
 
 def validate(settings: Settings) -> list[tuple[str, str]]:

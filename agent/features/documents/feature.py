@@ -123,8 +123,8 @@ class DocumentsFeature(Feature):
         if config.servers:
             self._spawn(self._follow_commits(service))
         if global_state := agent.get(GLOBAL_STATE):
+            from agent.consensus.state.retired_regions import RetiredRegions
             from agent.documents.upkeep.retirement import RegionRetirement
-            from agent.state.retired_regions import RetiredRegions
 
             self._spawn(RegionRetirement(service, status, RetiredRegions(global_state).names).run())
         if config.webhooks:

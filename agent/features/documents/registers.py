@@ -5,13 +5,13 @@ import json
 from collections.abc import Callable
 from typing import Final, TypeVar
 
-from agent.core.machine.commands import MOD_REVISION, Check, Put
-from agent.core.machine.envelope import encode_command
-from agent.core.machine.outcome import Outcome
+from agent.consensus.machine.commands import MOD_REVISION, Check, Put
+from agent.consensus.machine.envelope import encode_command
+from agent.consensus.machine.outcome import Outcome
+from agent.consensus.state.api import StateApi
+from agent.consensus.state.remote_reads import ReadResponse
 from agent.documents.consistency.registers import LevelUnavailable
 from agent.runtime.api.errors import ApiError
-from agent.state.api import StateApi
-from agent.state.remote_reads import ReadResponse
 
 T = TypeVar("T")
 TIMEOUT_S: Final = 5.0

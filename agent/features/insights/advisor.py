@@ -7,9 +7,9 @@ from typing import Final
 
 import yaml
 
-from agent.core.anomaly.cache_evidence import HITS_MIN, TTL_S, Evidence, judge
-from agent.core.anomaly.observations import INGRESS, Advice, Sizing
-from agent.core.failure.config import InsightsConfig
+from agent.coordinator.anomaly.cache_evidence import HITS_MIN, TTL_S, Evidence, judge
+from agent.coordinator.anomaly.observations import INGRESS, Advice, Sizing
+from agent.coordinator.failure.config import InsightsConfig
 from agent.features.insights.response_sampler import ResponseSampler
 from agent.features.insights.sampler import pool_usage
 from agent.framework.load import waiting

@@ -9,12 +9,12 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from agent.core.anomaly.incidents import Analyzer, Change
-from agent.core.anomaly.observations import InsightsReport, Observation
-from agent.core.anomaly.view import gauges, view
-from agent.core.failure import pod_usage
-from agent.core.failure.retry_storm import StormDetector
-from agent.core.failure.trend import FAILURE_MODEL
+from agent.coordinator.anomaly.incidents import Analyzer, Change
+from agent.coordinator.anomaly.observations import InsightsReport, Observation
+from agent.coordinator.anomaly.view import gauges, view
+from agent.coordinator.failure import pod_usage
+from agent.coordinator.failure.retry_storm import StormDetector
+from agent.coordinator.failure.trend import FAILURE_MODEL
 from agent.features.control.spec import CONTROL
 from agent.features.insights import metrics
 from agent.features.insights.advisor import Advisor

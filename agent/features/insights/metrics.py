@@ -5,8 +5,8 @@ from typing import TYPE_CHECKING, Final
 from agent.framework.metrics import COUNTER, GAUGE, MetricDefinitions, MetricSource
 
 if TYPE_CHECKING:
-    from agent.core.anomaly.observations import InsightsReport
-    from agent.core.failure.retry_storm import StormDetector
+    from agent.coordinator.anomaly.observations import InsightsReport
+    from agent.coordinator.failure.retry_storm import StormDetector
     from agent.features.insights.predictions import Predictions
 
 

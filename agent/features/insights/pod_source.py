@@ -6,7 +6,7 @@ from typing import Final
 
 import msgspec
 
-from agent.core.failure.pod_usage import PodUsage
+from agent.coordinator.failure.pod_usage import PodUsage
 from agent.runtime.cgroup import Cgroup, read_cgroup
 
 STALE_S: Final = 60.0

@@ -2,9 +2,9 @@
 
 from typing import TYPE_CHECKING, Final
 
-from agent.core.anomaly.observations import Prediction, SignalHistory
-from agent.core.failure.tracker import Tracker
-from agent.core.failure.trend import Predictor
+from agent.coordinator.anomaly.observations import Prediction, SignalHistory
+from agent.coordinator.failure.tracker import Tracker
+from agent.coordinator.failure.trend import Predictor
 from agent.core.models.spec import Sample
 from agent.features.insights.sampler import Reading
 from agent.features.insights.status import Signal

@@ -5,7 +5,7 @@ from collections import OrderedDict, deque
 from typing import Final
 from zlib import crc32
 
-from agent.core.anomaly.cache_evidence import CALLER, TTL_S, Sample
+from agent.coordinator.anomaly.cache_evidence import CALLER, TTL_S, Sample
 from agent.core.cache.config import CachePolicy
 from agent.core.cache.storability import decide_storage
 from agent.core.http.head import ResponseHead

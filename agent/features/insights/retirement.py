@@ -4,7 +4,7 @@ import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from agent.core.failure.budget import RetirementReport, member_report
+from agent.coordinator.failure.budget import RetirementReport, member_report
 from agent.features.consensus.spec import CONSENSUS
 from agent.framework.context import AgentContext
 

@@ -7,10 +7,10 @@ from collections.abc import Awaitable
 from time import monotonic
 from typing import Final, NamedTuple
 
-from agent.core.anomaly.observations import INGRESS
+from agent.coordinator.anomaly.observations import INGRESS
+from agent.coordinator.failure.config import InsightsConfig
+from agent.coordinator.failure.tracker import is_memory
 from agent.core.control.sections import ServiceReport
-from agent.core.failure.config import InsightsConfig
-from agent.core.failure.tracker import is_memory
 from agent.core.pod_environment import CAPACITY_VARIABLE
 from agent.core.routing.cluster import Cluster
 from agent.features.cluster.spec import CLUSTER

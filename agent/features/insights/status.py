@@ -2,7 +2,7 @@
 
 from msgspec import Struct
 
-from agent.core.anomaly.view import Insights
+from agent.coordinator.anomaly.view import Insights
 
 
 class Signal(Struct, frozen=True):

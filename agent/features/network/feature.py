@@ -2,7 +2,6 @@
 
 import msgspec
 
-from agent.core.network.limits import GatewayLimits
 from agent.core.security import StreamSecurity, key_bytes
 from agent.features.cluster.spec import CLUSTER
 from agent.features.control.spec import CONTROL
@@ -12,6 +11,7 @@ from agent.framework.feature import Feature
 from agent.framework.keyring import KeyringFile
 from agent.framework.metrics import Families
 from agent.framework.stream_security import secured
+from agent.network.core.limits import GatewayLimits
 from agent.network.gateway import Gateway
 from agent.network.router import Router
 from agent.network.status import gateway_status

@@ -3,8 +3,8 @@
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
-from agent.core.network.windows import SEGMENT_BYTES
 from agent.framework.metrics import Families, MetricDefinitions, MetricSource
+from agent.network.core.windows import SEGMENT_BYTES
 
 if TYPE_CHECKING:
     from agent.network.gateway import Gateway

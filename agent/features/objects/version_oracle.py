@@ -5,15 +5,15 @@ import json
 from base64 import b64decode
 from typing import Any, Final
 
-from agent.core.machine.commands import MOD_REVISION, Check, Put
-from agent.core.machine.envelope import encode_command
-from agent.core.machine.outcome import Outcome
+from agent.consensus.machine.commands import MOD_REVISION, Check, Put
+from agent.consensus.machine.envelope import encode_command
+from agent.consensus.machine.outcome import Outcome
+from agent.consensus.state.api import StateApi
+from agent.consensus.state.remote_reads import ReadResponse
 from agent.core.objects import version as v
 from agent.core.objects.version import Version, VersionError
 from agent.objects.interfaces import Refused
 from agent.runtime.api.errors import ApiError
-from agent.state.api import StateApi
-from agent.state.remote_reads import ReadResponse
 
 PREFIX: Final = b"pilotfish/objects/"
 TIMEOUT_S: Final = 5.0

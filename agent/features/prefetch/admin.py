@@ -47,7 +47,7 @@ class PrefetchApi(AdminApi):
         return response
 
     async def model(self, request: web.Request) -> web.StreamResponse:
-        from agent.core.modes.forest import ModelError
+        from agent.core.models.forest import ModelError
         from agent.core.prefetch.model import parse
 
         service = request.query.get("service", "")

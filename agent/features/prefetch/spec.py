@@ -49,7 +49,7 @@ def validate(settings: "Settings") -> list[tuple[str, str]]:
     """Return (config path, message) for each model that cannot be loaded."""
     from pathlib import Path
 
-    from agent.core.modes.forest import ModelError
+    from agent.core.models.forest import ModelError
     from agent.core.prefetch.model import parse
 
     found = []

@@ -5,7 +5,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from agent.core.yjs.versions import RoomVersion
+from agent.documents.yjs.versions import RoomVersion
 from agent.rooms.interfaces import CloseCode, RoomError, Subscriber
 from agent.rooms.storage.documents import Following, YjsDocuments
 from agent.runtime.api.errors import ApiError

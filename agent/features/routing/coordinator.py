@@ -7,7 +7,6 @@ import msgspec
 from aiohttp import web
 
 from agent.coordinator.part import Context, Part, Route
-from agent.core.inference.summary import ModelReport, ModelSummary, summarize
 from agent.core.models.lifecycle import Lifecycle
 from agent.core.schema import (
     Schema,
@@ -15,6 +14,7 @@ from agent.core.schema import (
     response_schemas,
 )
 from agent.features.routing.model import BALANCING_MODEL
+from agent.proxy.inference.core.summary import ModelReport, ModelSummary, summarize
 
 
 class BalancingPart(Part):

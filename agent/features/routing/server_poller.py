@@ -7,12 +7,12 @@ from agent.core.backoff import exponential_delay_s
 from agent.core.http.body import ChunkedDecoder
 from agent.core.http.errors import BadMessage
 from agent.core.http.head import CHUNKED, LENGTH, NO_BODY, parse_response_head
-from agent.core.inference.server_load import ServerLoad, parse_server_load
-from agent.core.inference.service import model_service
 from agent.core.routing.cluster import Cluster
 from agent.core.routing.endpoint import Endpoint
 from agent.core.routing.predictive.cluster import PredictiveCluster
 from agent.proxy.datapath import DataPath
+from agent.proxy.inference.core.server_load import ServerLoad, parse_server_load
+from agent.proxy.inference.core.service import model_service
 from agent.proxy.upstream.pool import Pool
 
 BYTES_MAX: Final = 2 * 1024 * 1024

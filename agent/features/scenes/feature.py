@@ -3,6 +3,7 @@
 import asyncio
 from functools import partial
 
+from agent.consensus.state.client import StateClient
 from agent.features.api.spec import API
 from agent.features.consensus.spec import CONSENSUS, GLOBAL_STATE, HIERARCHY, STATE
 from agent.features.documents.spec import CHANGE_STREAMS, DOCUMENT_FORWARDER, DOCUMENT_REQUESTS, DOCUMENTS, EXTERNAL_STORES
@@ -12,7 +13,6 @@ from agent.scenes import api as scene_api
 from agent.scenes.key_requests import KeyRequests
 from agent.scenes.ordering import Ordering
 from agent.scenes.service import Scenes
-from agent.state.client import StateClient
 
 
 class ScenesFeature(Feature):

@@ -17,7 +17,7 @@ from agent.core.cache.eviction.miss_cost import BASE_MS
 from agent.core.cache.rules import site_fields
 from agent.core.http import fields as f
 from agent.core.http.head import RequestHead
-from agent.core.modes.forest import Forest
+from agent.core.models.forest import Forest
 from agent.core.prefetch.cost_model import Budget, Price
 from agent.core.prefetch.model import parse
 from agent.core.prefetch.planner import Planner

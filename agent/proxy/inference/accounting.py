@@ -5,18 +5,18 @@ from functools import partial
 from typing import Final
 
 from agent.core.http.head import ResponseHead
-from agent.core.inference import gemini
-from agent.core.inference.prompt import Prompt
-from agent.core.inference.request_body import is_form
-from agent.core.inference.response_meter import ResponseMeter, meter_for
-from agent.core.inference.service import model_service
-from agent.core.inference.stats import OTHER, Labels, ServiceStats, Usage, model_label
-from agent.core.inference.text_size import BYTES_PER_TOKEN, MEDIA_BYTES, TextSize, escape_overhead
-from agent.core.inference.token_use import may_use_tokens, only_scores
 from agent.core.routing.ratelimit import Limiter
 from agent.core.routing.table import RouteTarget
 from agent.proxy import flags
 from agent.proxy.exchange import Exchange
+from agent.proxy.inference.core import gemini
+from agent.proxy.inference.core.prompt import Prompt
+from agent.proxy.inference.core.request_body import is_form
+from agent.proxy.inference.core.response_meter import ResponseMeter, meter_for
+from agent.proxy.inference.core.service import model_service
+from agent.proxy.inference.core.stats import OTHER, Labels, ServiceStats, Usage, model_label
+from agent.proxy.inference.core.text_size import BYTES_PER_TOKEN, MEDIA_BYTES, TextSize, escape_overhead
+from agent.proxy.inference.core.token_use import may_use_tokens, only_scores
 from agent.proxy.inference.token_charge import TokenCharge
 from agent.proxy.sink import Failure
 

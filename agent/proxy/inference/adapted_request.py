@@ -5,11 +5,11 @@ from urllib.parse import quote_from_bytes
 
 from agent.core.http import fields as f
 from agent.core.http.head import RequestHead
-from agent.core.inference import gemini
-from agent.core.inference.prompt import response_action_of
-from agent.core.inference.request_body import inflate, with_model
 from agent.proxy.datapath import RoutePolicy
 from agent.proxy.exchange import Exchange
+from agent.proxy.inference.core import gemini
+from agent.proxy.inference.core.prompt import response_action_of
+from agent.proxy.inference.core.request_body import inflate, with_model
 from agent.proxy.inference.request import ModelRequest
 from agent.proxy.upstream.wire import upstream_wire
 

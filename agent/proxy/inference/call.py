@@ -7,11 +7,6 @@ from typing import Final
 from agent.core.http import fields as f
 from agent.core.http.fields import Field
 from agent.core.http.head import ResponseHead, parse_response_head
-from agent.core.inference.call_phases import Phase, advance
-from agent.core.inference.credentials import intended_among, response_without_cookies
-from agent.core.inference.owner_search import only_routes, services_behind
-from agent.core.inference.service import model_service, service_for
-from agent.core.inference.stats import OTHER, Labels
 from agent.core.routing.config import ModelApi
 from agent.core.routing.table import RouteTarget
 from agent.proxy import flags
@@ -22,6 +17,11 @@ from agent.proxy.inference.accounting import error_type, has_token_limit
 from agent.proxy.inference.adapted_request import ask_for_model, ask_for_plain_response, ask_for_readable_response, retrieval_of
 from agent.proxy.inference.body_inspection import inspect_body
 from agent.proxy.inference.call_accounting import CallAccounting
+from agent.proxy.inference.core.call_phases import Phase, advance
+from agent.proxy.inference.core.credentials import intended_among, response_without_cookies
+from agent.proxy.inference.core.owner_search import only_routes, services_behind
+from agent.proxy.inference.core.service import model_service, service_for
+from agent.proxy.inference.core.stats import OTHER, Labels
 from agent.proxy.inference.error_response import ErrorResponse, is_retryable
 from agent.proxy.inference.fallback import FailedAttempt, FallbackChain
 from agent.proxy.inference.forward import ModelForward
@@ -45,7 +45,7 @@ class ModelCall(ResponseSink):
     The call reads the request's body, reserves tokens, and sends the request to the service that its model selects. It keeps the response
     from the client for as long as a fallback is possible: an error until its body has arrived, and a stream until its first output. After a
     failure, it returns to routing with the next service. If no service succeeds, the client gets the failure that explains most.
-    `core/inference/call_phases.py` lists these phases and their transitions.
+    `proxy/inference/core/call_phases.py` lists these phases and their transitions.
 
     | Part             | Owns                                                         |
     |------------------|--------------------------------------------------------------|

@@ -2,14 +2,14 @@
 
 from typing import Final
 
-from agent.core.inference import gemini
-from agent.core.inference.prompt import Prompt
-from agent.core.inference.response_meter import ResponseMeter, is_plain_output
-from agent.core.inference.service import model_service
-from agent.core.inference.stats import OTHER, Labels
 from agent.core.routing.cluster import Cluster
 from agent.proxy.exchange import Exchange
 from agent.proxy.inference.accounting import Accounting
+from agent.proxy.inference.core import gemini
+from agent.proxy.inference.core.prompt import Prompt
+from agent.proxy.inference.core.response_meter import ResponseMeter, is_plain_output
+from agent.proxy.inference.core.service import model_service
+from agent.proxy.inference.core.stats import OTHER, Labels
 from agent.proxy.inference.forward import ModelForward
 
 DEFERRED_BYTES_MAX: Final = 4096

@@ -5,9 +5,9 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from agent.core.http.head import ResponseHead
-from agent.core.inference.request_body import inflate
 from agent.proxy import flags
 from agent.proxy.datapath import DataPath
+from agent.proxy.inference.core.request_body import inflate
 from agent.proxy.sink import Failure
 
 BYTES_MAX: Final = 16_384

@@ -2,13 +2,13 @@
 
 from typing import Final, NamedTuple
 
-from agent.core.inference.prompt import Prompt
-from agent.core.inference.service import model_service
 from agent.core.routing.cluster import Cluster
 from agent.proxy.datapath import RoutePolicy
 from agent.proxy.destination import Destination
 from agent.proxy.exchange import Exchange
 from agent.proxy.inference.body_copy import BodyCopy
+from agent.proxy.inference.core.prompt import Prompt
+from agent.proxy.inference.core.service import model_service
 from agent.proxy.inference.error_response import UNAUTHORIZED_STATUSES, ErrorResponse, is_retryable
 from agent.proxy.sink import Failure
 

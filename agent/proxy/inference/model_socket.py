@@ -5,16 +5,16 @@ from typing import Final
 
 from agent.core.http.fields import Field
 from agent.core.http.head import RequestHead, ResponseHead
-from agent.core.inference.credentials import response_without_cookies
-from agent.core.inference.service import EXPECTED_OUTPUT_MIN, model_service, service_for
-from agent.core.inference.socket_events import Message, Role, labels_of, model_in_query, with_model_in_query
-from agent.core.inference.websocket_frames import POLICY_VIOLATION, MessageReader, close_frame, text_frame
 from agent.core.routing.table import RouteTarget
 from agent.proxy.callers import first_destination
 from agent.proxy.datapath import RoutePolicy
 from agent.proxy.exchange import Exchange
 from agent.proxy.inference.accounting import UNREAD_TOKENS_MIN, Accounting, has_token_limit
 from agent.proxy.inference.adapted_request import rename_model_in_target
+from agent.proxy.inference.core.credentials import response_without_cookies
+from agent.proxy.inference.core.service import EXPECTED_OUTPUT_MIN, model_service, service_for
+from agent.proxy.inference.core.socket_events import Message, Role, labels_of, model_in_query, with_model_in_query
+from agent.proxy.inference.core.websocket_frames import POLICY_VIOLATION, MessageReader, close_frame, text_frame
 from agent.proxy.inference.forward import ModelForward
 from agent.proxy.sink import Failure, ResponseSink
 from agent.proxy.upstream.wire import upstream_wire

@@ -1,10 +1,10 @@
 """What a model call knows about the client's request."""
 
 from agent.core.http.head import RequestHead
-from agent.core.inference import gemini
-from agent.core.inference.prompt import Prompt, is_inference, read_prompt, response_action_of
-from agent.core.inference.request_body import find_model, inflate, is_form
 from agent.core.routing.config import ModelApi
+from agent.proxy.inference.core import gemini
+from agent.proxy.inference.core.prompt import Prompt, is_inference, read_prompt, response_action_of
+from agent.proxy.inference.core.request_body import find_model, inflate, is_form
 
 
 class ModelRequest:

@@ -2,15 +2,15 @@
 
 from agent.core.http import fields as f
 from agent.core.http.head import parse_response_head
-from agent.core.inference.prompt import operation_of, response_action_of
-from agent.core.inference.service import model_list
-from agent.core.inference.stats import OTHER, Labels
-from agent.core.inference.token_use import may_use_tokens
 from agent.core.routing.config import ModelApi
 from agent.proxy.datapath import RoutePolicy
 from agent.proxy.exchange import Exchange
 from agent.proxy.inference.accounting import charge_unseen, has_token_limit
 from agent.proxy.inference.call import ModelCall
+from agent.proxy.inference.core.prompt import operation_of, response_action_of
+from agent.proxy.inference.core.service import model_list
+from agent.proxy.inference.core.stats import OTHER, Labels
+from agent.proxy.inference.core.token_use import may_use_tokens
 from agent.proxy.inference.model_socket import ModelSocket, is_model_socket
 from agent.proxy.upstream.sticky import state_id_of
 

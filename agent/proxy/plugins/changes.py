@@ -6,9 +6,9 @@ from typing import Final
 
 from agent.core.http.fields import Field, make_field
 from agent.core.http.head import RequestHead
-from agent.core.inference.credentials import is_secret
 from agent.hooks import REQUEST_RESERVED, RESPONSE_RESERVED, Answer, RequestChanges, RequestView
 from agent.proxy.authorization import header_spelling
+from agent.proxy.inference.core.credentials import is_secret
 from agent.proxy.plugins.record import LoadedPlugin
 
 _REQUEST_RESERVED: Final = frozenset(name.encode("ascii") for name in REQUEST_RESERVED)

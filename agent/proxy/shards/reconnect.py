@@ -1,8 +1,8 @@
 """Asks a WebSocket's client to reconnect, once its key is served elsewhere."""
 
-from agent.core.inference.websocket_frames import SERVICE_RESTART, MessageReader, close_frame
 from agent.proxy import flags
 from agent.proxy.exchange import Exchange
+from agent.proxy.inference.core.websocket_frames import SERVICE_RESTART, MessageReader, close_frame
 from agent.proxy.shards.shard_set import ShardSet
 from agent.proxy.sink import Failure
 

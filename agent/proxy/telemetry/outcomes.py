@@ -3,8 +3,8 @@
 from typing import Final
 
 from agent.core.http import grpc
-from agent.core.inference.websocket_frames import SERVICE_RESTART, close_frame
 from agent.proxy import flags
+from agent.proxy.inference.core.websocket_frames import SERVICE_RESTART, close_frame
 from agent.proxy.telemetry.counters import ServiceCounters
 
 SILENCE_S: Final = 1.0

@@ -11,15 +11,15 @@ from msgspec.msgpack import encode
 from msgspec.structs import replace
 
 from agent.core.clocks.vector import descends
-from agent.core.crdt.document import Document
-from agent.core.crdt.editor import EditError
-from agent.core.crdt.entries import Change, is_covered
-from agent.core.yjs.admission import Admission
+from agent.documents.crdt.document import Document
+from agent.documents.crdt.editor import EditError
+from agent.documents.crdt.entries import Change, is_covered
 from agent.documents.interface.changes import Broadcasts, ChangeStream, ChangeStreams, Notice, OwnerTooOldError, Topic
 from agent.documents.interface.jobs import Need, Replica, Write
 from agent.documents.interface.owners import Forwarder, Operation, Q, R, timeout_error
 from agent.documents.interface.service import DocumentsConfig, DocumentService, Edit, check_collection
 from agent.documents.keys import DocumentKey, check_name
+from agent.documents.yjs.admission import Admission
 from agent.rooms.storage.entries import (
     FIELD,
     Stored,

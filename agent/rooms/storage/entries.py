@@ -21,15 +21,15 @@ from typing import Final, NamedTuple
 from msgspec import Struct
 from msgspec.json import Decoder, encode
 
-from agent.core.crdt.document import Document
-from agent.core.crdt.editor import Editor
-from agent.core.crdt.entries import FOREVER, Change, Entry, Kind, is_covered
-from agent.core.stored_names import MarkerPath
-from agent.core.yjs.admission import Admission
-from agent.core.yjs.encoding import MalformedError
-from agent.core.yjs.update import merge, parse
+from agent.documents.crdt.document import Document
+from agent.documents.crdt.editor import Editor
+from agent.documents.crdt.entries import FOREVER, Change, Entry, Kind, is_covered
 from agent.documents.interface.jobs import Replica, Write
 from agent.documents.keys import DocumentKey
+from agent.documents.stored_names import MarkerPath
+from agent.documents.yjs.admission import Admission
+from agent.documents.yjs.encoding import MalformedError
+from agent.documents.yjs.update import merge, parse
 
 FIELD: Final = ("yjs",)
 PARTS: Final = ("yjs_parts",)

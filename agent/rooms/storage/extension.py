@@ -2,13 +2,13 @@
 
 from msgspec.structs import replace
 
-from agent.core.crdt.editor import Editor
-from agent.core.crdt.entries import Entry
-from agent.core.yjs.encoding import MalformedError
-from agent.core.yjs.versions import SUFFIX as VERSIONS_SUFFIX
+from agent.documents.crdt.editor import Editor
+from agent.documents.crdt.entries import Entry
 from agent.documents.interface.routes import Extension
 from agent.documents.interface.service import Rendered
 from agent.documents.keys import DocumentKey
+from agent.documents.yjs.encoding import MalformedError
+from agent.documents.yjs.versions import SUFFIX as VERSIONS_SUFFIX
 from agent.rooms.storage.entries import mark_erased, stored_updates
 
 
@@ -19,7 +19,7 @@ class RoomExtension(Extension):
 
     def make_readable(self, document: Rendered, entries: list[Entry]) -> Rendered:
         """Add the field `content` beside the updates, which stay in the export in any case."""
-        from agent.core.yjs.content import decode, to_json  # a client never needs it
+        from agent.documents.yjs.content import decode, to_json  # a client never needs it
 
         updates = [stored.update() for stored in stored_updates(entries)]
         if not updates:

@@ -13,14 +13,14 @@ from typing import Final
 from msgspec import Struct
 from msgspec.json import Decoder
 
-from agent.core.crdt.document import Document
-from agent.core.crdt.editor import EditError, Editor
-from agent.core.crdt.entries import Change, Entry, Kind
-from agent.core.yjs.versions import SUFFIX, RoomVersion
+from agent.documents.crdt.document import Document
+from agent.documents.crdt.editor import EditError, Editor
+from agent.documents.crdt.entries import Change, Entry, Kind
 from agent.documents.interface.jobs import Need, Replica, Write
 from agent.documents.interface.owners import Forwarder, Operation, R
 from agent.documents.interface.service import DocumentService, outdated_agents
 from agent.documents.keys import DocumentKey
+from agent.documents.yjs.versions import SUFFIX, RoomVersion
 from agent.rooms.storage import entries as yjs_entries
 
 JOIN_S: Final = 10.0

@@ -10,10 +10,10 @@ from typing import Any, Final
 
 import msgspec
 
-from agent.core.machine.commands import EQUAL, VALUE, Check, Put
-from agent.core.machine.envelope import encode_command
-from agent.core.machine.machine import Machine, built_in
-from agent.core.machine.outcome import Outcome, decode_outcome, encode_outcome
+from agent.consensus.machine.commands import EQUAL, VALUE, Check, Put
+from agent.consensus.machine.envelope import encode_command
+from agent.consensus.machine.machine import Machine, built_in
+from agent.consensus.machine.outcome import Outcome, decode_outcome, encode_outcome
 from agent.tools.maelstrom import messages as texts
 from agent.tools.maelstrom.broadcast import GossipBroadcast
 from agent.tools.maelstrom.messages import RequestError, encode_value, field

@@ -10,13 +10,13 @@ from hashlib import sha256
 from random import Random
 from typing import Any, Final
 
-from agent.core.machine.envelope import seal
-from agent.core.machine.machine import Machine
-from agent.core.machine.outcome import Outcome
-from agent.core.raft.config import RaftConfig
-from agent.core.raft.core import Raft
-from agent.core.raft.wire import WireError, decode, encode
-from agent.core.replica.io import (
+from agent.consensus.machine.envelope import seal
+from agent.consensus.machine.machine import Machine
+from agent.consensus.machine.outcome import Outcome
+from agent.consensus.raft.config import RaftConfig
+from agent.consensus.raft.core import Raft
+from agent.consensus.raft.wire import WireError, decode, encode
+from agent.consensus.replica.io import (
     Applied,
     Changed,
     Chunk,
@@ -38,12 +38,12 @@ from agent.core.replica.io import (
     Stored,
     Wake,
 )
-from agent.core.replica.log import HardState, Members, Peer, Recovered, SnapshotMeta
+from agent.consensus.replica.log import HardState, Members, Peer, Recovered, SnapshotMeta
 
 SNAPSHOT_ENTRIES: Final = 10_000
 
 Answer = Callable[[Outcome | None, str], None]
-"""Receives the outcome, or None and a reason (`REFUSALS` in `core/replica/io.py`) if the command will never execute."""
+"""Receives the outcome, or None and a reason (`REFUSALS` in `consensus/replica/io.py`) if the command will never execute."""
 
 
 class MemoryReplica:

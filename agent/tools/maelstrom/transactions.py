@@ -6,9 +6,9 @@ from typing import Any, Final
 import msgspec
 from msgspec import Struct
 
-from agent.core.machine.outcome import Outcome
-from agent.core.machine.registry import CommandType, Footprint, Part, PartType
-from agent.core.machine.shared import SharedState
+from agent.consensus.machine.outcome import Outcome
+from agent.consensus.machine.registry import CommandType, Footprint, Part, PartType
+from agent.consensus.machine.shared import SharedState
 from agent.tools.maelstrom.messages import MALFORMED_REQUEST, RequestError, encode_value
 
 READ: Final = "r"

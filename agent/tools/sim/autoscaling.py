@@ -13,10 +13,10 @@ from typing import Final
 
 from msgspec import Struct
 
-from agent.core.scaling.engine import Engine, Observation
-from agent.core.scaling.forecast import Forecaster
-from agent.core.scaling.policy import Policy
-from agent.core.scaling.targets import Reading
+from agent.coordinator.scaling.core.engine import Engine, Observation
+from agent.coordinator.scaling.core.forecast import Forecaster
+from agent.coordinator.scaling.core.policy import Policy
+from agent.coordinator.scaling.core.targets import Reading
 
 STEP_S: Final = 5.0
 WAITING_MAX_S: Final = 10.0

@@ -9,7 +9,7 @@ from msgspec import Struct
 
 from agent.core.cache.eviction import Node, make_policy
 from agent.core.cache.eviction.base import IDENT_MASK
-from agent.core.modes.forest import Forest
+from agent.core.models.forest import Forest
 from agent.core.prefetch.cost_model import Budget, Price
 from agent.core.prefetch.planner import Planner, PrefetchStats
 from agent.core.prefetch.samples import Reservoir

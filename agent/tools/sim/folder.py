@@ -1,6 +1,6 @@
 """A WAL directory on a simulated disk that can lose power between any two operations."""
 
-from agent.core.wal.disk import Op, Remove, Rename, Sync, SyncFolder, Truncate, Write
+from agent.consensus.wal.core.disk import Op, Remove, Rename, Sync, SyncFolder, Truncate, Write
 from agent.tools.sim.disk import SimDisk
 
 
@@ -9,7 +9,7 @@ class PowerLoss(Exception):
 
 
 class SimFolder:
-    """Implements `agent.core.wal.disk.Disk` on a `SimDisk`. `took_s` is the total time of its operations."""
+    """Implements `agent.consensus.wal.core.disk.Disk` on a `SimDisk`. `took_s` is the total time of its operations."""
 
     def __init__(self, disk: SimDisk) -> None:
         self.disk = disk

@@ -12,17 +12,17 @@ from zlib import crc32
 from msgspec import Struct
 from msgspec.structs import replace
 
-from agent.core.modes import messages as wire
-from agent.core.modes.cores import maker
-from agent.core.modes.epoch import BYZANTINE, FAST, KEY_BYTES, Epoch, Tuning, encode_epoch
-from agent.core.modes.epochs import Epochs
-from agent.core.modes.messages import EpochMessage
-from agent.core.modes.signing import Keys, context_of
-from agent.core.pbft.config import PbftConfig
-from agent.core.pbft.messages import Message as PbftMessage
-from agent.core.raft.config import RaftConfig
-from agent.core.replica import io
-from agent.core.replica.log import COMMAND, EPOCH, Entry, Members, Peer, Recovered, SnapshotMeta
+from agent.consensus.modes.core import messages as wire
+from agent.consensus.modes.core.cores import maker
+from agent.consensus.modes.core.epoch import BYZANTINE, FAST, KEY_BYTES, Epoch, Tuning, encode_epoch
+from agent.consensus.modes.core.epochs import Epochs
+from agent.consensus.modes.core.messages import EpochMessage
+from agent.consensus.modes.core.signing import Keys, context_of
+from agent.consensus.pbft.config import PbftConfig
+from agent.consensus.pbft.messages import Message as PbftMessage
+from agent.consensus.raft.config import RaftConfig
+from agent.consensus.replica import io
+from agent.consensus.replica.log import COMMAND, EPOCH, Entry, Members, Peer, Recovered, SnapshotMeta
 from agent.tools.sim.byzantine import keys as fast_keys
 from agent.tools.sim.byzantine.adversaries import ADVERSARIES, Adversary
 from agent.tools.sim.byzantine.node import Machine, Node

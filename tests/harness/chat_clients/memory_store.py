@@ -19,8 +19,8 @@ from agent.chat.personas.model import ConversationEdit, ImportedMessage, Message
 from agent.chat.turns.begin import begin
 from agent.chat.turns.calls import PersonaCalls
 from agent.chat.turns.model import TurnRequest
-from agent.core.crdt.document import Document
-from agent.core.crdt.editor import Editor
+from agent.documents.crdt.document import Document
+from agent.documents.crdt.editor import Editor
 from tests.harness.completions import event
 
 PERSONA = "mira"

@@ -5,12 +5,12 @@ from random import Random
 
 from msgspec import Struct
 
-from agent.core.pbft.config import PbftConfig
-from agent.core.pbft.core import Pbft
-from agent.core.pbft.messages import Message
-from agent.core.pbft.wire import WireError, decode, encode
-from agent.core.replica import io
-from agent.core.replica.log import Members, Peer, Recovered, SnapshotMeta
+from agent.consensus.pbft.config import PbftConfig
+from agent.consensus.pbft.core import Pbft
+from agent.consensus.pbft.messages import Message
+from agent.consensus.pbft.wire import WireError, decode, encode
+from agent.consensus.replica import io
+from agent.consensus.replica.log import Members, Peer, Recovered, SnapshotMeta
 from agent.tools.sim.byzantine.adversaries import ADVERSARIES, Adversary
 from agent.tools.sim.byzantine.keys import Keys
 from agent.tools.sim.byzantine.node import BEGINNING, Node

@@ -1,22 +1,22 @@
-"""Simulates groups whose blind writes take the fast path (`core/raft/fast`) from any node."""
+"""Simulates groups whose blind writes take the fast path (`consensus/raft/fast`) from any node."""
 
 from random import Random
 from typing import Any
 
 from msgspec.structs import replace
 
-from agent.core.machine.config import Limits
-from agent.core.machine.envelope import UNREADABLE, unseal
-from agent.core.machine.footprints import blind_keys_in, keys_in
-from agent.core.machine.outcome import Outcome
-from agent.core.machine.renewals import Renewals
-from agent.core.raft.config import RaftConfig
-from agent.core.raft.core import Raft
-from agent.core.raft.fast.keys import Keys
-from agent.core.raft.messages import Append, FastRecord
-from agent.core.raft.wire import decode, encode
-from agent.core.replica.io import FastDecided, FastPropose, FastUndecided, Propose, Send
-from agent.core.replica.log import Recovered
+from agent.consensus.machine.config import Limits
+from agent.consensus.machine.envelope import UNREADABLE, unseal
+from agent.consensus.machine.footprints import blind_keys_in, keys_in
+from agent.consensus.machine.outcome import Outcome
+from agent.consensus.machine.renewals import Renewals
+from agent.consensus.raft.config import RaftConfig
+from agent.consensus.raft.core import Raft
+from agent.consensus.raft.fast.keys import Keys
+from agent.consensus.raft.messages import Append, FastRecord
+from agent.consensus.raft.wire import decode, encode
+from agent.consensus.replica.io import FastDecided, FastPropose, FastUndecided, Propose, Send
+from agent.consensus.replica.log import Recovered
 from agent.tools.sim.consensus.cores import RAFT_FAST
 from agent.tools.sim.consensus.driver import Driver
 from agent.tools.sim.consensus.host import Host, Reply, Response, Waiter

@@ -5,11 +5,11 @@ import random
 from collections.abc import Callable
 from pathlib import Path
 
-from agent.core.replica.io import Persist
-from agent.core.replica.log import Entry, HardState, Recovered
-from agent.core.wal.log import WalConfig
+from agent.consensus.replica.io import Persist
+from agent.consensus.replica.log import Entry, HardState, Recovered
+from agent.consensus.wal.core.log import WalConfig
+from agent.consensus.wal.store import Wal
 from agent.runtime.log import Logger
-from agent.runtime.wal.store import Wal
 
 WAIT_S = 60
 SMALL = WalConfig(segment_bytes=4096, fill_bytes=1024)

@@ -9,8 +9,8 @@ from itertools import count
 import httpx
 from aiohttp import web
 
-from agent.core.anomaly.detector import WARM_UP
-from agent.core.anomaly.incidents import LATE
+from agent.coordinator.anomaly.detector import WARM_UP
+from agent.coordinator.anomaly.incidents import LATE
 from tests.harness.agent import AgentProcess
 from tests.harness.coordinator.chat_pods import ChatApplication
 from tests.harness.coordinator.processes import ask

@@ -2,9 +2,9 @@
 
 import msgspec
 
-from agent.core.crdt.editor import Editor
-from agent.core.crdt.operations import DocumentUpdate
-from agent.core.crdt.render import Renderer
+from agent.documents.crdt.editor import Editor
+from agent.documents.crdt.operations import DocumentUpdate
+from agent.documents.crdt.render import Renderer
 from pilotfish import Update
 
 

@@ -6,8 +6,8 @@ from contextlib import ExitStack, contextmanager
 from functools import partial
 from itertools import count
 
-from agent.core.replication.partitions import PARTITIONS, partition_of, place
 from agent.documents.config import LEVELS
+from agent.documents.replication.core.partitions import PARTITIONS, partition_of, place
 from pilotfish import SidecarError
 from tests.harness.documents.history import History
 from tests.harness.documents.regions import REPLICATION_PORT, DocumentRegions

@@ -11,10 +11,10 @@ import psycopg
 import yaml
 
 from agent.cli.commands import database as command
-from agent.core.sql.hashing import hash_integer
 from agent.core.units import with_numbers
 from agent.database.admin.cluster import Cluster
 from agent.database.config import DatabaseConfig
+from agent.database.sql.hashing import hash_integer
 from tests.harness.agent import AgentProcess
 from tests.harness.postgres.server import PASSWORD, USER
 

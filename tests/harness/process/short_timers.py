@@ -27,7 +27,7 @@ DURATIONS = {
     "agent.proxy.upstream.private_pools:IDLE_S": 6.0,
     "agent.runtime.destinations.webhook:REQUESTED_PAUSE_MAX_S": 2.0,
     "agent.runtime.garbage_collection:AGAIN_S": 3.0,
-    "agent.runtime.local_request:SILENCE_S": 6.0,
+    "agent.chat.local_request:SILENCE_S": 6.0,
     "agent.runtime.peers.transport:AGE_S": 1.0,
     "agent.scenes.ordering:POINTER_TTL_S": 4.0,
     "agent.scenes.records:ORPHAN_S": 8.0,
@@ -76,10 +76,10 @@ def main():
     log_calls("garbage", "agent.runtime.garbage_collection:Collector.settle", "poll")
     log_calls("tombstone", "agent.documents.partitions.partition:Partition.forget", "_collect")
     log_calls("link", "agent.runtime.peers.link:Link.hand_over", "on_open")
-    log_calls("webhook progress", "agent.core.crdt.editor:Editor.remove", "write")
+    log_calls("webhook progress", "agent.documents.crdt.editor:Editor.remove", "write")
     log_calls("preflight", "agent.runtime.api.call:Call.reply", "_serve_unlisted")
     log_calls("member", "agent.core.swim.members:Members.reap", "on_reap_due")
-    log_calls("replica", "agent.core.replication.roster:Roster.retire", "expire")
+    log_calls("replica", "agent.documents.replication.core.roster:Roster.retire", "expire")
     return main(sys.argv[sys.argv.index("-m") + 2 :])
 
 

@@ -12,13 +12,13 @@ from urllib.parse import quote
 import jsonschema
 from msgspec.structs import replace
 
-from agent.core.machine.config import Limits
-from agent.core.machine.machine import Machine
+from agent.consensus.machine.config import Limits
+from agent.consensus.machine.machine import Machine
+from agent.consensus.state.api import StateApi
+from agent.consensus.state.endpoints import API
 from agent.runtime.api import openapi
 from agent.runtime.api.config import ApiConfig
 from agent.runtime.api.server import ApiServer
-from agent.state.api import StateApi
-from agent.state.endpoints import API
 from tests.harness.proxy.client import RawClient, Reply
 from tests.harness.state.single_node import SingleNodeService
 

@@ -9,8 +9,8 @@ import pytest
 from agent.backup import fencing
 from agent.backup.archive import BackupError, Encoder, Kind, read_frames
 from agent.consensus.bootstrap import floor_now
-from agent.core.machine.commands import Put
-from agent.core.machine.machine import Machine
+from agent.consensus.machine.commands import Put
+from agent.consensus.machine.machine import Machine
 from agent.core.placement.document import SLOTS, MemberAddress, Row, ShardMap, decode, encode
 
 BODY = b"pilotfish-backup\n\x01" + b"\x02\0\0\0\x05state" + b"\0\0\0\0\x20"

@@ -3,11 +3,11 @@
 import time
 
 from agent.backup import fencing
-from agent.core.hierarchy.part import regional_registry
-from agent.core.machine.commands import Put
-from agent.core.machine.machine import Machine
+from agent.consensus.hierarchy.core.part import regional_registry
+from agent.consensus.machine.commands import Put
+from agent.consensus.machine.machine import Machine
+from agent.consensus.state import retired_regions
 from agent.scenes.documents import HOME_KEY
-from agent.state import retired_regions
 
 
 def test_a_restore_forgets_versions_but_keeps_the_scenes_home_and_retired_regions():

@@ -7,7 +7,7 @@ from itertools import count
 
 import pytest
 
-from agent.core.replication.partitions import partition_of
+from agent.documents.replication.core.partitions import partition_of
 from pilotfish import Update
 from tests.harness.documents.cells import Cells
 from tests.harness.wait import wait_until

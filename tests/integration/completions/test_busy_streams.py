@@ -17,7 +17,7 @@ REPLY = "".join(f",{number}" for number in range(100, 160))
 ALWAYS_BUSY = """
 import os
 
-from agent.core.inference import text_events
+from agent.proxy.inference.core import text_events
 from agent.hooks import Plugin
 from agent.runtime.token_clock import TokenClock
 

@@ -15,7 +15,7 @@ import pytest
 import yaml
 
 from agent.cli.commands import why
-from agent.core.replication.partitions import partition_of
+from agent.documents.replication.core.partitions import partition_of
 from pilotfish import InvalidRequest, Sidecar
 from tests.harness.access import token
 from tests.harness.agent import ROOT, AgentProcess

@@ -5,7 +5,7 @@ import threading
 import httpx
 import pytest
 
-from agent.core.replication.partitions import partition_of
+from agent.documents.replication.core.partitions import partition_of
 from pilotfish import Sidecar
 from tests.harness.agent import AgentProcess
 from tests.harness.completions import BREAK, ScriptedModel

@@ -5,11 +5,11 @@ import json
 
 import pytest
 
-from agent.core.machine.commands import Tick
-from agent.core.machine.envelope import encode_command, unseal
-from agent.core.replica.log import COMMAND
+from agent.consensus.machine.commands import Tick
+from agent.consensus.machine.envelope import encode_command, unseal
+from agent.consensus.replica.log import COMMAND
+from agent.consensus.wal.store import Wal
 from agent.runtime.log import Logger
-from agent.runtime.wal.store import Wal
 from tests.harness.consensus.group import Group
 
 pytestmark = pytest.mark.xdist_group("consensus")

@@ -10,7 +10,7 @@ import pytest
 from jsonschema import Draft202012Validator
 
 from agent.app.reference import CATALOGUE, DOCUMENT, sample_names
-from agent.state.endpoints import STATUS_FIELDS
+from agent.consensus.state.endpoints import STATUS_FIELDS
 from tests.harness.command import pilotfish
 from tests.harness.consensus.group import BOUND_S, Client
 from tests.harness.consensus.partitioned_group import MISSING

@@ -186,7 +186,7 @@ def test_new_and_wiped_members_reach_the_current_epoch() -> None:
 # -- broken on purpose
 
 ENDS_BEFORE_IT_IS_COMMITTED = """
-from agent.core.modes.epochs import Epochs
+from agent.consensus.modes.core.epochs import Epochs
 right = Epochs._translate_effects
 def carry(self, now, effects):
     right(self, now, effects)
@@ -286,7 +286,7 @@ def test_automatic_mode_takes_the_fast_path_only_while_it_is_faster(is_strict: b
 # -- a learnt model
 
 HURRIED = """
-from agent.core.modes import adviser, controller
+from agent.consensus.modes.core import adviser, controller
 controller.WINDOW_S = 0.4
 adviser.REST_WINDOWS = 3
 """

@@ -4,12 +4,12 @@ import asyncio
 import threading
 from unittest.mock import Mock
 
+from agent.consensus.modes.core.epoch import ORDERED
+from agent.consensus.replica.log import Members
 from agent.consensus.snapshots import BACKLOG_BYTES_MAX, Snapshots
-from agent.core.modes.epoch import ORDERED
-from agent.core.replica.log import Members
-from agent.core.wal.log import WalConfig
-from agent.runtime.wal import snapshots as files
-from agent.runtime.wal.interfaces import WalStats
+from agent.consensus.wal import snapshots as files
+from agent.consensus.wal.core.log import WalConfig
+from agent.consensus.wal.interfaces import WalStats
 from tests.harness.wait import until
 
 

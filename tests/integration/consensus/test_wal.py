@@ -13,12 +13,12 @@ from pathlib import Path
 
 import pytest
 
-from agent.core.replica.log import HardState, SnapshotMeta
-from agent.core.wal.errors import WalCorrupt
-from agent.core.wal.log import WalConfig
+from agent.consensus.replica.log import HardState, SnapshotMeta
+from agent.consensus.wal.core.errors import WalCorrupt
+from agent.consensus.wal.core.log import WalConfig
+from agent.consensus.wal.folder import WalInUse
+from agent.consensus.wal.store import Wal
 from agent.runtime.log import Logger
-from agent.runtime.wal.folder import WalInUse
-from agent.runtime.wal.store import Wal
 from tests.harness.command import pilotfish
 from tests.harness.consensus.wal import RecordingWalHost, batch, close, opened, write
 
@@ -55,10 +55,10 @@ def test_batches_share_syncs(tmp_path: Path) -> None:
 WRITER = """
 import asyncio, sys
 from pathlib import Path
-from agent.core.wal.log import WalConfig
-from agent.core.replica.log import SnapshotMeta
+from agent.consensus.wal.core.log import WalConfig
+from agent.consensus.replica.log import SnapshotMeta
 from agent.runtime.log import Logger
-from agent.runtime.wal.store import Wal
+from agent.consensus.wal.store import Wal
 from tests.harness.consensus.wal import RecordingWalHost as RecordingWalHost, batch
 
 async def main():
@@ -148,8 +148,8 @@ def test_durable_write_falls_back_to_two_syscalls(tmp_path: Path, monkeypatch: p
         calls.append("fdatasync")
         os.fsync(file)
 
-    monkeypatch.setattr("agent.runtime.wal.folder.os.pwritev", unknown)
-    monkeypatch.setattr("agent.runtime.wal.folder._datasync", synced)
+    monkeypatch.setattr("agent.consensus.wal.folder.os.pwritev", unknown)
+    monkeypatch.setattr("agent.consensus.wal.folder._datasync", synced)
     write(tmp_path, 40)
     assert calls.count("pwritev") == 1 and calls.count("fdatasync") >= 10
     wal, recovered = opened(tmp_path)

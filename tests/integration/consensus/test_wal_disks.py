@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 
-from agent.core.wal.disk import Op, SyncFolder, Write
-from agent.core.wal.errors import WalFailed
-from agent.runtime.wal.folder import RealFolder
+from agent.consensus.wal.core.disk import Op, SyncFolder, Write
+from agent.consensus.wal.core.errors import WalFailed
+from agent.consensus.wal.folder import RealFolder
 from tests.harness.consensus.wal import RecordingWalHost, batch, close, opened
 
 
@@ -86,9 +86,9 @@ def test_acknowledged_entries_survive_exit_on_a_full_disk(small_disk: Path) -> N
 LIMITED = """
 import asyncio, resource, sys
 from pathlib import Path
-from agent.core.wal.log import WalConfig
+from agent.consensus.wal.core.log import WalConfig
 from agent.runtime.log import Logger
-from agent.runtime.wal.store import Wal
+from agent.consensus.wal.store import Wal
 from tests.harness.consensus.wal import RecordingWalHost as RecordingWalHost, batch
 
 async def main():
@@ -138,7 +138,7 @@ class FailingFolder(RealFolder):
 
 @pytest.mark.parametrize(("error", "where"), [(errno.EIO, Write), (errno.EROFS, Write), (errno.ENOSPC, SyncFolder)])
 def test_a_disk_that_fails_is_not_tried_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error: int, where: type[Any]) -> None:
-    monkeypatch.setattr("agent.runtime.wal.store.RealFolder", FailingFolder)
+    monkeypatch.setattr("agent.consensus.wal.store.RealFolder", FailingFolder)
 
     async def main() -> None:
         wal, _ = opened(tmp_path)
@@ -168,8 +168,8 @@ def test_a_disk_that_fails_is_not_tried_again(tmp_path: Path, monkeypatch: pytes
 
 
 def test_space_that_comes_and_goes_loses_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("agent.runtime.wal.store.RealFolder", FailingFolder)
-    monkeypatch.setattr("agent.runtime.wal.writer.RETRY_S", 0.01)
+    monkeypatch.setattr("agent.consensus.wal.store.RealFolder", FailingFolder)
+    monkeypatch.setattr("agent.consensus.wal.writer.RETRY_S", 0.01)
 
     async def main() -> None:
         wal, _ = opened(tmp_path)

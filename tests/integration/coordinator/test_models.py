@@ -8,7 +8,7 @@ import pytest
 
 from agent.control.client import ControlClient, Identity
 from agent.control.models import ModelClient
-from agent.core.failure.trend import FAILURE_MODEL
+from agent.coordinator.failure.trend import FAILURE_MODEL
 from agent.ml.dependencies import missing
 from agent.runtime.log import Logger
 from tests.harness.coordinator.processes import CoordinatorProcess, ask

@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
+from agent.coordinator.rollouts.core.counts import totals
 from agent.core.control.sections import ServiceReport
-from agent.core.rollout.counts import totals
 from tests.harness.agent import ROOT, AgentProcess
 from tests.harness.command import pilotfish
 from tests.harness.coordinator.processes import CoordinatorProcess, ask

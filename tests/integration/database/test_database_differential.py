@@ -6,7 +6,7 @@ from collections import Counter
 import psycopg
 import pytest
 
-from agent.core.sql.planner import plan_statement
+from agent.database.sql.planner import plan_statement
 from tests.harness.budget import examples
 from tests.harness.postgres.sharded import ShardedDatabase
 

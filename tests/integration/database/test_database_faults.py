@@ -11,8 +11,8 @@ import psutil
 import psycopg
 import pytest
 
-from agent.core.sql.shard_map import Move
 from agent.database.admin import operations
+from agent.database.sql.shard_map import Move
 from tests.harness.coordinator.processes import CoordinatorProcess
 from tests.harness.net import host_certificate
 from tests.harness.net.addresses import closed_address

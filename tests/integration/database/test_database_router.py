@@ -14,8 +14,8 @@ import asyncpg
 import psycopg
 import pytest
 
-from agent.core.sql.hashing import bucket_sql, hash_bytes, hash_integer
-from agent.runtime.postgres import wire
+from agent.database.postgres import wire
+from agent.database.sql.hashing import bucket_sql, hash_bytes, hash_integer
 from tests.harness.budget import examples
 from tests.harness.postgres.sharded import ShardedDatabase
 from tests.harness.programs import NODE_MODULES, require_program

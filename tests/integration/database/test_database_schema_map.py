@@ -2,7 +2,7 @@
 
 import msgspec
 
-from agent.core.sql.shard_map import Schema
+from agent.database.sql.shard_map import Schema
 from tests.harness.postgres.sharded import ShardedDatabase
 
 

@@ -5,9 +5,9 @@ from contextlib import closing
 
 import pytest
 
-from agent.core.replication.partitions import PARTITIONS
 from agent.documents.erasure import archive
 from agent.documents.replication.archive_copy import CHANGES_MIN
+from agent.documents.replication.core.partitions import PARTITIONS
 from agent.documents.storage.sqlite import FILE_NAME
 from tests.harness.documents.regions import DocumentRegions
 from tests.harness.postgres.server import PostgresServer

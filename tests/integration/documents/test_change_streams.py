@@ -8,15 +8,15 @@ from unittest.mock import Mock
 import pytest
 from pycrdt import Doc, Text
 
-from agent.core.crdt.editor import Editor
-from agent.core.replication.partitions import partition_of
 from agent.documents.changes import subscriptions
 from agent.documents.changes.streams import ChangeStreams
 from agent.documents.changes.subscriptions import Subscriptions, Topic
+from agent.documents.crdt.editor import Editor
 from agent.documents.engine.jobs import Phase
 from agent.documents.forwarding.forwarder import Forwarder
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import Write
+from agent.documents.replication.core.partitions import partition_of
 from agent.documents.scanner import Scanner
 from agent.documents.storage.sqlite import SqliteDatabase
 from agent.rooms.storage.documents import YjsDocuments

@@ -15,13 +15,13 @@ from agent.chat.personas.layout import ChatRequests
 from agent.chat.replies.live import Replies
 from agent.chat.search.searches import Searches
 from agent.chat.spreading.mover import Mover
-from agent.core.replication.partitions import partition_of
 from agent.documents.api.record_writer import RecordRoute, RecordWriter
 from agent.documents.api.records import WriteRecord
 from agent.documents.consistency.levels import Consistency
 from agent.documents.engine.jobs import Engine
 from agent.documents.forwarding.forwarder import Forwarder
 from agent.documents.partitions.partition import Partition
+from agent.documents.replication.core.partitions import partition_of
 from agent.documents.scanner import Scanner
 from agent.documents.status import Status
 from agent.runtime.api.plan import Route

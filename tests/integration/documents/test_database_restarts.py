@@ -6,7 +6,7 @@ import threading
 import httpx
 import pytest
 
-from agent.core.replication import folding
+from agent.documents.replication.core import folding
 from tests.harness.documents.regions import DocumentRegions
 from tests.harness.postgres.server import PostgresServer
 from tests.harness.wait import BOUND_S

@@ -7,7 +7,7 @@ from contextlib import closing, contextmanager
 import msgspec
 import pytest
 
-from agent.core.replication.positions import IndexState, Position
+from agent.documents.replication.core.positions import IndexState, Position
 from pilotfish import Conflict, Sidecar
 from tests.harness.agent import AgentProcess
 from tests.harness.wait import wait_until

@@ -4,10 +4,10 @@ import asyncio
 from contextlib import asynccontextmanager
 from unittest.mock import Mock
 
-from agent.core.crdt.editor import Editor
 from agent.documents.changes import feed
 from agent.documents.changes.feed import FeedQuery
 from agent.documents.changes.listing import FROM_START, Listing
+from agent.documents.crdt.editor import Editor
 from agent.documents.forwarding.forwarder import Forwarder
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import Write

@@ -9,6 +9,7 @@ from unittest.mock import Mock
 import pytest
 from msgspec.json import decode
 
+from agent.chat import words
 from agent.chat.config import ChatConfig
 from agent.chat.conversations import conversation_model
 from agent.chat.handlers.conversations import ConversationApi
@@ -24,17 +25,16 @@ from agent.chat.replies.live import Replies
 from agent.chat.search import message_indexer, message_search, postings
 from agent.chat.search.searches import Searches
 from agent.chat.spreading.mover import Mover
-from agent.core import words
-from agent.core.crdt.editor import EditError
-from agent.core.replication.partitions import partition_of
 from agent.documents.api.subjects import SubjectApi
 from agent.documents.consistency.levels import Consistency
+from agent.documents.crdt.editor import EditError
 from agent.documents.engine import backfill
 from agent.documents.engine.jobs import Phase
 from agent.documents.erasure import records, sweeper
 from agent.documents.forwarding.forwarder import Forwarder
 from agent.documents.partitions.store import PartitionedStore
 from agent.documents.replica import Write
+from agent.documents.replication.core.partitions import partition_of
 from agent.documents.scanner import Scanner
 from agent.documents.status import Status
 from agent.documents.storage.database import PARTITIONED

@@ -10,15 +10,15 @@ from pycrdt import Doc, Text
 
 from agent.chat.config import ChatConfig
 from agent.chat.indexes import memory_model
-from agent.core.crdt.editor import Editor
-from agent.core.replication.partitions import partition_of
 from agent.documents.changes.broadcasts import Broadcasts
 from agent.documents.changes.streams import ChangeStreams
 from agent.documents.changes.subscriptions import Subscriptions
 from agent.documents.config import DocumentsConfig
+from agent.documents.crdt.editor import Editor
 from agent.documents.forwarding.forwarder import Forwarder
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import Write
+from agent.documents.replication.core.partitions import partition_of
 from agent.documents.scanner import Scanner
 from agent.documents.service import DocumentService
 from agent.documents.status import Status

@@ -7,7 +7,7 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
-from agent.core.inference.websocket_frames import MessageReader, text_frame
+from agent.proxy.inference.core.websocket_frames import MessageReader, text_frame
 from tests.harness.agent import AgentProcess
 
 

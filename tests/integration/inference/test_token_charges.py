@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 import pytest
 
-from agent.core.inference.content_size import content_of
+from agent.proxy.inference.core.content_size import content_of
 from tests.harness.agent import AgentProcess
 from tests.harness.proxy.model_server import END, STREAM_HEAD, chunk, model_client
 from tests.harness.proxy.upstream import Close, Upstream

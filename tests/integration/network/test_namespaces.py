@@ -10,7 +10,7 @@ from itertools import combinations, count
 
 import pytest
 
-from agent.core.network.paths import THROUGHPUT_TTL_S
+from agent.network.core.paths import THROUGHPUT_TTL_S
 from pilotfish import Sidecar, SidecarError, Update
 from tests.harness.agent import AgentProcess
 from tests.harness.cluster.mesh import clustered

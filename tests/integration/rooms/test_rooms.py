@@ -14,9 +14,9 @@ from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import connect
 
 from agent.app.settings import ConfigError, parse
-from agent.core.yjs.awareness import State, encode_states
-from agent.core.yjs.encoding import uints
-from agent.core.yjs.messages import Kind, encode
+from agent.documents.yjs.awareness import State, encode_states
+from agent.documents.yjs.encoding import uints
+from agent.documents.yjs.messages import Kind, encode
 from pilotfish import InvalidRequest, NotFound, Sidecar, TooLarge
 from tests.harness.agent import ROOT, AgentProcess
 from tests.harness.wait import wait_until

@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from agent.core.yjs.update import merge, parse
+from agent.documents.yjs.update import merge, parse
 from agent.rooms.api import API
 from agent.rooms.config import RoomsConfig
 from agent.rooms.hub import RoomHub

@@ -3,9 +3,9 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from agent.core.raft.fast.keys import KIND_BITS, KIND_MASK, Keys, Pending, keys_of
-from agent.core.raft.fast.witness import Witness
-from agent.core.replica.log import COMMAND, Entry
+from agent.consensus.raft.fast.keys import KIND_BITS, KIND_MASK, Keys, Pending, keys_of
+from agent.consensus.raft.fast.witness import Witness
+from agent.consensus.replica.log import COMMAND, Entry
 
 KEYS = st.builds(
     lambda names, kind: keys_of([b"%d" % name for name in names], kind),

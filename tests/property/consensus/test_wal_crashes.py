@@ -7,9 +7,9 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from agent.core.wal.disk import Remove, Rename, Sync, SyncFolder, Truncate, Write
-from agent.core.wal.errors import WalCorrupt
-from agent.core.wal.opening import OpenedLog
+from agent.consensus.wal.core.disk import Remove, Rename, Sync, SyncFolder, Truncate, Write
+from agent.consensus.wal.core.errors import WalCorrupt
+from agent.consensus.wal.core.opening import OpenedLog
 from agent.tools.sim.folder import PowerLoss, SimFolder
 from tests.harness.budget import examples
 from tests.property.consensus.wal_model import RandomWriter

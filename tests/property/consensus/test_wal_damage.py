@@ -6,12 +6,12 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from agent.core.replica.log import Recovered
-from agent.core.wal import frame, records, snapshot
-from agent.core.wal.disk import segment_sequence
-from agent.core.wal.errors import REASONS, WalCorrupt
-from agent.core.wal.recover import recover
-from agent.core.wal.segment import SegmentReader
+from agent.consensus.replica.log import Recovered
+from agent.consensus.wal.core import frame, records, snapshot
+from agent.consensus.wal.core.disk import segment_sequence
+from agent.consensus.wal.core.errors import REASONS, WalCorrupt
+from agent.consensus.wal.core.recover import recover
+from agent.consensus.wal.core.segment import SegmentReader
 from tests.harness.budget import examples
 from tests.property.consensus.wal_model import GROUP, RandomWriter
 

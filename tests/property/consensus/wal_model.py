@@ -4,12 +4,12 @@ from dataclasses import dataclass, field
 from hashlib import sha256
 from random import Random
 
-from agent.core.replica.io import Persist
-from agent.core.replica.log import Entry, HardState, Recovered, SnapshotMeta
-from agent.core.wal import snapshot
-from agent.core.wal.disk import TEMP_SUFFIX, Write, snapshot_name
-from agent.core.wal.log import WalConfig, plan_purge, plan_snapshot
-from agent.core.wal.opening import InitialLog, OpenedLog, finished, open_log
+from agent.consensus.replica.io import Persist
+from agent.consensus.replica.log import Entry, HardState, Recovered, SnapshotMeta
+from agent.consensus.wal.core import snapshot
+from agent.consensus.wal.core.disk import TEMP_SUFFIX, Write, snapshot_name
+from agent.consensus.wal.core.log import WalConfig, plan_purge, plan_snapshot
+from agent.consensus.wal.core.opening import InitialLog, OpenedLog, finished, open_log
 from agent.tools.sim.disk import SimDisk
 from agent.tools.sim.folder import SimFolder
 

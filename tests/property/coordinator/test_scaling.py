@@ -5,10 +5,10 @@ from random import Random
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from agent.core.scaling.engine import Engine, Observation
-from agent.core.scaling.policy import Ahead, Policy, Pool, Target
-from agent.core.scaling.pools import mix
-from agent.core.scaling.targets import Reading
+from agent.coordinator.scaling.core.engine import Engine, Observation
+from agent.coordinator.scaling.core.policy import Ahead, Policy, Pool, Target
+from agent.coordinator.scaling.core.pools import mix
+from agent.coordinator.scaling.core.targets import Reading
 
 CPU = (Target(metric="cpu", value=0.5),)
 SHARES = st.floats(0, 50)

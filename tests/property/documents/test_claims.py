@@ -10,17 +10,17 @@ from unittest.mock import Mock
 import pytest
 from msgspec.msgpack import Decoder
 
-from agent.core.crdt.editor import EditError
-from agent.core.replication.messages import PartitionMessages, Report
-from agent.core.replication.partitions import partition_of
-from agent.core.replication.roster import RegionState
 from agent.documents.config import DocumentsConfig
 from agent.documents.consistency import claims
 from agent.documents.consistency.fences import FenceGuard
 from agent.documents.consistency.levels import Consistency, Requirement, _register_name
+from agent.documents.crdt.editor import EditError
 from agent.documents.forwarding.forwarder import Forwarder
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import Write
+from agent.documents.replication.core.messages import PartitionMessages, Report
+from agent.documents.replication.core.partitions import partition_of
+from agent.documents.replication.core.roster import RegionState
 from agent.documents.service import DocumentService
 from agent.documents.status import Status
 from agent.documents.storage.sqlite import SqliteDatabase

@@ -9,11 +9,11 @@ from msgspec.json import decode, encode
 
 from agent.chat.indexes import memory_model
 from agent.chat.indexes.ranking import Ranking
-from agent.core.crdt import plain
-from agent.core.crdt.document import Document
-from agent.core.crdt.editor import Editor
-from agent.core.crdt.index_keys import encode_key
-from agent.core.crdt.render import Renderer
+from agent.documents.crdt import plain
+from agent.documents.crdt.document import Document
+from agent.documents.crdt.editor import Editor
+from agent.documents.crdt.index_keys import encode_key
+from agent.documents.crdt.render import Renderer
 from agent.documents.indexes.planner import DocumentQuery, ValueRange, plan_query
 from agent.documents.scanner import Reader
 from agent.documents.storage.sqlite import SqliteDatabase

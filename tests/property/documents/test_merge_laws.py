@@ -5,10 +5,10 @@ from random import Random
 
 import pytest
 
-from agent.core.crdt.document import Document
-from agent.core.crdt.editor import EditError, Editor
-from agent.core.crdt.entries import Change
-from agent.core.replication.clock import EMPTY, is_next
+from agent.documents.crdt.document import Document
+from agent.documents.crdt.editor import EditError, Editor
+from agent.documents.crdt.entries import Change
+from agent.documents.replication.core.clock import EMPTY, is_next
 from pilotfish import Update
 from tests.harness.budget import examples
 from tests.harness.documents.edits import edit_of, random_edit, rendered

@@ -12,9 +12,9 @@ from random import Random
 
 import pytest
 
-from agent.core.crdt import plain
-from agent.core.crdt.document import Document
-from agent.core.crdt.editor import EditError, Editor
+from agent.documents.crdt import plain
+from agent.documents.crdt.document import Document
+from agent.documents.crdt.editor import EditError, Editor
 from pilotfish import Update
 from tests.harness.budget import examples
 from tests.harness.documents.edits import edit_of, rendered

@@ -6,10 +6,10 @@ from random import Random
 
 import pytest
 
-from agent.core.crdt.document import Document
-from agent.core.crdt.editor import EditError, Editor
-from agent.core.crdt.entries import Entry
-from agent.core.crdt.partial import Selection
+from agent.documents.crdt.document import Document
+from agent.documents.crdt.editor import EditError, Editor
+from agent.documents.crdt.entries import Entry
+from agent.documents.crdt.partial import Selection
 from agent.documents.engine.jobs import Job, Phase
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import Write

@@ -7,15 +7,15 @@ from contextlib import suppress
 import pytest
 from pycrdt import Doc, Text
 
-from agent.core.yjs import ranges, runs
-from agent.core.yjs.awareness import LEFT, TIMEOUT_S, Awareness, State, decode_states, encode_states
-from agent.core.yjs.content import decode as decode_document
-from agent.core.yjs.content import to_json
-from agent.core.yjs.encoding import MalformedError
-from agent.core.yjs.messages import Kind, decode, encode
-from agent.core.yjs.replica import Replica, load
-from agent.core.yjs.restore import restoring
-from agent.core.yjs.update import merge, parse
+from agent.documents.yjs import ranges, runs
+from agent.documents.yjs.awareness import LEFT, TIMEOUT_S, Awareness, State, decode_states, encode_states
+from agent.documents.yjs.content import decode as decode_document
+from agent.documents.yjs.content import to_json
+from agent.documents.yjs.encoding import MalformedError
+from agent.documents.yjs.messages import Kind, decode, encode
+from agent.documents.yjs.replica import Replica, load
+from agent.documents.yjs.restore import restoring
+from agent.documents.yjs.update import merge, parse
 from tests.harness.budget import sampled_seeds
 from tests.harness.rooms.yjs import Yjs
 
@@ -31,7 +31,7 @@ def yjs():
 @pytest.fixture(autouse=True)
 def short_runs(monkeypatch):
     monkeypatch.setattr(runs, "RUN_BYTES", 100)
-    monkeypatch.setattr("agent.core.yjs.replica.RUN_BYTES", 100)
+    monkeypatch.setattr("agent.documents.yjs.replica.RUN_BYTES", 100)
 
 
 def random_updates(yjs, seed, count):

@@ -3,8 +3,8 @@
 from hypothesis import strategies as st
 from msgspec import Raw, Struct
 
-from agent.core.machine import commands as c
-from agent.core.machine.envelope import encode_command
+from agent.consensus.machine import commands as c
+from agent.consensus.machine.envelope import encode_command
 
 KEYS = st.sampled_from([b"a", b"a/1", b"a/2", b"b", b"\xff", b"", b"k" * 40])
 NAMES = st.sampled_from([b"l", b"m", b""])

@@ -7,10 +7,10 @@ from typing import Any
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from agent.consensus.state.api import StateApi
 from agent.runtime.api.config import ApiConfig
 from agent.runtime.api.connection import ApiConnection
 from agent.runtime.api.server import ApiServer
-from agent.state.api import StateApi
 from tests.harness.budget import examples
 from tests.harness.state.single_node import SingleNodeService
 

@@ -5,8 +5,8 @@ from unittest.mock import patch
 from hypothesis import given
 from hypothesis import strategies as st
 
-from agent.core.machine.history import History
-from agent.core.machine.records import Event
+from agent.consensus.machine.history import History
+from agent.consensus.machine.records import Event
 
 KEYS = st.text("abc", min_size=1, max_size=4).map(str.encode)
 
@@ -15,7 +15,7 @@ KEYS = st.text("abc", min_size=1, max_size=4).map(str.encode)
 def test_skipped_revisions_have_no_event_in_the_range(transactions, prefixes_max, start, end, data):
     history = History()
     events = [Event(revision, key) for revision, keys in enumerate(transactions, 1) for key in keys]
-    with patch("agent.core.machine.history.PREFIXES_MAX", prefixes_max):
+    with patch("agent.consensus.machine.history.PREFIXES_MAX", prefixes_max):
         for event in events:
             history.add(event, 4, 1 << 20)
     after = data.draw(st.integers(0, len(transactions)))

@@ -11,11 +11,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from agent.core.machine.envelope import TICK, encode_command, seal
-from agent.core.machine.machine import Machine
-from agent.core.machine.outcome import Outcome, decode_outcome, encode_outcome
-from agent.core.machine.registry import SnapshotError, UnknownCommand
-from agent.core.replica.log import COMMAND, MEMBERS, NOOP, Entry
+from agent.consensus.machine.envelope import TICK, encode_command, seal
+from agent.consensus.machine.machine import Machine
+from agent.consensus.machine.outcome import Outcome, decode_outcome, encode_outcome
+from agent.consensus.machine.registry import SnapshotError, UnknownCommand
+from agent.consensus.replica.log import COMMAND, MEMBERS, NOOP, Entry
 from tests.harness.budget import examples
 from tests.property.state.machine_commands import STEPS
 
@@ -154,8 +154,8 @@ def test_a_command_of_a_newer_version_stops_the_replica() -> None:
 
 DIGEST = """
 import json, sys
-from agent.core.machine.machine import Machine
-from agent.core.replica.log import Entry
+from agent.consensus.machine.machine import Machine
+from agent.consensus.replica.log import Entry
 machine = Machine()
 for index, data in enumerate(json.load(sys.stdin), start=1):
     machine.apply(Entry(1, index, 0, bytes.fromhex(data)))

@@ -6,7 +6,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from agent.core.machine.commands import (
+from agent.consensus.machine.commands import (
     MOD_REVISION,
     Check,
     CounterAdd,
@@ -17,8 +17,8 @@ from agent.core.machine.commands import (
     Put,
     SessionOpen,
 )
-from agent.core.machine.outcome import Outcome
-from agent.core.machine.sorted_keys import end_of_prefix
+from agent.consensus.machine.outcome import Outcome
+from agent.consensus.machine.sorted_keys import end_of_prefix
 from tests.harness.budget import examples
 from tests.unit.machine.rig import Rig
 

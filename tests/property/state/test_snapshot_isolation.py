@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from agent.core.machine import kv_snapshot
-from agent.core.machine.commands import Delete, DeleteRange, Put
+from agent.consensus.machine import kv_snapshot
+from agent.consensus.machine.commands import Delete, DeleteRange, Put
 from tests.harness.budget import examples
 from tests.unit.machine.rig import Rig
 

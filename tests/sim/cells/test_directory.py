@@ -13,7 +13,7 @@ from agent.cells.directory import adoption, census, records
 from agent.cells.directory.census import Census
 from agent.cells.directory.homes import Homes
 from agent.cells.directory.records import Home, Record, Stage
-from agent.core.replication.partitions import PARTITIONS, partition_of
+from agent.documents.replication.core.partitions import PARTITIONS, partition_of
 from tests.sim.cells.world import about, first_layout_chats, neighbours, refusal
 
 

@@ -3,8 +3,8 @@
 import pytest
 
 from agent.cells.moves import recovery
-from agent.core.replication.partitions import PARTITIONS
 from agent.documents.api.subjects import SubjectQuery
+from agent.documents.replication.core.partitions import PARTITIONS
 from tests.sim.cells.test_ownership import place
 from tests.sim.cells.test_same_chat_id import move_user
 from tests.sim.cells.world import neighbours

@@ -9,7 +9,7 @@ from agent.cells.directory import records
 from agent.cells.directory.records import Home, Record
 from agent.cells.moves import abandoned, recovery
 from agent.cells.moves import source as move_source
-from agent.core.replication.partitions import partition_of
+from agent.documents.replication.core.partitions import partition_of
 
 
 def read_error(agent):

@@ -12,8 +12,8 @@ from agent.cells.moves import recent, source
 from agent.cells.moves.parcels import Parcel
 from agent.cells.moves.target import Attempt, Shipment
 from agent.core.clocks.hybrid import COUNTER_BITS
-from agent.core.crdt.entries import Entry, Kind
 from agent.documents.consistency.registers import LevelUnavailable
+from agent.documents.crdt.entries import Entry, Kind
 from agent.documents.keys import DocumentKey
 from agent.documents.store import NotOwnerError
 from agent.scenes.records import COLLECTION as SCENES

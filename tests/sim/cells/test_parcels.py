@@ -12,11 +12,11 @@ from agent.cells.moves import copy, parcels, removal
 from agent.cells.moves.parcels import START, Parcel
 from agent.chat.conversations.conversation_model import MESSAGES
 from agent.chat.personas import ownership
-from agent.core.crdt.entries import Entry, Kind
-from agent.core.stored_names import MarkerPath
+from agent.documents.crdt.entries import Entry, Kind
 from agent.documents.erasure import deletion
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import Write
+from agent.documents.stored_names import MarkerPath
 
 NOTE = DocumentKey("notes", "ann")
 

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from agent.cells.directory import records
 from agent.cells.moves import shared
-from agent.core.replication.partitions import partition_of
+from agent.documents.replication.core.partitions import partition_of
 from tests.sim.cells.world import about, refusal
 
 

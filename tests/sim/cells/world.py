@@ -27,11 +27,11 @@ from msgspec.structs import replace
 from agent.cells.config import CellConfig, CellsConfig
 from agent.cells.directory import adoption, births, detached, forgetting, placements, records, started
 from agent.cells.moves import abandoned, recovery, removal, revocations, shared, source
-from agent.core.replication.partitions import partition_of
 from agent.documents.config import DocumentsConfig
 from agent.documents.erasure.records import erasure_state, repeat_erasure
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import Write
+from agent.documents.replication.core.partitions import partition_of
 from agent.documents.storage.sqlite import FILE_NAME, SqliteDatabase
 from agent.features.api.spec import API
 from agent.features.cells.feature import CellsFeature

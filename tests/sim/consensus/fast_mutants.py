@@ -3,10 +3,10 @@
 from collections.abc import Mapping
 from typing import Any
 
-from agent.core.raft.context import RaftContext
-from agent.core.raft.core import Raft
-from agent.core.raft.messages import WitnessedCommand
-from agent.core.replica.log import Entry
+from agent.consensus.raft.context import RaftContext
+from agent.consensus.raft.core import Raft
+from agent.consensus.raft.messages import WitnessedCommand
+from agent.consensus.replica.log import Entry
 
 
 class NoReplay(Raft):

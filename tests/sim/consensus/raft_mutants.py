@@ -5,14 +5,14 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from agent.core.machine.machine import Machine
-from agent.core.raft import quorum
-from agent.core.raft.core import Raft
-from agent.core.raft.leader import Leader
-from agent.core.raft.messages import Append, AppendReply, Heartbeat, HeartbeatReply, VoteReply
-from agent.core.raft.votes import Elections
-from agent.core.replica.io import Persist, Read, Receive, Stored
-from agent.core.replica.log import Entry, HardState, Members, Recovered, SnapshotMeta
+from agent.consensus.machine.machine import Machine
+from agent.consensus.raft import quorum
+from agent.consensus.raft.core import Raft
+from agent.consensus.raft.leader import Leader
+from agent.consensus.raft.messages import Append, AppendReply, Heartbeat, HeartbeatReply, VoteReply
+from agent.consensus.raft.votes import Elections
+from agent.consensus.replica.io import Persist, Read, Receive, Stored
+from agent.consensus.replica.log import Entry, HardState, Members, Recovered, SnapshotMeta
 from agent.tools.sim.consensus.cores import RAFT_FAST
 from agent.tools.sim.consensus.host import Host
 from agent.tools.sim.consensus.machine import REGISTRY

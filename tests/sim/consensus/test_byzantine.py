@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from agent.core.pbft.core import Pbft
-from agent.core.pbft.evidence import PROOFS
-from agent.core.pbft.replica_state import Diverged
+from agent.consensus.pbft.core import Pbft
+from agent.consensus.pbft.evidence import PROOFS
+from agent.consensus.pbft.replica_state import Diverged
 from agent.tools.sim.byzantine.adversaries import ADVERSARIES
 from agent.tools.sim.byzantine.oracle import Violation
 from tests.harness.budget import sampled_seeds

@@ -5,9 +5,9 @@ from statistics import median
 
 import pytest
 
-from agent.core.machine.outcome import Outcome
-from agent.core.raft.config import RaftConfig
-from agent.core.raft.core import Raft
+from agent.consensus.machine.outcome import Outcome
+from agent.consensus.raft.config import RaftConfig
+from agent.consensus.raft.core import Raft
 from agent.tools.sim.consensus import machine
 from agent.tools.sim.consensus.clients import ClientsConfig
 from agent.tools.sim.consensus.host import Host, Response

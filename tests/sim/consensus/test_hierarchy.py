@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from agent.core.hierarchy.representative import Representative
-from agent.core.replica.io import Changed, Persist, Stored
-from agent.core.replica.log import Entry, HardState
+from agent.consensus.hierarchy.core.representative import Representative
+from agent.consensus.replica.io import Changed, Persist, Stored
+from agent.consensus.replica.log import Entry, HardState
 from agent.tools.sim.consensus.clients import Clients
 from agent.tools.sim.consensus.cores import RAFT_FAST, raft
 from agent.tools.sim.consensus.hierarchy import World

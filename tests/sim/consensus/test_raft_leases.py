@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from agent.core.replica.io import Changed
+from agent.consensus.replica.io import Changed
 from agent.tools.sim.consensus.clients import ClientsConfig
 from agent.tools.sim.consensus.cores import RAFT_FAST, raft
 from agent.tools.sim.consensus.host import Host

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from agent.core.raft.config import RaftConfig
+from agent.consensus.raft.config import RaftConfig
 from agent.tools.sim.consensus.cores import raft
 from agent.tools.sim.consensus.failover import measure
 from agent.tools.sim.consensus.nemesis import FEATURES

@@ -8,12 +8,12 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from agent.core.modes import cores, epoch_storage, initial_state
-from agent.core.modes.epoch import BYZANTINE, FAST, ORDERED, Tuning, decode_epoch
-from agent.core.modes.epochs import Epochs
-from agent.core.modes.messages import EpochEnded, EpochMessage, EpochRequest
-from agent.core.replica import io
-from agent.core.replica.log import EPOCH, Entry
+from agent.consensus.modes.core import cores, epoch_storage, initial_state
+from agent.consensus.modes.core.epoch import BYZANTINE, FAST, ORDERED, Tuning, decode_epoch
+from agent.consensus.modes.core.epochs import Epochs
+from agent.consensus.modes.core.messages import EpochEnded, EpochMessage, EpochRequest
+from agent.consensus.replica import io
+from agent.consensus.replica.log import EPOCH, Entry
 from agent.tools.sim.byzantine.node import Node
 from agent.tools.sim.byzantine.oracle import Violation
 from agent.tools.sim.mode_switching import RAFT, Group, SwitchingScenario, simulate

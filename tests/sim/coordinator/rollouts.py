@@ -18,10 +18,10 @@ from msgspec.structs import replace
 from agent.coordinator.fleet import Fleet
 from agent.coordinator.record import AgentRecord
 from agent.coordinator.rollouts.analysis import CanaryAnalysis
+from agent.coordinator.rollouts.core.steps import RolloutPlan, judge
 from agent.coordinator.rollouts.model import Rollout, RolloutEvent
 from agent.core.control.latency import BOUNDS_S, BUCKETS, pack, value_s
 from agent.core.control.lease import Timings
-from agent.core.rollout.steps import RolloutPlan, judge
 from agent.proxy.telemetry.counters import LATENCY_BOUNDS_S
 
 MEDIAN_S: Final = 0.004

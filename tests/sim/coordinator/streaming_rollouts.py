@@ -13,8 +13,8 @@ from random import Random
 
 from msgspec import Struct
 
+from agent.coordinator.rollouts.core.steps import RolloutPlan
 from agent.core.control.latency import pack
-from agent.core.rollout.steps import RolloutPlan
 from agent.proxy import flags
 from agent.proxy.telemetry.counters import PASS, ServiceCounters
 from agent.proxy.telemetry.outcomes import count_outcome

@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from agent.core.rollout.steps import RolloutPlan
+from agent.coordinator.rollouts.core.steps import RolloutPlan
 from tests.harness.budget import sampled
 from tests.sim.coordinator import streaming_rollouts
 from tests.sim.coordinator.rollouts import GOOD, WORSE, Version, World, play, run_rollout

@@ -9,11 +9,11 @@ from functools import partial
 from random import Random
 from unittest.mock import Mock, patch
 
-from agent.core.replication.messages import PartitionMessages
 from agent.documents.config import DocumentsConfig
 from agent.documents.consistency.levels import Consistency
 from agent.documents.engine.jobs import Engine, Job, Phase
 from agent.documents.forwarding.forwarder import Forwarder
+from agent.documents.replication.core.messages import PartitionMessages
 from agent.documents.service import DocumentService
 from agent.documents.status import Status
 from agent.documents.storage.database import PARTITIONED

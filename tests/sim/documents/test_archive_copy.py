@@ -4,9 +4,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from agent.core.replication.messages import COPIES_ARCHIVE, PROTOCOL
 from agent.documents.erasure import archive, recent
 from agent.documents.replication import archive_copy
+from agent.documents.replication.core.messages import COPIES_ARCHIVE, PROTOCOL
 from agent.documents.storage.database import PARTITIONED, StorageError
 from agent.documents.store import JOINING
 from pilotfish import Update

@@ -2,11 +2,11 @@
 
 import pytest
 
-from agent.core.crdt import expiry
-from agent.core.crdt.editor import Editor
-from agent.core.stored_names import FORMER_EPHEMERAL_PREFIX
+from agent.documents.crdt import expiry
+from agent.documents.crdt.editor import Editor
 from agent.documents.keys import DocumentKey
 from agent.documents.storage.database import PARTITIONED
+from agent.documents.stored_names import FORMER_EPHEMERAL_PREFIX
 from pilotfish import Update
 from tests.harness.documents.edits import edit_of
 from tests.sim.documents.world import World

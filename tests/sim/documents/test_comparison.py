@@ -2,8 +2,8 @@
 
 import pytest
 
-from agent.core.crdt.editor import Editor
 from agent.documents.config import DocumentCollection
+from agent.documents.crdt.editor import Editor
 from agent.documents.keys import DocumentKey
 from agent.documents.replication.comparison import checksums, findings
 from agent.documents.storage.database import PARTITIONED

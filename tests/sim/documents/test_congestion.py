@@ -4,10 +4,10 @@ from base64 import b85encode
 
 from msgspec.msgpack import encode
 
-from agent.core.replication.messages import PartitionMessages
-from agent.core.replication.partitions import partition_of
 from agent.documents.keys import DocumentKey
 from agent.documents.partitions.partition import INBOX_BYTES_WANTED
+from agent.documents.replication.core.messages import PartitionMessages
+from agent.documents.replication.core.partitions import partition_of
 from agent.documents.storage.database import PARTITIONED
 from agent.documents.store import JOINING
 from pilotfish import Update

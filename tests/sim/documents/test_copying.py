@@ -2,7 +2,7 @@
 
 import pytest
 
-from agent.core.crdt.editor import Editor
+from agent.documents.crdt.editor import Editor
 from agent.documents.erasure.records import request_erasure
 from agent.documents.keys import DocumentKey
 from agent.documents.partitions import store

@@ -6,13 +6,13 @@ from unittest.mock import Mock
 import pytest
 
 from agent.backup import store_reader
-from agent.core.replication.messages import PROTOCOL, READS_ARCHIVE
-from agent.core.stored_names import FlagPrefix
 from agent.documents.erasure import archive, recent
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import ERASURES, Write
+from agent.documents.replication.core.messages import PROTOCOL, READS_ARCHIVE
 from agent.documents.storage.database import PARTITIONED
 from agent.documents.storage.sqlite import FILE_NAME
+from agent.documents.stored_names import FlagPrefix
 from agent.documents.subjects import external
 from pilotfish import Update
 from tests.sim.documents.test_collection import run

@@ -2,8 +2,8 @@
 
 import pytest
 
-from agent.core.crdt.editor import Editor
 from agent.documents.config import DocumentCollection
+from agent.documents.crdt.editor import Editor
 from agent.documents.engine.jobs import Job, Phase
 from agent.documents.erasure import deletion, records
 from agent.documents.keys import DocumentKey

@@ -2,10 +2,10 @@
 
 import pytest
 
-from agent.core.crdt.editor import Editor
-from agent.core.replication.partitions import partition_of
+from agent.documents.crdt.editor import Editor
 from agent.documents.erasure.records import request_erasure, unconfirmed
 from agent.documents.keys import DocumentKey
+from agent.documents.replication.core.partitions import partition_of
 from agent.documents.storage.database import PARTITIONED, UNPARTITIONED
 from pilotfish import Update
 from tests.harness.budget import sampled_seeds

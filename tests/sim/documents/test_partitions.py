@@ -4,10 +4,10 @@ import sqlite3
 
 import pytest
 
-from agent.core.replication.partitions import PARTITIONS, assign, partition_of, place
 from agent.documents.engine.jobs import Phase
 from agent.documents.keys import DocumentKey
 from agent.documents.legacy import upgrade
+from agent.documents.replication.core.partitions import PARTITIONS, assign, partition_of, place
 from agent.documents.storage.database import PARTITIONED
 from pilotfish import Update
 from tests.harness.budget import sampled_seeds

@@ -4,8 +4,8 @@ from itertools import pairwise
 
 import pytest
 
-from agent.core.crdt.editor import Editor
-from agent.core.crdt.partial import Selection
+from agent.documents.crdt.editor import Editor
+from agent.documents.crdt.partial import Selection
 from agent.documents.erasure import deletion, recent, records, scrubbing, sweeper
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import Write

@@ -4,8 +4,8 @@ import shutil
 
 import pytest
 
-from agent.core.crdt.editor import Editor
 from agent.documents.config import DocumentCollection
+from agent.documents.crdt.editor import Editor
 from agent.documents.erasure import records as erasure
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import ERASURES

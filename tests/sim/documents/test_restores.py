@@ -2,13 +2,13 @@
 
 import pytest
 
-from agent.core.replication.messages import PROTOCOL
-from agent.core.stored_names import FlagPrefix
 from agent.documents.erasure.records import Extent, extents_of, replay_erasure, request_erasure
 from agent.documents.keys import DocumentKey
 from agent.documents.partitions import store
+from agent.documents.replication.core.messages import PROTOCOL
 from agent.documents.storage.database import PARTITIONED
 from agent.documents.store import JOINING
+from agent.documents.stored_names import FlagPrefix
 from pilotfish import Update
 from tests.sim.documents.test_collection import run
 from tests.sim.documents.test_replication import erase, pending

@@ -6,13 +6,13 @@ from unittest.mock import AsyncMock, patch
 
 import pytest
 
-from agent.core.crdt.editor import EditError
-from agent.core.replication.partitions import partition_of
 from agent.documents.consistency.claims import FenceUnsupportedError
 from agent.documents.consistency.fences import Fences
 from agent.documents.consistency.levels import Requirement
+from agent.documents.crdt.editor import EditError
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import Write
+from agent.documents.replication.core.partitions import partition_of
 from agent.runtime.api.errors import ApiError
 from tests.harness.budget import sampled_seeds
 from tests.sim.documents.services import Simulation

@@ -11,14 +11,14 @@ from random import Random
 
 from msgspec.msgpack import Decoder
 
-from agent.core.replication.messages import Message, PartitionMessages, Report
-from agent.core.replication.partitions import partition_of
-from agent.core.replication.roster import RegionState
 from agent.documents.config import DocumentsConfig
 from agent.documents.engine.jobs import Engine, Job, Phase
 from agent.documents.erasure import sweeper
 from agent.documents.partitions.leases import LEASE_S, Candidate, Leases, sole_lease
 from agent.documents.replica import ERASURES, Write
+from agent.documents.replication.core.messages import Message, PartitionMessages, Report
+from agent.documents.replication.core.partitions import partition_of
+from agent.documents.replication.core.roster import RegionState
 from agent.documents.replication.replicator import HEARTBEAT_S
 from agent.documents.replication.streams import region_of
 from agent.documents.stats import DocumentStats

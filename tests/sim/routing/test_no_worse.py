@@ -4,7 +4,6 @@ from dataclasses import replace
 
 import pytest
 
-from agent.core.inference.placement import Server
 from agent.core.routing.budget import RetryEvidence
 from agent.core.routing.cluster import Cluster
 from agent.core.routing.endpoint import Endpoint, EndpointSignals
@@ -12,6 +11,7 @@ from agent.core.routing.endpoint_set import EndpointSet
 from agent.core.routing.overload import QueueEvidence
 from agent.core.routing.stall import StallDetector
 from agent.core.routing.stuck import StuckEvidence
+from agent.proxy.inference.core.placement import Server
 from tests.sim.routing.baseline import SEEDS, named_scenarios, successes_of_release
 from tests.sim.routing.compare import compare, losses
 from tests.sim.routing.named import (

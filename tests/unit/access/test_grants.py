@@ -7,12 +7,12 @@ import pytest
 from agent.access.lease_rules import require_lease
 from agent.access.member_rules import RULES, equivalent, on_document
 from agent.access.policy import Policy
+from agent.consensus.state.lease_owners import LeaseInfo
 from agent.coordinator.access_control import ANONYMOUS, Caller
 from agent.core.access import RequiredGrant
 from agent.framework.access_config import AccessConfig, AccessGrant, AccessTls
 from agent.rooms.room import PRESENCE_QUERY
 from agent.runtime.api.errors import ApiError
-from agent.state.lease_owners import LeaseInfo
 
 IDENTITY = "spiffe://cluster.local/ns/games/sa/server"
 APP = Caller("app", "", "token")

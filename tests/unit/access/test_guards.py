@@ -17,9 +17,12 @@ from agent.access.member_guard import GrantGuard
 from agent.access.member_rules import on_document
 from agent.access.policy import Policy
 from agent.access.system_guard import SystemGuard
+from agent.consensus.machine.machine import Machine
+from agent.consensus.state import endpoints as state
+from agent.consensus.state.context import StateContext
+from agent.consensus.state.lease_owners import LeaseInfo, LeaseOwners
 from agent.coordinator.config import CoordinatorToken
 from agent.core.http.head import parse_request_head
-from agent.core.machine.machine import Machine
 from agent.documents.api import endpoints as documents
 from agent.documents.api.routes import ForwardedRequest
 from agent.documents.changes.subscriptions import Topic
@@ -29,9 +32,6 @@ from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError
 from agent.runtime.api.plan import NUMBER_MAX, CallPlan, Sender, split_target
 from agent.runtime.api.router import ALL, Router
-from agent.state import endpoints as state
-from agent.state.context import StateContext
-from agent.state.lease_owners import LeaseInfo, LeaseOwners
 from tests.unit.access.test_grants import IDENTITY, status_of
 
 ROLES = ("agent", "viewer", "operator", "admin")

@@ -14,8 +14,8 @@ from agent.chat.conversations.payloads import storable_payload
 from agent.chat.indexes.speech import passage_of
 from agent.chat.personas.context_model import Passage
 from agent.chat.search import later_mentions
-from agent.core.crdt.entries import Entry, Kind
-from agent.core.words import plain_words
+from agent.chat.words import plain_words
+from agent.documents.crdt.entries import Entry, Kind
 
 ROLES = {"s": "system", "u": "user", "a": "assistant", "t": "tool"}
 

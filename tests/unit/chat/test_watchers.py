@@ -8,11 +8,11 @@ import pytest
 from agent.chat.conversations.conversation_model import MESSAGES
 from agent.chat.watchers import ConversationWatcher, PersonaWatcher
 from agent.core.clocks.session_token import decode_token, encode_token
-from agent.core.crdt.entries import Entry, Kind
-from agent.core.replication.partitions import PARTITIONS, partition_of
 from agent.documents.api.watches import NOTICES_MAX, Interest, Page
 from agent.documents.changes.subscriptions import Notice, Topic
+from agent.documents.crdt.entries import Entry, Kind
 from agent.documents.edits import Edit
+from agent.documents.replication.core.partitions import PARTITIONS, partition_of
 from tests.unit.documents.test_watches import request as watch_request
 
 ORIGIN = "0123456789ab00"

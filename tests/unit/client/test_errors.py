@@ -2,8 +2,8 @@
 
 import pytest
 
-from agent.core.machine.outcome import Outcome
-from agent.state.errors import _OUTCOMES, _REASONS, of_outcome, of_reason
+from agent.consensus.machine.outcome import Outcome
+from agent.consensus.state.errors import _OUTCOMES, _REASONS, of_outcome, of_reason
 from pilotfish import (
     CompareFailed,
     Conflict,

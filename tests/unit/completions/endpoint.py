@@ -12,6 +12,7 @@ from agent.chat.characters.catalog import Catalog, load_character
 from agent.chat.completions.api import CompletionsApi
 from agent.chat.completions.model_call import ModelProxy
 from agent.chat.completions_config import CompletionsConfig, CompletionsPersona
+from agent.chat.local_request import LocalRequest
 from agent.chat.model_server import ModelServer
 from agent.chat.personas.context_model import Context, Fact
 from agent.chat.turns.model import OpenReply, TurnStart
@@ -21,7 +22,6 @@ from agent.runtime.api.connection import ApiConnection
 from agent.runtime.api.errors import ApiError
 from agent.runtime.api.server import ApiServer
 from agent.runtime.api.user_grant import UserGrant, VerifiedToken
-from agent.runtime.local_request import LocalRequest
 from tests.harness.chat_clients.notation import payloads
 from tests.harness.completions import event
 

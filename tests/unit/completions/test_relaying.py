@@ -7,9 +7,9 @@ import pytest
 
 from agent.chat.completions import relay
 from agent.chat.completions.model_output import ModelOutput
+from agent.chat.local_request import ResponseError
 from agent.chat.turns.model import OpenReply
 from agent.runtime.api.errors import ApiError
-from agent.runtime.local_request import ResponseError
 from tests.harness.chat_clients.virtual_time import in_virtual_time, now
 from tests.harness.completions import event
 from tests.unit.completions.endpoint import DONE, HANG, OUTAGE, Endpoint, delta, response, started, stream

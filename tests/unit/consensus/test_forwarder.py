@@ -10,8 +10,8 @@ import uvloop
 from agent.consensus import forwarder as module
 from agent.consensus.forwarder import Forwarder
 from agent.consensus.interfaces import Job
+from agent.consensus.machine.outcome import Outcome, encode_outcome
 from agent.consensus.messages import CommandResult, Commands, ForwardedCommand, Outcomes
-from agent.core.machine.outcome import Outcome, encode_outcome
 
 DONE = Outcome("", 7, 1)
 

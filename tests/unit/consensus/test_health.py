@@ -5,10 +5,10 @@ import pytest
 from agent.cli.doctor import dependencies
 from agent.consensus import report
 from agent.consensus.health import Follower, HealthMonitor, nearly_full_limits
-from agent.core.machine.commands import Put
-from agent.core.machine.config import Limits
-from agent.core.machine.machine import Machine
-from agent.core.replica.log import Members, Peer
+from agent.consensus.machine.commands import Put
+from agent.consensus.machine.config import Limits
+from agent.consensus.machine.machine import Machine
+from agent.consensus.replica.log import Members, Peer
 
 DOWN = Follower(is_responsive=False)
 

@@ -14,14 +14,14 @@ from agent.consensus import applier as applier_module
 from agent.consensus import host as host_module
 from agent.consensus.host import Host
 from agent.consensus.interfaces import Job
+from agent.consensus.machine.commands import Put, SessionOpen
+from agent.consensus.machine.envelope import encode_command, seal, unseal
+from agent.consensus.machine.machine import Machine
+from agent.consensus.machine.outcome import Outcome
 from agent.consensus.machine_time import MachineTime
+from agent.consensus.modes.core.epoch import FAST
 from agent.consensus.reader import Reader
-from agent.core.machine.commands import Put, SessionOpen
-from agent.core.machine.envelope import encode_command, seal, unseal
-from agent.core.machine.machine import Machine
-from agent.core.machine.outcome import Outcome
-from agent.core.modes.epoch import FAST
-from agent.core.replica.io import (
+from agent.consensus.replica.io import (
     Applied,
     Changed,
     Deliver,
@@ -37,7 +37,7 @@ from agent.core.replica.io import (
     Send,
     Stored,
 )
-from agent.core.replica.log import Entry, Members
+from agent.consensus.replica.log import Entry, Members
 from agent.runtime.log import Logger
 
 COMMAND = encode_command(Put(b"k", b"v"))

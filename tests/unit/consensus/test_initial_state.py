@@ -6,10 +6,10 @@ import msgspec
 import pytest
 
 from agent.consensus.lifecycle import beginning_of
+from agent.consensus.machine.commands import LockAcquire, SessionOpen
+from agent.consensus.machine.history import Compacted
+from agent.consensus.machine.machine import Machine
 from agent.consensus.member_state import FILE, MemberState, read, write
-from agent.core.machine.commands import LockAcquire, SessionOpen
-from agent.core.machine.history import Compacted
-from agent.core.machine.machine import Machine
 from tests.unit.machine.rig import Rig
 
 FOUNDED = MemberState(cluster="blue", group="main", member=7, state="founding", group_id=9, voters=(("a", 7), ("b", 8)), floor=1_000)

@@ -12,18 +12,16 @@ from agent.cli.commands.consensus_recover import recover
 from agent.consensus.directory import ObservedMember
 from agent.consensus.keys import FILE, kept_key, keys_of, public_of
 from agent.consensus.lifecycle import beginning_of
+from agent.consensus.machine.commands import CounterAdd, Put
+from agent.consensus.machine.envelope import TICK, encode_command, seal
+from agent.consensus.machine.machine import Machine, built_in
 from agent.consensus.machine_time import DRIFT, SETTLE_S, SLACK_MS, MachineTime
 from agent.consensus.member_state import MemberState, MemberStateError
 from agent.consensus.member_state import read as read_standing
 from agent.consensus.member_state import write as write_standing
 from agent.consensus.modes.conflicts import Conflicts
 from agent.consensus.modes.consents import LASTS_S, Consents, EpochProposal, ProposalValidator
-from agent.consensus.placement import peer_of
-from agent.core.gossip.facts import MemberInfo
-from agent.core.machine.commands import CounterAdd, Put
-from agent.core.machine.envelope import TICK, encode_command, seal
-from agent.core.machine.machine import Machine, built_in
-from agent.core.modes.epoch import (
+from agent.consensus.modes.core.epoch import (
     BYZANTINE,
     FAST,
     ORDERED,
@@ -35,11 +33,13 @@ from agent.core.modes.epoch import (
     encode_kept,
     first_term,
 )
-from agent.core.replica import io
-from agent.core.replica.log import COMMAND, EPOCH, NOOP, Entry, HardState, Members, Peer
+from agent.consensus.placement import peer_of
+from agent.consensus.replica import io
+from agent.consensus.replica.log import COMMAND, EPOCH, NOOP, Entry, HardState, Members, Peer
+from agent.consensus.wal.store import Wal
+from agent.core.gossip.facts import MemberInfo
 from agent.runtime.log import Logger
 from agent.runtime.signatures import new_key
-from agent.runtime.wal.store import Wal
 
 LOG = Logger("error")
 PUT = encode_command(Put(b"k", b"v"))

@@ -7,8 +7,8 @@ from hypothesis import strategies as st
 
 from agent.consensus.directory import ObservedMember
 from agent.consensus.placement import View, VoterPlan, VoterPolicy, plan
+from agent.consensus.replica.log import Members, Peer
 from agent.core.gossip.facts import CLIENT, LEARNER, VOTER, MemberInfo
-from agent.core.replica.log import Members, Peer
 
 GROUP = 7
 WISH = VoterPolicy(voters=3, learners=0, replace_after_s=60.0)

@@ -2,8 +2,8 @@
 
 import pytest
 
+from agent.consensus.replica.log import Members
 from agent.consensus.report import pending_role
-from agent.core.replica.log import Members
 
 ALONE = Members(voters=(1,))
 CATCHING_UP = Members(voters=(1,), learners=(2, 3), target=(1, 2, 3))

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from agent.consensus.forwarder import Forwarder
+from agent.consensus.machine.outcome import Outcome, encode_outcome
 from agent.consensus.messages import CommandResult, Commands
-from agent.core.machine.outcome import Outcome, encode_outcome
 from tests.harness.wait import BOUND_S
 
 TIMEOUT_S = 5.0

@@ -5,10 +5,10 @@ import re
 
 import pytest
 
-from agent.core.sql.errors import CONNECTION_FAILURE, UNSUPPORTED, SqlError
-from agent.core.sql.shard_map import Schema, Shard, ShardMap
 from agent.database.commit import Commit, together
-from agent.runtime.postgres import wire
+from agent.database.postgres import wire
+from agent.database.sql.errors import CONNECTION_FAILURE, UNSUPPORTED, SqlError
+from agent.database.sql.shard_map import Schema, Shard, ShardMap
 
 SERIALIZATION_FAILURE = "40001"
 STEPS = {

@@ -12,10 +12,10 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from agent.core.sql import two_phase
-from agent.core.sql.shard_map import Schema, Shard, ShardMap
 from agent.database import commit, commit_order
-from agent.runtime.postgres import wire
+from agent.database.postgres import wire
+from agent.database.sql import two_phase
+from agent.database.sql.shard_map import Schema, Shard, ShardMap
 
 MAP = ShardMap(id="db", shards={name: Shard(number, "") for number, name in enumerate("abc", 1)}, schema=Schema(revision=1))
 

@@ -3,11 +3,11 @@
 import pytest
 from msgspec.structs import replace
 
-from agent.core.sql import literals, syntax
-from agent.core.sql.analysis import Analysis
-from agent.core.sql.errors import SqlError
-from agent.core.sql.hashing import INTEGER, TEXT
-from agent.core.sql.shard_map import Schema, Table, Usage, View
+from agent.database.sql import literals, syntax
+from agent.database.sql.analysis import Analysis
+from agent.database.sql.errors import SqlError
+from agent.database.sql.hashing import INTEGER, TEXT
+from agent.database.sql.shard_map import Schema, Table, Usage, View
 
 COLUMNS = {"n": "int4", "k": "int8", "f": "float4"}
 NAMED = {"name": "varchar", "note": "text"}
@@ -282,5 +282,5 @@ def test_a_statement_may_use_200_tables(statement, item):
 
 @pytest.mark.parametrize(("condition", "keys"), [("k = 1 OR k = 2", "1,2"), ("k = 1 OR k = 2 OR k = 3", "?")])
 def test_a_proof_that_runs_out_of_steps_allows_every_key(condition, keys, monkeypatch):
-    monkeypatch.setattr("agent.core.sql.analysis._PROOF_STEPS_MAX", 3)
+    monkeypatch.setattr("agent.database.sql.analysis._PROOF_STEPS_MAX", 3)
     assert keys_in(analyse(f"SELECT FROM t WHERE {condition}")) == keys

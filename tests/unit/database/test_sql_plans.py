@@ -3,13 +3,13 @@
 import pytest
 from msgspec.structs import replace
 
-from agent.core.sql import plan as kinds
-from agent.core.sql import syntax
-from agent.core.sql.errors import SqlError
-from agent.core.sql.gather import Gather, Source, for_shard, inner_sql, plan_gather
-from agent.core.sql.hashing import INTEGER, bucket_sql
-from agent.core.sql.planner import is_blocked, plan_statement, plan_with_introspection
-from agent.core.sql.shard_map import KeyedRoutine, Schema, ShardMap, Table, Usage, View
+from agent.database.sql import plan as kinds
+from agent.database.sql import syntax
+from agent.database.sql.errors import SqlError
+from agent.database.sql.gather import Gather, Source, for_shard, inner_sql, plan_gather
+from agent.database.sql.hashing import INTEGER, bucket_sql
+from agent.database.sql.planner import is_blocked, plan_statement, plan_with_introspection
+from agent.database.sql.shard_map import KeyedRoutine, Schema, ShardMap, Table, Usage, View
 
 COLUMNS = {"n": "int4", "k": "int8", "f": "float4"}
 AGGREGATES = frozenset({"count", "sum", "avg", "min", "variance"})

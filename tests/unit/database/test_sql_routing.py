@@ -7,17 +7,17 @@ import pytest
 from postgast import pg_query_pb2 as pg
 
 from agent.app.settings import ConfigError, read
-from agent.core.sql import literals, syntax
-from agent.core.sql.copy_in import CopyIn
-from agent.core.sql.errors import SqlError
-from agent.core.sql.gather import plan_gather
-from agent.core.sql.parameters import with_parameters
-from agent.core.sql.placement import assign, balance
-from agent.core.sql.plan import array_elements
-from agent.core.sql.planner import plan_statement
-from agent.core.sql.shard_map import Schema, ShardMap, Table
-from agent.core.sql.type_oids import TypeOids
-from agent.runtime.postgres.url import parse_url
+from agent.database.postgres.url import parse_url
+from agent.database.sql import literals, syntax
+from agent.database.sql.copy_in import CopyIn
+from agent.database.sql.errors import SqlError
+from agent.database.sql.gather import plan_gather
+from agent.database.sql.parameters import with_parameters
+from agent.database.sql.placement import assign, balance
+from agent.database.sql.plan import array_elements
+from agent.database.sql.planner import plan_statement
+from agent.database.sql.shard_map import Schema, ShardMap, Table
+from agent.database.sql.type_oids import TypeOids
 from tests.harness.budget import examples
 
 COLUMNS = {"n": "int4", "k": "int8"}

@@ -6,10 +6,10 @@ from unittest.mock import Mock
 
 import uvloop
 
-from agent.core.replication.messages import Changes, PartitionMessages, Subscribe
 from agent.documents.config import DocumentsConfig
 from agent.documents.engine.jobs import Phase
 from agent.documents.engine.worker import STREAMED_BYTES_MAX
+from agent.documents.replication.core.messages import Changes, PartitionMessages, Subscribe
 from agent.documents.replication.partitioned import split_by_size
 from agent.documents.service import DocumentService
 from agent.documents.storage.sqlite import SqliteDatabase

@@ -6,8 +6,8 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from agent.core.replication.messages import Progress
-from agent.core.replication.roster import KnownReplica
+from agent.documents.replication.core.messages import Progress
+from agent.documents.replication.core.roster import KnownReplica
 from agent.documents.status import LOST_AFTER_POLLS, Status
 from agent.documents.upkeep.format_choice import FormatChoice
 from agent.runtime.api.errors import ApiError

@@ -10,10 +10,10 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 
-from agent.core.replication.partitions import partition_of
 from agent.documents.changes.subscriptions import Follow, News, Notice, Subscriptions, Topic
 from agent.documents.edits import Edit
 from agent.documents.keys import DocumentKey
+from agent.documents.replication.core.partitions import partition_of
 from agent.documents.store import NotOwnerError
 from tests.sim.loop import SimulatedLoop
 

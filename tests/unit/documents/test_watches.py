@@ -7,12 +7,12 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from agent.core.replication.partitions import PARTITIONS, partition_of
 from agent.documents.api import watches
 from agent.documents.api.requests import sender_of
 from agent.documents.api.watches import Watcher, Watches
 from agent.documents.changes.streams import OwnerTooOldError
 from agent.documents.changes.subscriptions import Notice
+from agent.documents.replication.core.partitions import PARTITIONS, partition_of
 from agent.documents.residency import HELD_WATCH
 from agent.runtime.api.errors import NO, ApiError
 from agent.runtime.api.plan import CallPlan, Route

@@ -2,12 +2,12 @@
 
 from itertools import count
 
-from agent.core.replication.partitions import partition_of
 from agent.documents.engine.jobs import Phase
 from agent.documents.erasure import records, sweeper
 from agent.documents.hooks import StorageHooks
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import Write
+from agent.documents.replication.core.partitions import partition_of
 
 OWN = DocumentKey("chats", "ann/1")
 HOME = partition_of("ann")

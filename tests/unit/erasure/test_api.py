@@ -5,7 +5,6 @@ import asyncio
 import pytest
 from msgspec.msgpack import decode, encode
 
-from agent.core.replication.partitions import PARTITIONS
 from agent.documents import queries
 from agent.documents.api import subjects as api
 from agent.documents.api.subjects import NOT_COVERED
@@ -14,6 +13,7 @@ from agent.documents.erasure import intents, records, sweeper
 from agent.documents.erasure.intents import Intent
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import ERASURES
+from agent.documents.replication.core.partitions import PARTITIONS
 from agent.documents.store import JOINING
 from agent.runtime.api.errors import ApiError
 from tests.sim.documents.world import World

@@ -7,11 +7,11 @@ from agent.chat.personas import ids, ownership
 from agent.chat.personas.layout import record_spreading
 from agent.chat.personas.model import COLLECTION
 from agent.chat.personas.ownership import MoveProgress, indexing_conversation, move_progress, persona_documents, progress_flag
-from agent.core.crdt.editor import Editor
-from agent.core.replication.partitions import PARTITIONS, partition_of
-from agent.core.replication.positions import IndexState
-from agent.core.stored_names import MarkerPath
+from agent.documents.crdt.editor import Editor
 from agent.documents.keys import DocumentKey
+from agent.documents.replication.core.partitions import PARTITIONS, partition_of
+from agent.documents.replication.core.positions import IndexState
+from agent.documents.stored_names import MarkerPath
 from tests.unit.erasure.stores import HOME, name_in, put, put_each, run, setting
 
 UNMOVED = DocumentKey(COLLECTION, "inn/conversations/ann/1")

@@ -3,11 +3,11 @@
 import sqlite3
 from itertools import count
 
-from agent.core.replication.messages import PROTOCOL
-from agent.core.replication.partitions import PARTITIONS
-from agent.core.stored_names import FlagPrefix
 from agent.documents.erasure.scrubbing import scrub_document
 from agent.documents.keys import DocumentKey
+from agent.documents.replication.core.messages import PROTOCOL
+from agent.documents.replication.core.partitions import PARTITIONS
+from agent.documents.stored_names import FlagPrefix
 from tests.unit.erasure.stores import HOME, erase, name_in, put, put_each, run
 
 OTHER_CHANGES = 500

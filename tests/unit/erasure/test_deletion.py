@@ -2,8 +2,8 @@
 
 import pytest
 
-from agent.core.crdt.editor import Editor
-from agent.core.crdt.entries import Kind
+from agent.documents.crdt.editor import Editor
+from agent.documents.crdt.entries import Kind
 from agent.documents.erasure import deletion
 from agent.documents.erasure.deletion import STEP_BYTES, STEP_EVENTS
 from agent.documents.replica import Write

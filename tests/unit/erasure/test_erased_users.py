@@ -5,7 +5,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from agent.core.replication.partitions import PARTITIONS
+from agent.documents.replication.core.partitions import PARTITIONS
 from agent.documents.subjects import erased_users
 from agent.documents.subjects.erased_users import HOLD_S, PARTITION, REMOVAL_S, ErasedUsers
 from agent.runtime.api.errors import ApiError

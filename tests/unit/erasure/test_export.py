@@ -6,10 +6,10 @@ from unittest.mock import Mock
 import pytest
 from pycrdt import Doc, Text
 
-from agent.core.replication.partitions import PARTITIONS
 from agent.documents.api.subject_export import Exporter
 from agent.documents.erasure.deletion import STEP_EVENTS
 from agent.documents.keys import DocumentKey
+from agent.documents.replication.core.partitions import PARTITIONS
 from agent.features.documents.extensions import EXTENSIONS
 from agent.rooms.storage.entries import write_update
 from pilotfish import Update

@@ -6,10 +6,10 @@ import json
 import pytest
 from msgspec.msgpack import decode, encode
 
-from agent.core.replication.partitions import PARTITIONS
-from agent.core.stored_names import FlagPrefix
 from agent.documents.erasure import records
 from agent.documents.queries import Rendered
+from agent.documents.replication.core.partitions import PARTITIONS
+from agent.documents.stored_names import FlagPrefix
 from agent.documents.subjects import external
 from agent.documents.subjects.external import Checkpoint, Due, ExternalStore, ExternalStores, Report, pending_stores
 from tests.unit.erasure.stores import request_erasure, run

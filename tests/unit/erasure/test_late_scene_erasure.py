@@ -4,16 +4,16 @@ import asyncio
 
 import pytest
 
-from agent.core.machine import commands as c
-from agent.core.machine.machine import Machine
+from agent.consensus.machine import commands as c
+from agent.consensus.machine.machine import Machine
+from agent.consensus.state.client import PAGE_KEYS, Item, Page, StateClient
+from agent.consensus.state.errors import of_outcome
+from agent.consensus.state.kv import PAGE_BYTES
 from agent.documents.interface.subjects import ExternalStore
 from agent.scenes.inline import InlineView
 from agent.scenes.model import Change
 from agent.scenes.ordering import Ordering, prefix_of
 from agent.scenes.subjects import InlineSubjects
-from agent.state.client import PAGE_KEYS, Item, Page, StateClient
-from agent.state.errors import of_outcome
-from agent.state.kv import PAGE_BYTES
 
 SCENE = prefix_of(b"ann/solo")
 HANDLERS = {c.Put: "on_put", c.Delete: "on_delete", c.DeleteRange: "on_delete_range", c.Txn: "on_txn"}

@@ -2,7 +2,7 @@
 
 import pytest
 
-from agent.core.crdt.editor import Editor
+from agent.documents.crdt.editor import Editor
 from agent.documents.erasure.ownership import is_content, owned_documents, owns
 from agent.documents.keys import DocumentKey
 from pilotfish import Update

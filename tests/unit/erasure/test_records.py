@@ -2,12 +2,12 @@
 
 import pytest
 
-from agent.core.replication.messages import Progress
-from agent.core.replication.roster import KnownReplica
 from agent.documents.erasure import records
 from agent.documents.erasure.records import ErasureRequest, ErasureState
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import ERASURES, Write
+from agent.documents.replication.core.messages import Progress
+from agent.documents.replication.core.roster import KnownReplica
 from tests.unit.erasure.stores import HOME, OWN, put, request_erasure, run
 
 RECORD = DocumentKey(ERASURES, "ann")

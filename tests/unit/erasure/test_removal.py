@@ -5,9 +5,9 @@ from unittest.mock import Mock
 import pytest
 from msgspec.msgpack import decode, encode
 
-from agent.core.crdt import plain
-from agent.core.crdt.entries import Kind
 from agent.documents.config import DocumentsConfig
+from agent.documents.crdt import plain
+from agent.documents.crdt.entries import Kind
 from agent.documents.erasure import records, removal
 from agent.documents.erasure.deletion import STEP_BYTES, STEP_EVENTS
 from agent.documents.hooks import StorageHooks

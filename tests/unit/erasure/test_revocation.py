@@ -5,7 +5,7 @@ import asyncio
 import pytest
 from msgspec.msgpack import decode, encode
 
-from agent.core.crdt.editor import EditError
+from agent.documents.crdt.editor import EditError
 from agent.documents.subjects.revocation import Issued, guard_of, refuse_revoked, token_user
 from agent.runtime.api.errors import ApiError
 from agent.runtime.api.user_request import TOKEN_PARAMETER

@@ -8,8 +8,8 @@ from msgspec.structs import replace
 
 from agent.chat.personas import ids
 from agent.chat.personas.ownership import indexing_conversation
-from agent.core.crdt.editor import Editor
-from agent.core.crdt.entries import Kind
+from agent.documents.crdt.editor import Editor
+from agent.documents.crdt.entries import Kind
 from agent.documents.erasure import scrubbing
 from agent.documents.erasure.removal import STEP_COST
 from agent.documents.keys import DocumentKey

@@ -1,6 +1,6 @@
 """Continuing the unfinished deletions and erasures."""
 
-from agent.core.crdt.editor import Editor
+from agent.documents.crdt.editor import Editor
 from agent.documents.erasure import deletion
 from agent.documents.keys import DocumentKey
 from agent.documents.partitions.partition import Partition

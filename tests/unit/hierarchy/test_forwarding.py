@@ -8,8 +8,8 @@ from agent.consensus.hierarchy import messages
 from agent.consensus.hierarchy.forwarding import GlobalForwarder
 from agent.consensus.hierarchy.stats import GlobalStats
 from agent.consensus.interfaces import Job
+from agent.consensus.machine.outcome import Outcome, encode_outcome
 from agent.consensus.messages import CommandResult, ForwardedCommand
-from agent.core.machine.outcome import Outcome, encode_outcome
 
 
 class Acting:

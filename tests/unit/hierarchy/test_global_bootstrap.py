@@ -1,12 +1,12 @@
 """Global group bootstrap, and which regions may not act in it."""
 
 from agent.consensus.hierarchy.bootstrap import GlobalBootstrap, id_of, member_of
+from agent.consensus.hierarchy.core.commands import BootstrapGlobal
+from agent.consensus.hierarchy.core.part import GlobalPart
+from agent.consensus.machine.config import Limits
+from agent.consensus.machine.shared import SharedState
+from agent.consensus.replica.log import Members
 from agent.core.gossip.facts import RegionEndpoint
-from agent.core.hierarchy.commands import BootstrapGlobal
-from agent.core.hierarchy.part import GlobalPart
-from agent.core.machine.config import Limits
-from agent.core.machine.shared import SharedState
-from agent.core.replica.log import Members
 
 REGIONS = ("us", "eu", "ap")
 SETTLE_S = 1.0

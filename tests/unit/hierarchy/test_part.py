@@ -6,19 +6,19 @@ from typing import Any
 
 import pytest
 
-from agent.core.hierarchy.commands import BootstrapGlobal, PersistGlobal, Regroup, SnapshotChunk
-from agent.core.hierarchy.part import LOG_BYTES, GlobalPart, global_part
-from agent.core.hierarchy.representative import CommandApplied, Representative, ToRegion
-from agent.core.machine.commands import Put
-from agent.core.machine.envelope import encode_command, seal
-from agent.core.machine.machine import BUILT_IN, Machine
-from agent.core.machine.outcome import Outcome
-from agent.core.machine.registry import Registry
-from agent.core.raft.config import RaftConfig
-from agent.core.raft.core import Raft
-from agent.core.raft.messages import Append
-from agent.core.replica.io import Propose, Proposed, Read, ReadChunk, Receive, Wake
-from agent.core.replica.log import COMMAND, Entry, HardState, Members, Peer, SnapshotMeta
+from agent.consensus.hierarchy.core.commands import BootstrapGlobal, PersistGlobal, Regroup, SnapshotChunk
+from agent.consensus.hierarchy.core.part import LOG_BYTES, GlobalPart, global_part
+from agent.consensus.hierarchy.core.representative import CommandApplied, Representative, ToRegion
+from agent.consensus.machine.commands import Put
+from agent.consensus.machine.envelope import encode_command, seal
+from agent.consensus.machine.machine import BUILT_IN, Machine
+from agent.consensus.machine.outcome import Outcome
+from agent.consensus.machine.registry import Registry
+from agent.consensus.raft.config import RaftConfig
+from agent.consensus.raft.core import Raft
+from agent.consensus.raft.messages import Append
+from agent.consensus.replica.io import Propose, Proposed, Read, ReadChunk, Receive, Wake
+from agent.consensus.replica.log import COMMAND, Entry, HardState, Members, Peer, SnapshotMeta
 
 REGISTRY = Registry((*BUILT_IN, global_part()))
 ALONE = Members(voters=(7,), peers=(Peer(7, "here"),))

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from agent.consensus.hierarchy.reader import MARKS_MAX, GlobalReader
-from agent.core.machine.outcome import Outcome
+from agent.consensus.machine.outcome import Outcome
 
 Done = Callable[[str, Outcome | None], None]
 

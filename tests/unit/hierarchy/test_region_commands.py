@@ -3,7 +3,7 @@
 import pytest
 
 from agent.consensus.hierarchy.admin_commands import RegionCommandError, added, removed
-from agent.core.replica.log import Members, Peer
+from agent.consensus.replica.log import Members, Peer
 
 
 def members(**regions: int) -> Members:

@@ -6,17 +6,17 @@ from types import SimpleNamespace
 from typing import Any
 
 from agent.consensus.hierarchy.config import HierarchyTiming
+from agent.consensus.hierarchy.core.commands import BootstrapGlobal
+from agent.consensus.hierarchy.core.part import GlobalPart, global_part
 from agent.consensus.hierarchy.region_replica import BATCH_BYTES_MAX, RegionReplica, batches
 from agent.consensus.hierarchy.stats import GlobalStats
 from agent.consensus.interfaces import Job
-from agent.core.hierarchy.commands import BootstrapGlobal
-from agent.core.hierarchy.part import GlobalPart, global_part
-from agent.core.machine.commands import Put
-from agent.core.machine.envelope import encode_command, seal
-from agent.core.machine.machine import BUILT_IN, Machine
-from agent.core.machine.outcome import Outcome
-from agent.core.machine.registry import Registry
-from agent.core.replica.log import COMMAND, Entry, Members, Peer
+from agent.consensus.machine.commands import Put
+from agent.consensus.machine.envelope import encode_command, seal
+from agent.consensus.machine.machine import BUILT_IN, Machine
+from agent.consensus.machine.outcome import Outcome
+from agent.consensus.machine.registry import Registry
+from agent.consensus.replica.log import COMMAND, Entry, Members, Peer
 from tests.harness.wait import until
 
 ALONE = Members(voters=(7,), peers=(Peer(7, "eu"),))

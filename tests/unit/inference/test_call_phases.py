@@ -2,7 +2,7 @@
 
 import pytest
 
-from agent.core.inference.call_phases import Phase, advance
+from agent.proxy.inference.core.call_phases import Phase, advance
 
 
 def test_a_relayed_response_cannot_be_replaced():

@@ -2,11 +2,11 @@
 
 import pytest
 
-from agent.core.inference.credentials import intended_among, may_receive_credentials, sharing_of
 from agent.core.routing.cluster import Cluster
 from agent.core.routing.config import ModelApi, Service, UpstreamTls
 from agent.core.routing.endpoint import EndpointSpec
 from agent.core.routing.table import RouteTable
+from agent.proxy.inference.core.credentials import intended_among, may_receive_credentials, sharing_of
 
 ROUTE = RouteTable({"any": Service(endpoints=("10.0.0.1:1",))}).services["any"].default
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from agent.core.inference.placement import Placement, Placer
-from agent.core.inference.prompt import read_prompt
+from agent.proxy.inference.core.placement import Placement, Placer
+from agent.proxy.inference.core.prompt import read_prompt
 from loadtest.chat.simulation import cluster_of
 
 PROMPT = read_prompt(b'{"model": "m", "stream": true, "messages": [{"role": "user", "content": "Hello"}]}')

@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from agent.core.inference.speeds import Signal, slowness
+from agent.proxy.inference.core.speeds import Signal, slowness
 from loadtest.balancing.workload import percentile
 from loadtest.chat.engine import FLEETS
 from loadtest.chat.simulation import Simulation

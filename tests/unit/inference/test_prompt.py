@@ -5,8 +5,8 @@ from random import Random
 
 import pytest
 
-from agent.core.inference.prefix_index import PREFIXES_MAX, PrefixIndex
-from agent.core.inference.prompt import read_prompt
+from agent.proxy.inference.core.prefix_index import PREFIXES_MAX, PrefixIndex
+from agent.proxy.inference.core.prompt import read_prompt
 from tests.harness.proxy.model_server import chat_body
 
 SYSTEM = "You keep an inn. " * 200

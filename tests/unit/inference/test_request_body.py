@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from agent.core.inference.request_body import INFLATED_BYTES_MIN, find_model, inflate, with_model
+from agent.proxy.inference.core.request_body import INFLATED_BYTES_MIN, find_model, inflate, with_model
 
 FORM_TYPE = b'multipart/form-data; boundary="edge"'
 FORM = (

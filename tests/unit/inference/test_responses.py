@@ -6,8 +6,8 @@ from random import Random
 
 import pytest
 
-from agent.core.inference.response_meter import ResponseMeter
-from agent.core.inference.server_load import parse_server_load
+from agent.proxy.inference.core.response_meter import ResponseMeter
+from agent.proxy.inference.core.server_load import parse_server_load
 from tests.harness.proxy.model_server import ROLE, token
 
 

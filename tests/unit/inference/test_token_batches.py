@@ -8,10 +8,10 @@ from unittest.mock import Mock
 import pytest
 
 from agent.chat.completions.model_output import ModelOutput
-from agent.core.inference import text_events
-from agent.core.inference.response_meter import ResponseMeter, is_plain_output
-from agent.core.inference.stats import Labels
 from agent.proxy.inference import accounting, call_accounting
+from agent.proxy.inference.core import text_events
+from agent.proxy.inference.core.response_meter import ResponseMeter, is_plain_output
+from agent.proxy.inference.core.stats import Labels
 from agent.proxy.inference.token_joiner import JOINED_BYTES_MAX, TokenJoiner
 from agent.runtime import token_clock
 from agent.runtime.token_clock import INTERVAL_S, TokenClock

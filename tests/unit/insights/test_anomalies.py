@@ -5,11 +5,11 @@ from random import Random
 
 import pytest
 
-from agent.core.anomaly.advice import advise
-from agent.core.anomaly.detector import Detector, alarms
-from agent.core.anomaly.incidents import Analyzer, Change
-from agent.core.anomaly.monitor import Monitor
-from agent.core.anomaly.observations import InsightsReport, Observation, Sizing
+from agent.coordinator.anomaly.advice import advise
+from agent.coordinator.anomaly.detector import Detector, alarms
+from agent.coordinator.anomaly.incidents import Analyzer, Change
+from agent.coordinator.anomaly.monitor import Monitor
+from agent.coordinator.anomaly.observations import InsightsReport, Observation, Sizing
 from agent.core.control.sections import ServiceReport
 from tests.harness.call_graph import Fleet
 

@@ -1,6 +1,6 @@
 import pytest
 
-from agent.core.anomaly.cache_evidence import Sample, judge
+from agent.coordinator.anomaly.cache_evidence import Sample, judge
 
 
 def traffic(headers, response, url=lambda n: "/a", shape=lambda n: 0, storable=lambda n: True, vary=()):

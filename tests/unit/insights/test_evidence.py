@@ -3,9 +3,9 @@
 import pytest
 from msgspec.structs import replace
 
-from agent.core.anomaly.observations import Failure, InsightsReport
-from agent.core.failure.budget import Recovery, Replica
-from agent.core.failure.evidence import Evidence, missing_evidence
+from agent.coordinator.anomaly.observations import Failure, InsightsReport
+from agent.coordinator.failure.budget import Recovery, Replica
+from agent.coordinator.failure.evidence import Evidence, missing_evidence
 from agent.features.insights.predictions import Predictions
 from agent.features.insights.sampler import Reading
 from agent.features.insights.status import Signal

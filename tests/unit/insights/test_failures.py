@@ -5,14 +5,14 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from agent.core.anomaly.observations import InsightsReport, Prediction, SignalHistory
-from agent.core.failure.budget import Recovery, Replica, RetirementReport, member_report, objection, quorum_objection, shortage
-from agent.core.failure.config import RecoveryConfig
-from agent.core.failure.memory import next_baseline
-from agent.core.failure.retry_storm import StormDetector
-from agent.core.failure.trend import FAILURE_MODEL, LEAD, Predictor
-from agent.core.modes.forest import Forest
-from agent.core.replica.log import Members
+from agent.consensus.replica.log import Members
+from agent.coordinator.anomaly.observations import InsightsReport, Prediction, SignalHistory
+from agent.coordinator.failure.budget import Recovery, Replica, RetirementReport, member_report, objection, quorum_objection, shortage
+from agent.coordinator.failure.config import RecoveryConfig
+from agent.coordinator.failure.memory import next_baseline
+from agent.coordinator.failure.retry_storm import StormDetector
+from agent.coordinator.failure.trend import FAILURE_MODEL, LEAD, Predictor
+from agent.core.models.forest import Forest
 from agent.features.insights.predictions import Predictions
 from agent.features.insights.sampler import Reading
 from agent.features.insights.status import Signal

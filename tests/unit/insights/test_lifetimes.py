@@ -5,12 +5,12 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
+from agent.coordinator.anomaly.incidents import Change
+from agent.coordinator.anomaly.observations import InsightsReport, Prediction, SignalHistory
+from agent.coordinator.failure.budget import Replica
+from agent.coordinator.failure.evidence import Evidence, missing_evidence
 from agent.coordinator.insights.stored_evidence import StoredEvidence
 from agent.coordinator.store.memory import MemoryStore
-from agent.core.anomaly.incidents import Change
-from agent.core.anomaly.observations import InsightsReport, Prediction, SignalHistory
-from agent.core.failure.budget import Replica
-from agent.core.failure.evidence import Evidence, missing_evidence
 from tests.harness.call_graph import Fleet
 from tests.unit.insights.test_failures import past
 

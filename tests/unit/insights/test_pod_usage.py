@@ -5,10 +5,10 @@ import asyncio
 import msgspec
 import pytest
 
+from agent.coordinator.anomaly.observations import Failure
+from agent.coordinator.failure.pod_usage import PodUsage
 from agent.coordinator.insights.pod import Pod
 from agent.coordinator.scaling.pod_metrics import MeasuredPod
-from agent.core.anomaly.observations import Failure
-from agent.core.failure.pod_usage import PodUsage
 from agent.features.insights import pod_source
 from agent.features.insights.pod_source import PodSource
 from tests.harness.kubernetes.pod_objects import MIB, pod_metrics, running_pod

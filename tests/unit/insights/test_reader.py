@@ -8,8 +8,8 @@ from random import Random
 
 import pytest
 
-from agent.core.timeseries.reader import Options, read_edges, read_series
-from agent.core.timeseries.times import iso
+from agent.coordinator.timeseries.reader import Options, read_edges, read_series
+from agent.coordinator.timeseries.times import iso
 
 POINTS = [(898_783_200.0, 20_295.0), (898_783_260.0, 7.0)]
 CLEAN = "time,count\n1998-06-25 14:00:00,20295\n1998-06-25 14:01:00,7\n"

@@ -2,7 +2,7 @@
 
 import pytest
 
-from agent.core.anomaly.root_cause import Graph, rank_causes
+from agent.coordinator.anomaly.root_cause import Graph, rank_causes
 
 EDGES = [("web", "api"), ("api", "db"), ("web", "mail")]
 

@@ -4,10 +4,10 @@ import asyncio
 
 import pytest
 
+from agent.coordinator.anomaly.incidents import RESOLVED_MAX, Analyzer, Change
 from agent.coordinator.insights.stored_incidents import PREFIX, StoredIncidents
 from agent.coordinator.store.interfaces import StoreUnavailable
 from agent.coordinator.store.memory import MemoryStore
-from agent.core.anomaly.incidents import RESOLVED_MAX, Analyzer, Change
 from agent.runtime.log import Logger
 from tests.harness.call_graph import Fleet
 

@@ -1,6 +1,6 @@
 """The chart's coordinators have room for what `python -m loadtest full-store` measures."""
 
-from agent.core.machine.config import Limits
+from agent.consensus.machine.config import Limits
 from loadtest.consensus.full_store import chart_limit_mib
 
 PEAK_PER_QUOTA = 4.2

@@ -2,12 +2,12 @@
 
 from msgspec import Struct
 
-from agent.core.machine.config import Limits
-from agent.core.machine.envelope import encode_command, seal
-from agent.core.machine.machine import Machine
-from agent.core.machine.outcome import Outcome
-from agent.core.machine.registry import Registry
-from agent.core.replica.log import COMMAND, Entry
+from agent.consensus.machine.config import Limits
+from agent.consensus.machine.envelope import encode_command, seal
+from agent.consensus.machine.machine import Machine
+from agent.consensus.machine.outcome import Outcome
+from agent.consensus.machine.registry import Registry
+from agent.consensus.replica.log import COMMAND, Entry
 
 
 class Rig:
@@ -35,14 +35,14 @@ class Rig:
         return outcome.value
 
     def lease(self, ttl_ms: int = 10_000) -> int:
-        from agent.core.machine.commands import LeaseGrant
+        from agent.consensus.machine.commands import LeaseGrant
 
         lease = self.value(LeaseGrant(ttl_ms))
         assert isinstance(lease, int)
         return lease
 
     def pass_time(self, ms: int) -> None:
-        from agent.core.machine.commands import Tick
+        from agent.consensus.machine.commands import Tick
 
         self.time_ms += ms
         self.do(Tick())

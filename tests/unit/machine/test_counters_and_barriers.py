@@ -1,8 +1,8 @@
 from itertools import permutations
 
-from agent.core.machine.commands import BarrierEnter, BarrierLeave, CounterAdd, CounterDelete, LeaseRevoke
-from agent.core.machine.config import Limits
-from agent.core.machine.outcome import Outcome
+from agent.consensus.machine.commands import BarrierEnter, BarrierLeave, CounterAdd, CounterDelete, LeaseRevoke
+from agent.consensus.machine.config import Limits
+from agent.consensus.machine.outcome import Outcome
 from tests.unit.machine.rig import Rig
 
 

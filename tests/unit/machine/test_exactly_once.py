@@ -1,10 +1,10 @@
 import msgspec
 from msgspec import Raw
 
-from agent.core.machine.commands import CounterAdd, Idempotent, LockAcquire, Put, SessionEnd, SessionKeep, SessionOpen, Tick, Txn
-from agent.core.machine.config import Limits
-from agent.core.machine.envelope import encode_command
-from agent.core.machine.outcome import Outcome
+from agent.consensus.machine.commands import CounterAdd, Idempotent, LockAcquire, Put, SessionEnd, SessionKeep, SessionOpen, Tick, Txn
+from agent.consensus.machine.config import Limits
+from agent.consensus.machine.envelope import encode_command
+from agent.consensus.machine.outcome import Outcome
 from tests.unit.machine.rig import Rig
 
 ADD = CounterAdd(b"c", 1)
@@ -104,7 +104,7 @@ def test_bounds_of_sessions() -> None:
 
 
 def rig_fails() -> tuple:
-    from agent.core.machine.commands import VERSION, Check
+    from agent.consensus.machine.commands import VERSION, Check
 
     return (Check(VERSION, number=77),)
 

@@ -3,10 +3,10 @@
 import pytest
 from msgspec import Struct
 
-from agent.core.machine.commands import EQUAL, VERSION, Check, CounterAdd, Delete, Put
-from agent.core.machine.config import Limits
-from agent.core.machine.envelope import encode_command
-from agent.core.machine.footprints import blind_keys_in
+from agent.consensus.machine.commands import EQUAL, VERSION, Check, CounterAdd, Delete, Put
+from agent.consensus.machine.config import Limits
+from agent.consensus.machine.envelope import encode_command
+from agent.consensus.machine.footprints import blind_keys_in
 from tests.unit.machine.rig import Rig
 
 LIMITS = Limits(key_bytes=8, value_bytes=16)

@@ -1,6 +1,6 @@
 import pytest
 
-from agent.core.machine.commands import (
+from agent.consensus.machine.commands import (
     CREATE_REVISION,
     GREATER,
     LEASE,
@@ -22,10 +22,10 @@ from agent.core.machine.commands import (
     Put,
     Txn,
 )
-from agent.core.machine.config import Limits
-from agent.core.machine.history import Compacted
-from agent.core.machine.outcome import Outcome
-from agent.core.machine.records import Event, Record
+from agent.consensus.machine.config import Limits
+from agent.consensus.machine.history import Compacted
+from agent.consensus.machine.outcome import Outcome
+from agent.consensus.machine.records import Event, Record
 from tests.unit.machine.rig import Rig
 
 

@@ -1,6 +1,6 @@
 import pytest
 
-from agent.core.machine.commands import (
+from agent.consensus.machine.commands import (
     Campaign,
     LeaseGrant,
     LeaseKeep,
@@ -13,9 +13,9 @@ from agent.core.machine.commands import (
     Resign,
     Txn,
 )
-from agent.core.machine.config import Limits
-from agent.core.machine.outcome import Outcome
-from agent.core.machine.shared import NEVER_MS
+from agent.consensus.machine.config import Limits
+from agent.consensus.machine.outcome import Outcome
+from agent.consensus.machine.shared import NEVER_MS
 from tests.unit.machine.rig import Rig
 from tests.unit.machine.test_exactly_once import once
 
@@ -180,8 +180,8 @@ def test_items_per_lease_are_bounded() -> None:
 
 
 def test_mass_lease_expiry_is_incremental(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("agent.core.machine.leases.EXPIRE_MAX", 3)
-    monkeypatch.setattr("agent.core.machine.idempotency.EXPIRE_MAX", 3)
+    monkeypatch.setattr("agent.consensus.machine.leases.EXPIRE_MAX", 3)
+    monkeypatch.setattr("agent.consensus.machine.idempotency.EXPIRE_MAX", 3)
     rig = Rig()
     for number in range(8):
         rig.lease(1_000 + number)

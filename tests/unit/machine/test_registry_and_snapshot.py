@@ -5,9 +5,9 @@ import msgspec
 import pytest
 from msgspec import Struct
 
-from agent.core.machine import commands
-from agent.core.machine.bounds import BOUNDS
-from agent.core.machine.commands import (
+from agent.consensus.machine import commands
+from agent.consensus.machine.bounds import BOUNDS
+from agent.consensus.machine.commands import (
     BarrierEnter,
     CounterAdd,
     CounterDelete,
@@ -21,12 +21,12 @@ from agent.core.machine.commands import (
     Tick,
     Txn,
 )
-from agent.core.machine.config import Limits
-from agent.core.machine.envelope import encode_command
-from agent.core.machine.machine import Machine, built_in
-from agent.core.machine.outcome import Outcome
-from agent.core.machine.registry import CommandType, Part, PartType, Registry, SnapshotError
-from agent.core.machine.snapshot import CHUNK_BYTES, digest_of
+from agent.consensus.machine.config import Limits
+from agent.consensus.machine.envelope import encode_command
+from agent.consensus.machine.machine import Machine, built_in
+from agent.consensus.machine.outcome import Outcome
+from agent.consensus.machine.registry import CommandType, Part, PartType, Registry, SnapshotError
+from agent.consensus.machine.snapshot import CHUNK_BYTES, digest_of
 from tests.unit.machine.rig import Rig
 
 

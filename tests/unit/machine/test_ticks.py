@@ -1,11 +1,11 @@
 import pytest
 
-from agent.core.machine.commands import LeaseGrant
-from agent.core.machine.envelope import encode_command, seal
-from agent.core.machine.machine import Machine
-from agent.core.machine.shared import NEVER_MS
-from agent.core.machine.ticks import next_tick_ms
-from agent.core.replica.log import COMMAND, Entry
+from agent.consensus.machine.commands import LeaseGrant
+from agent.consensus.machine.envelope import encode_command, seal
+from agent.consensus.machine.machine import Machine
+from agent.consensus.machine.shared import NEVER_MS
+from agent.consensus.machine.ticks import next_tick_ms
+from agent.consensus.replica.log import COMMAND, Entry
 
 
 def test_store_without_leases_needs_no_tick():

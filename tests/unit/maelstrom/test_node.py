@@ -156,7 +156,7 @@ def test_partitioned_leader_leaves_writes_unknown_and_fails_reads() -> None:
 
 
 def test_lagging_node_catches_up_by_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
-    from agent.core.raft.config import RaftConfig
+    from agent.consensus.raft.config import RaftConfig
     from agent.tools.maelstrom import replica
 
     monkeypatch.setattr(replica, "SNAPSHOT_ENTRIES", 20)

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from agent.core.modes.forest import Forest, problem_with
+from agent.core.models.forest import Forest, problem_with
 from agent.ml.dependencies import missing
 from agent.ml.export import flat
 

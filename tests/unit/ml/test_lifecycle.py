@@ -1,8 +1,8 @@
 """Shadow mode, takeover and fallback."""
 
+from agent.core.models.forest import Forest
 from agent.core.models.lifecycle import Lifecycle
 from agent.core.models.spec import Model, ModelSpec, Sample
-from agent.core.modes.forest import Forest
 
 SPEC = ModelSpec(name="m", features=("x",), rules=("zero", "five"), samples_min=20, trial=10)
 

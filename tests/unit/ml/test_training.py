@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from agent.core.modes.forest import Forest
+from agent.core.models.forest import Forest
 from agent.core.prefetch.cost_model import Budget, Price
 from agent.core.prefetch.planner import Planner
 from agent.core.prefetch.samples import EVALUATED_MIN, FEATURES

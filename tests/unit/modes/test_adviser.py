@@ -2,10 +2,10 @@
 
 import pytest
 
-from agent.core.modes.adviser import AGREE_WINDOWS, REST_WINDOWS, Adviser, choose, parse
-from agent.core.modes.controller import GroupStats
-from agent.core.modes.epoch import BYZANTINE, FAST, ORDERED, Tuning
-from agent.core.modes.forest import Forest, ModelError
+from agent.consensus.modes.core.adviser import AGREE_WINDOWS, REST_WINDOWS, Adviser, choose, parse
+from agent.consensus.modes.core.controller import GroupStats
+from agent.consensus.modes.core.epoch import BYZANTINE, FAST, ORDERED, Tuning
+from agent.core.models.forest import Forest, ModelError
 
 FAST_AND_SHORT = Forest(5, (0, 1), (3, 4), (0.5, 5.5), (-1, -3), (-2, -4), (0.0, -0.5, -0.3, 0.0))
 """Fast takes e^-0.5 of the time, a timeout up to 244 ms e^-0.3."""

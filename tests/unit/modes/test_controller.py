@@ -5,9 +5,9 @@ from itertools import count
 import pytest
 from msgspec.structs import replace
 
-from agent.core.modes.controller import Controller, GroupStats, Rules
-from agent.core.modes.epoch import BYZANTINE, FAST, ORDERED
-from agent.core.modes.path_choice import PathChoice
+from agent.consensus.modes.core.controller import Controller, GroupStats, Rules
+from agent.consensus.modes.core.epoch import BYZANTINE, FAST, ORDERED
+from agent.consensus.modes.core.path_choice import PathChoice
 
 RULES = Rules(rest_windows=5, byzantine_calm_windows=10)
 CALM = GroupStats(5, 100.0, 0.0, 0.02, 0.0)

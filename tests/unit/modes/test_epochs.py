@@ -8,9 +8,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from agent.core.modes import messages
-from agent.core.modes.cores import maker
-from agent.core.modes.epoch import (
+from agent.consensus.modes.core import messages
+from agent.consensus.modes.core.cores import maker
+from agent.consensus.modes.core.epoch import (
     BATCH_BYTES,
     BYZANTINE,
     ELECTION_MS,
@@ -27,15 +27,15 @@ from agent.core.modes.epoch import (
     epoch_error,
     next_state,
 )
-from agent.core.modes.epoch_storage import EpochStorage
-from agent.core.modes.epochs import Epochs
-from agent.core.pbft.config import PbftConfig
-from agent.core.pbft.messages import ReadRequest
-from agent.core.raft import wire as raft_wire
-from agent.core.raft.config import RaftConfig
-from agent.core.raft.messages import TimeoutNow
-from agent.core.replica import io
-from agent.core.replica.log import EPOCH, Entry, Members, Peer, Recovered, SnapshotMeta
+from agent.consensus.modes.core.epoch_storage import EpochStorage
+from agent.consensus.modes.core.epochs import Epochs
+from agent.consensus.pbft.config import PbftConfig
+from agent.consensus.pbft.messages import ReadRequest
+from agent.consensus.raft import wire as raft_wire
+from agent.consensus.raft.config import RaftConfig
+from agent.consensus.raft.messages import TimeoutNow
+from agent.consensus.replica import io
+from agent.consensus.replica.log import EPOCH, Entry, Members, Peer, Recovered, SnapshotMeta
 from agent.tools.sim.byzantine.node import Disk
 
 MEMBERS = Members(voters=(1, 2, 3, 4), learners=(5,), peers=tuple(Peer(i, f"n{i}", key=bytes(32)) for i in range(1, 6)))

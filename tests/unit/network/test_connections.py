@@ -5,12 +5,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from agent.core.network.http_tracker import HttpTracker, Phase
-from agent.core.network.limits import GatewayLimits
-from agent.core.network.paths import CLEAN_SEGMENTS, LossWatch, TcpSample
-from agent.core.network.queuing import ClassQueue, FairQueue
-from agent.core.network.windows import BUDGET_SEGMENTS, WINDOW_MAX, WINDOW_START, BufferBudget, ReceiveWindow, window_ceiling
 from agent.network.config import NetworkConfig, NetworkTunnel
+from agent.network.core.http_tracker import HttpTracker, Phase
+from agent.network.core.limits import GatewayLimits
+from agent.network.core.paths import CLEAN_SEGMENTS, LossWatch, TcpSample
+from agent.network.core.queuing import ClassQueue, FairQueue
+from agent.network.core.windows import BUDGET_SEGMENTS, WINDOW_MAX, WINDOW_START, BufferBudget, ReceiveWindow, window_ceiling
 from agent.network.gateway import PROBE_INTERVAL_S, Gateway
 from agent.network.router import Route
 from agent.network.stream_table import StreamTable

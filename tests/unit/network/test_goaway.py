@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from agent.core.network.goaway import GRACEFUL_GOAWAY, GoawayInserter
+from agent.network.core.goaway import GRACEFUL_GOAWAY, GoawayInserter
 
 
 def frame(kind, flags=0, payload=b""):

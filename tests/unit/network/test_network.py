@@ -11,14 +11,14 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 
-from agent.core.network import queuing
-from agent.core.network.paths import LinkEstimator, LinkQuality, PathSelector, TcpSample, path_cost
-from agent.core.network.queuing import ClassQueue, FairQueue
 from agent.documents.config import DocumentsConfig
 from agent.features.network.validation import validate
 from agent.framework.config import Settings
 from agent.network.client_streams import ApplicationStream
 from agent.network.config import NetworkConfig
+from agent.network.core import queuing
+from agent.network.core.paths import LinkEstimator, LinkQuality, PathSelector, TcpSample, path_cost
+from agent.network.core.queuing import ClassQueue, FairQueue
 from agent.network.messages import PROTOCOL, Accept, Ack, Open, Packet, Probe, ProbeReply, Reset, Segment, decode, encode
 from agent.network.router import Router
 from agent.network.transport import Credentials

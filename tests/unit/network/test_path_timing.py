@@ -4,7 +4,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from agent.core.network.paths import LinkEstimator, LinkQuality, PathSelector, TcpSample, path_cost
+from agent.network.core.paths import LinkEstimator, LinkQuality, PathSelector, TcpSample, path_cost
 
 PROBE_S = 0.25
 SEGMENTS_PER_PROBE = 100

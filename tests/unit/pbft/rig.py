@@ -4,12 +4,12 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from agent.core.pbft import messages as m
-from agent.core.pbft.config import PbftConfig
-from agent.core.pbft.core import Pbft
-from agent.core.pbft.wire import batch_digest, statement
-from agent.core.replica import io
-from agent.core.replica.log import Members, Peer, SnapshotMeta
+from agent.consensus.pbft import messages as m
+from agent.consensus.pbft.config import PbftConfig
+from agent.consensus.pbft.core import Pbft
+from agent.consensus.pbft.wire import batch_digest, statement
+from agent.consensus.replica import io
+from agent.consensus.replica.log import Members, Peer, SnapshotMeta
 from agent.tools.sim.byzantine.keys import Keys
 from agent.tools.sim.byzantine.node import Disk
 

@@ -5,13 +5,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from agent.core.pbft import messages as m
-from agent.core.pbft.certificates import new_view_error, plan, view_change_error
-from agent.core.pbft.context import faults, quorum
-from agent.core.pbft.reads import decide
-from agent.core.pbft.replica_state import Diverged
-from agent.core.pbft.state import NUMBERS, genesis, is_done, render, with_done
-from agent.core.replica import io
+from agent.consensus.pbft import messages as m
+from agent.consensus.pbft.certificates import new_view_error, plan, view_change_error
+from agent.consensus.pbft.context import faults, quorum
+from agent.consensus.pbft.reads import decide
+from agent.consensus.pbft.replica_state import Diverged
+from agent.consensus.pbft.state import NUMBERS, genesis, is_done, render, with_done
+from agent.consensus.replica import io
 from tests.unit.pbft.rig import CONFIG, Rig, commit, pre_prepare, prepare, prepared, request, said, signed
 
 ONE = pre_prepare(0, 1, request(3, 1))

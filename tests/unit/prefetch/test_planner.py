@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from agent.core.modes.forest import Forest
+from agent.core.models.forest import Forest
 from agent.core.prefetch.cost_model import Budget, Price
 from agent.core.prefetch.planner import SHADOW, Planner
 from agent.core.prefetch.samples import FEATURES, Calibration, Features, Reservoir

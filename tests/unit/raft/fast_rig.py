@@ -1,10 +1,10 @@
 """A Raft rig for fast-path decisions."""
 
-from agent.core.raft.config import RaftConfig
-from agent.core.raft.core import Raft
-from agent.core.raft.fast.keys import keys_of
-from agent.core.raft.messages import FastRecord, FastReply
-from agent.core.replica import io
+from agent.consensus.raft.config import RaftConfig
+from agent.consensus.raft.core import Raft
+from agent.consensus.raft.fast.keys import keys_of
+from agent.consensus.raft.messages import FastRecord, FastReply
+from agent.consensus.replica import io
 from tests.unit.raft.rig import Stage, group_of
 
 X, Z = b"put k=x", b"put k=z"

@@ -3,12 +3,12 @@
 from collections.abc import Iterable
 from random import Random
 
-from agent.core.raft import messages as m
-from agent.core.raft import wire
-from agent.core.raft.config import RaftConfig
-from agent.core.raft.core import Raft
-from agent.core.replica import io
-from agent.core.replica.log import COMMAND, Members, Peer, Recovered, SnapshotMeta
+from agent.consensus.raft import messages as m
+from agent.consensus.raft import wire
+from agent.consensus.raft.config import RaftConfig
+from agent.consensus.raft.core import Raft
+from agent.consensus.replica import io
+from agent.consensus.replica.log import COMMAND, Members, Peer, Recovered, SnapshotMeta
 
 
 def group_of(count: int) -> Members:

@@ -3,8 +3,8 @@
 The heartbeat interval is 0.125 s and the election timeout 1 s. Both are exact in binary, so tests can probe a deadline itself.
 """
 
-from agent.core.raft.core import Raft
-from agent.core.replica import io
+from agent.consensus.raft.core import Raft
+from agent.consensus.replica import io
 from tests.transcripts.raft_rig import Rig
 
 ORIGIN = 64.0

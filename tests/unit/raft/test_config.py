@@ -2,7 +2,7 @@
 
 import pytest
 
-from agent.core.raft.config import RaftConfig, validate
+from agent.consensus.raft.config import RaftConfig, validate
 
 MIB = 1024 * 1024
 DURATIONS = ["snapshot_retry_s", "promotion_timeout_s", "disk_slow_s", "priority_settle_s", "fast_timeout_s", "fast_hold_s"]

@@ -4,12 +4,12 @@ from random import Random
 
 from msgspec.structs import replace
 
-from agent.core.raft.config import RaftConfig
-from agent.core.raft.core import Raft
-from agent.core.raft.log import FREED_MAX
-from agent.core.raft.messages import Append, AppendReply, SnapshotReply
-from agent.core.replica import io
-from agent.core.replica.log import COMMAND, Entry, Members, Peer, Recovered, SnapshotMeta
+from agent.consensus.raft.config import RaftConfig
+from agent.consensus.raft.core import Raft
+from agent.consensus.raft.log import FREED_MAX
+from agent.consensus.raft.messages import Append, AppendReply, SnapshotReply
+from agent.consensus.replica import io
+from agent.consensus.replica.log import COMMAND, Entry, Members, Peer, Recovered, SnapshotMeta
 from tests.unit.raft.test_group import CONFIG, Table, group_of
 
 

@@ -5,11 +5,11 @@ from random import Random
 
 import pytest
 
-from agent.core.raft import quorum
-from agent.core.raft.config import RaftConfig
-from agent.core.raft.context import ELECTION_S_MAX, EXTENDED_TIMEOUT_HOLD_S, RaftContext
-from agent.core.replica import io
-from agent.core.replica.log import COMMAND, Entry, HardState, Recovered
+from agent.consensus.raft import quorum
+from agent.consensus.raft.config import RaftConfig
+from agent.consensus.raft.context import ELECTION_S_MAX, EXTENDED_TIMEOUT_HOLD_S, RaftContext
+from agent.consensus.replica import io
+from agent.consensus.replica.log import COMMAND, Entry, HardState, Recovered
 from tests.unit.raft.scripted import INSTANT, ORIGIN, Replica, leader, only
 
 

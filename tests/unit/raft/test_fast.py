@@ -4,12 +4,12 @@ from collections.abc import Mapping
 
 import pytest
 
-from agent.core.raft.config import RaftConfig
-from agent.core.raft.core import Raft
-from agent.core.raft.fast.keys import keys_of, needed, witnessed
-from agent.core.raft.messages import Append, AppendReply, FastRecord, FastReply, Heartbeat, Record, WitnessedCommand
-from agent.core.replica import io
-from agent.core.replica.log import Members
+from agent.consensus.raft.config import RaftConfig
+from agent.consensus.raft.core import Raft
+from agent.consensus.raft.fast.keys import keys_of, needed, witnessed
+from agent.consensus.raft.messages import Append, AppendReply, FastRecord, FastReply, Heartbeat, Record, WitnessedCommand
+from agent.consensus.replica import io
+from agent.consensus.replica.log import Members
 from tests.unit.raft.fast_rig import OTHER, K, X, Z, decide, staged, submit
 from tests.unit.raft.rig import Stage, group_of
 

@@ -4,10 +4,10 @@ from typing import Any
 
 import pytest
 
-from agent.core.raft.core import Raft
-from agent.core.raft.fast import submissions
-from agent.core.raft.messages import FastAnswer, FastRecord, FastReply, Record
-from agent.core.replica import io
+from agent.consensus.raft.core import Raft
+from agent.consensus.raft.fast import submissions
+from agent.consensus.raft.messages import FastAnswer, FastRecord, FastReply, Record
+from agent.consensus.replica import io
 from tests.unit.raft.fast_rig import OTHER, K, X, decide, staged, submit
 from tests.unit.raft.rig import Stage
 

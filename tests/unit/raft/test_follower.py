@@ -2,9 +2,9 @@
 
 import pytest
 
-from agent.core.raft.messages import Append
-from agent.core.replica import io
-from agent.core.replica.log import SnapshotMeta
+from agent.consensus.raft.messages import Append
+from agent.consensus.replica import io
+from agent.consensus.replica.log import SnapshotMeta
 from tests.unit.raft.scripted import Replica, only
 
 

@@ -6,11 +6,11 @@ from random import Random
 
 import pytest
 
-from agent.core.raft import wire
-from agent.core.raft.config import RaftConfig, validate
-from agent.core.raft.core import Raft
-from agent.core.replica import io
-from agent.core.replica.log import COMMAND, Entry, Members, Peer, Recovered, SnapshotMeta
+from agent.consensus.raft import wire
+from agent.consensus.raft.config import RaftConfig, validate
+from agent.consensus.raft.core import Raft
+from agent.consensus.replica import io
+from agent.consensus.replica.log import COMMAND, Entry, Members, Peer, Recovered, SnapshotMeta
 
 CONFIG = RaftConfig(commit_notice_s=0.0)
 

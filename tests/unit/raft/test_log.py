@@ -3,8 +3,8 @@
 import pytest
 from msgspec import msgpack
 
-from agent.core.raft.log import RaftLog
-from agent.core.replica.log import COMMAND, EPOCH, MEMBERS, Entry, Members, Recovered, SnapshotMeta
+from agent.consensus.raft.log import RaftLog
+from agent.consensus.replica.log import COMMAND, EPOCH, MEMBERS, Entry, Members, Recovered, SnapshotMeta
 
 SIZES = {6: 100, 7: 20, 8: 3, 9: 50, 10: 7, 11: 1}
 """Command sizes by index."""

@@ -5,11 +5,11 @@ from math import inf
 import pytest
 from msgspec import msgpack
 
-from agent.core.raft import confchange
-from agent.core.raft.membership import plan
-from agent.core.raft.messages import Append
-from agent.core.replica import io
-from agent.core.replica.log import MEMBERS, Entry, Members, Peer
+from agent.consensus.raft import confchange
+from agent.consensus.raft.membership import plan
+from agent.consensus.raft.messages import Append
+from agent.consensus.replica import io
+from agent.consensus.replica.log import MEMBERS, Entry, Members, Peer
 from tests.unit.raft.rig import group_of
 from tests.unit.raft.scripted import INSTANT, Replica, leader, only
 

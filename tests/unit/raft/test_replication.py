@@ -2,10 +2,10 @@
 
 import pytest
 
-from agent.core.raft.fast.keys import keys_of
-from agent.core.raft.progress import NAMES, Progress
-from agent.core.replica import io
-from agent.core.replica.log import SnapshotMeta
+from agent.consensus.raft.fast.keys import keys_of
+from agent.consensus.raft.progress import NAMES, Progress
+from agent.consensus.replica import io
+from agent.consensus.replica.log import SnapshotMeta
 from tests.unit.raft.scripted import INSTANT, leader, only
 
 

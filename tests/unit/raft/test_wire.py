@@ -5,9 +5,9 @@ from math import inf, nan
 import pytest
 from msgspec import msgpack
 
-from agent.core.raft import messages as m
-from agent.core.raft import wire
-from agent.core.replica.log import COMMAND, EPOCH, MEMBERS, NOOP, Entry, Members, Peer, SnapshotMeta
+from agent.consensus.raft import messages as m
+from agent.consensus.raft import wire
+from agent.consensus.replica.log import COMMAND, EPOCH, MEMBERS, NOOP, Entry, Members, Peer, SnapshotMeta
 
 GROUP = Members(voters=(1,))
 META = SnapshotMeta(5, 2, GROUP, size=10)

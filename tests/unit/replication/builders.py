@@ -2,10 +2,10 @@
 
 from msgspec.structs import replace
 
-from agent.core.crdt.entries import Change
-from agent.core.replication.clock import CausalClock
-from agent.core.replication.messages import Progress
-from agent.core.replication.roster import KnownReplica
+from agent.documents.crdt.entries import Change
+from agent.documents.replication.core.clock import CausalClock
+from agent.documents.replication.core.messages import Progress
+from agent.documents.replication.core.roster import KnownReplica
 
 
 def change(origin, sequence, parents=None, *, collection="notes", document="a"):

@@ -4,8 +4,8 @@ import zlib
 
 from msgspec.msgpack import decode, encode
 
-from agent.core.replication.messages import Changes, Message
 from agent.documents.keys import DocumentKey
+from agent.documents.replication.core.messages import Changes, Message
 from pilotfish import Update
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from agent.core.replication.clock import EMPTY, CausalClock, is_next
+from agent.documents.replication.core.clock import EMPTY, CausalClock, is_next
 from tests.unit.replication.builders import change, clock
 
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from agent.core.replication.clock import CausalClock
-from agent.core.replication.folding import FOLDED, advance, fold, unfold
+from agent.documents.replication.core.clock import CausalClock
+from agent.documents.replication.core.folding import FOLDED, advance, fold, unfold
 
 FORMER = {f"{number:012x}07": 3 for number in range(100)}
 OLDEST = min(FORMER)

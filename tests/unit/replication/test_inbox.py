@@ -1,6 +1,6 @@
 """Received changes wait for their causes, and for nothing else."""
 
-from agent.core.replication.inbox import Inbox, Waiting
+from agent.documents.replication.core.inbox import Inbox, Waiting
 from tests.unit.replication.builders import change, clock
 
 

@@ -4,7 +4,7 @@ import pytest
 from msgspec import convert, to_builtins
 from msgspec.msgpack import decode, encode
 
-from agent.core.replication.messages import (
+from agent.documents.replication.core.messages import (
     PROTOCOL,
     READS_OLDEST_RELEASE,
     SPREADS_PERSONAS,
@@ -23,7 +23,7 @@ from agent.core.replication.messages import (
     SnapshotEnd,
     Subscribe,
 )
-from agent.core.replication.roster import RegionState
+from agent.documents.replication.core.roster import RegionState
 from agent.documents.replication.network import Broadcast
 from tests.unit.replication.builders import clock, known, progress
 

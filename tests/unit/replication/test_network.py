@@ -7,9 +7,9 @@ import zstandard
 from msgspec.msgpack import encode
 
 from agent.core.gossip.facts import RegionEndpoint
-from agent.core.replication.messages import Owners, PartitionMessages, Report, Subscribe
 from agent.documents.config import DocumentCollection, DocumentsConfig
 from agent.documents.replication import network as network_module
+from agent.documents.replication.core.messages import Owners, PartitionMessages, Report, Subscribe
 from agent.documents.replication.network import CONGESTED_BYTES, DIRECTORY, Advertisement, Broadcast, GossipedAgent, Network
 from agent.documents.storage.database import PARTITIONED, UNPARTITIONED
 from agent.runtime.peers.wire import REPLICA, SERVICE, Frame, PeerError

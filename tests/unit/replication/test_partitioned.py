@@ -3,7 +3,11 @@
 import pytest
 from msgspec.msgpack import decode, encode
 
-from agent.core.replication.messages import (
+from agent.documents.keys import DocumentKey
+from agent.documents.partitions.leases import Candidate, Leases
+from agent.documents.replica import Write
+from agent.documents.replication import partitioned
+from agent.documents.replication.core.messages import (
     PROTOCOL,
     READS_OLDEST_RELEASE,
     Changes,
@@ -13,12 +17,8 @@ from agent.core.replication.messages import (
     Report,
     Subscribe,
 )
-from agent.core.replication.partitions import PARTITIONS
-from agent.core.replication.roster import RegionState
-from agent.documents.keys import DocumentKey
-from agent.documents.partitions.leases import Candidate, Leases
-from agent.documents.replica import Write
-from agent.documents.replication import partitioned
+from agent.documents.replication.core.partitions import PARTITIONS
+from agent.documents.replication.core.roster import RegionState
 from agent.documents.replication.partitioned import (
     CATCH_UP_S,
     LINK_KEPT_S,

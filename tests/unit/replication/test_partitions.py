@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from agent.core.replication.partitions import (
+from agent.documents.replication.core.partitions import (
     PARTITIONS,
     assign,
     origin_of,

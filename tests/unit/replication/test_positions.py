@@ -3,9 +3,9 @@
 import pytest
 from msgspec.msgpack import decode, encode
 
-from agent.core.replication.clock import CausalClock
-from agent.core.replication.messages import SnapshotEnd
-from agent.core.replication.positions import Cut, IndexState, Position, StagedSnapshot, combine
+from agent.documents.replication.core.clock import CausalClock
+from agent.documents.replication.core.messages import SnapshotEnd
+from agent.documents.replication.core.positions import Cut, IndexState, Position, StagedSnapshot, combine
 from tests.unit.replication.builders import clock
 
 STAGED = StagedSnapshot(SnapshotEnd(9, 3, {}, 0), [1, 2], 5, {}, 7.0)

@@ -4,8 +4,8 @@ import zlib
 
 import pytest
 
-from agent.core.replication.messages import Changes, DocumentState, SnapshotChunk, SnapshotEnd, Subscribe
 from agent.documents.keys import DocumentKey
+from agent.documents.replication.core.messages import Changes, DocumentState, SnapshotChunk, SnapshotEnd, Subscribe
 from agent.documents.replication.receiver import Receiver
 from tests.unit.replication.builders import change, clock
 from tests.unit.replication.stores import first_changes, staged_chunks, write

@@ -2,10 +2,10 @@
 
 import pytest
 
-from agent.core.replication.messages import SnapshotEnd
-from agent.core.replication.partitions import PARTITIONS
-from agent.core.replication.positions import Position, StagedSnapshot
-from agent.core.replication.region_view import RegionView
+from agent.documents.replication.core.messages import SnapshotEnd
+from agent.documents.replication.core.partitions import PARTITIONS
+from agent.documents.replication.core.positions import Position, StagedSnapshot
+from agent.documents.replication.core.region_view import RegionView
 from tests.unit.replication.builders import clock
 
 

@@ -3,8 +3,8 @@
 import pytest
 from msgspec.structs import replace
 
-from agent.core.replication.messages import PROTOCOL, Heartbeat, Progress
 from agent.documents.legacy.replicator import UnpartitionedReplicator
+from agent.documents.replication.core.messages import PROTOCOL, Heartbeat, Progress
 from agent.documents.store import JOINING, UNDECIDED
 from tests.unit.replication.builders import known, progress
 from tests.unit.replication.stores import decode_message, write

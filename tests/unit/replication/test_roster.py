@@ -2,7 +2,7 @@
 
 import pytest
 
-from agent.core.replication.roster import REACHABLE_S, KnownReplica, Roster
+from agent.documents.replication.core.roster import REACHABLE_S, KnownReplica, Roster
 from tests.unit.replication.builders import clock, known, progress
 
 TERM = 5

@@ -7,10 +7,10 @@ import pytest
 from msgspec.msgpack import decode, encode
 from msgspec.structs import replace
 
-from agent.core.crdt.entries import Change
-from agent.core.replication.messages import Changes, SnapshotChunk, SnapshotEnd, Subscribe
-from agent.core.replication.partitions import partition_of
+from agent.documents.crdt.entries import Change
 from agent.documents.replication import sender as sender_module
+from agent.documents.replication.core.messages import Changes, SnapshotChunk, SnapshotEnd, Subscribe
+from agent.documents.replication.core.partitions import partition_of
 from agent.documents.replication.sender import Sender
 from agent.documents.storage.database import PARTITIONED
 from tests.unit.replication.builders import change, clock

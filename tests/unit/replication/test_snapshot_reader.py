@@ -5,10 +5,10 @@ from unittest.mock import Mock
 import pytest
 from msgspec.msgpack import decode
 
-from agent.core.replication.messages import DocumentState
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import ERASURES
 from agent.documents.replication import snapshot_reader
+from agent.documents.replication.core.messages import DocumentState
 from agent.documents.replication.snapshot_reader import ENTRY_ID_BYTES, SnapshotReader
 from pilotfish import Update
 from tests.unit.replication.stores import write

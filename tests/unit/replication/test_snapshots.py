@@ -3,12 +3,12 @@
 import pytest
 from msgspec.msgpack import encode
 
-from agent.core.crdt.entries import Entry, Kind
-from agent.core.replication.messages import DocumentState, SnapshotEnd
+from agent.documents.crdt.entries import Entry, Kind
 from agent.documents.keys import DocumentKey
 from agent.documents.partitions import snapshots
 from agent.documents.partitions.snapshots import StagedDocuments, install
 from agent.documents.replica import ERASURES
+from agent.documents.replication.core.messages import DocumentState, SnapshotEnd
 from tests.unit.replication.builders import clock
 from tests.unit.replication.stores import staged_chunks, write
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from agent.core.replication.stability import Stability
+from agent.documents.replication.core.stability import Stability
 from tests.unit.replication.builders import known
 
 BEAT = (1, 0.0)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from agent.core.replication.messages import Changes, DocumentState, Heartbeat, SnapshotChunk, Subscribe
+from agent.documents.replication.core.messages import Changes, DocumentState, Heartbeat, SnapshotChunk, Subscribe
 from agent.documents.replication.streams import CONGESTED_ACK_S, Streams, peer_name, region_of
 from tests.unit.replication.builders import change, progress
 from tests.unit.replication.stores import decode_message, drop_from_log, first_changes, staged_chunks, write

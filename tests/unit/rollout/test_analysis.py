@@ -5,9 +5,9 @@ from typing import Any
 from agent.coordinator.fleet import Fleet
 from agent.coordinator.record import AgentRecord
 from agent.coordinator.rollouts.analysis import CanaryAnalysis
+from agent.coordinator.rollouts.core.steps import RolloutPlan, judge
 from agent.coordinator.rollouts.model import Rollout, RolloutEvent
 from agent.core.control.lease import Timings
-from agent.core.rollout.steps import RolloutPlan, judge
 
 BOUNDS_S = (0.01, 0.1)
 

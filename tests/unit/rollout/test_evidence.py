@@ -5,9 +5,9 @@ from random import Random
 
 import pytest
 
+from agent.coordinator.rollouts.core.counts import Meter, Window, slow_bucket, totals
+from agent.coordinator.rollouts.core.evidence import Evidence
 from agent.core.control.sections import ServiceReport
-from agent.core.rollout.counts import Meter, Window, slow_bucket, totals
-from agent.core.rollout.evidence import Evidence
 
 ALPHA = 0.01
 

@@ -5,10 +5,10 @@ from typing import Any
 import pytest
 
 from agent.coordinator.record import AgentRecord
+from agent.coordinator.rollouts.core.counts import Window
+from agent.coordinator.rollouts.core.steps import RolloutPlan, StepObservation, bar, judge, problems
 from agent.coordinator.rollouts.model import Restart, RestartPlan
 from agent.coordinator.rollouts.restarts import Watch, advance, chosen
-from agent.core.rollout.counts import Window
-from agent.core.rollout.steps import RolloutPlan, StepObservation, bar, judge, problems
 
 PLAN = RolloutPlan(to="new", step_for=60.0, step_max=600.0, requests_min=100)
 

@@ -8,11 +8,11 @@ from io import BytesIO
 from unittest.mock import Mock
 
 from agent.core.http.websocket import BINARY, CLOSE, PING, frame_header
-from agent.core.yjs.awareness import State, decode_states, encode_states
-from agent.core.yjs.encoding import Reader, uints
-from agent.core.yjs.messages import Kind, encode
-from agent.core.yjs.replica import Replica
-from agent.core.yjs.update import EMPTY
+from agent.documents.yjs.awareness import State, decode_states, encode_states
+from agent.documents.yjs.encoding import Reader, uints
+from agent.documents.yjs.messages import Kind, encode
+from agent.documents.yjs.replica import Replica
+from agent.documents.yjs.update import EMPTY
 from agent.rooms.api import API
 from agent.rooms.config import RoomsConfig
 from agent.rooms.hub import RoomHub

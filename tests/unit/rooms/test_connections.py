@@ -3,10 +3,10 @@
 import pytest
 
 from agent.core.http.websocket import PING, PONG, TEXT
-from agent.core.yjs.admission import Admission
-from agent.core.yjs.encoding import uints
-from agent.core.yjs.messages import Kind, encode
-from agent.core.yjs.update import EMPTY, parse
+from agent.documents.yjs.admission import Admission
+from agent.documents.yjs.encoding import uints
+from agent.documents.yjs.messages import Kind, encode
+from agent.documents.yjs.update import EMPTY, parse
 from agent.rooms.frames import frame
 from agent.rooms.interfaces import CloseCode, RoomError
 from agent.runtime.api.errors import ApiError
@@ -235,7 +235,7 @@ def test_a_large_message_counts_until_it_has_been_applied(agent, size, counted):
 
 @pytest.fixture
 def shallow(monkeypatch):
-    monkeypatch.setattr("agent.core.yjs.nesting.DEPTH_MAX", 10)
+    monkeypatch.setattr("agent.documents.yjs.nesting.DEPTH_MAX", 10)
 
 
 WIDE = merged(nested_arrays(8, client=2), nested_arrays(8, client=3))

@@ -4,7 +4,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from agent.core.yjs.versions import RoomVersion
+from agent.documents.yjs.versions import RoomVersion
 from agent.rooms import management
 from agent.rooms.interfaces import CloseCode, RoomError
 from agent.runtime.api.typed import TypedRoutes

@@ -8,8 +8,8 @@ import msgspec
 import pytest
 
 from agent.core.access import RequiredGrant
-from agent.core.yjs.admission import Admission
-from agent.core.yjs.messages import Kind
+from agent.documents.yjs.admission import Admission
+from agent.documents.yjs.messages import Kind
 from agent.rooms.api import API
 from agent.rooms.browser import BrowserListener
 from agent.rooms.config import RoomsBrowserConfig

@@ -4,8 +4,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from agent.core.yjs.messages import Kind
-from agent.core.yjs.update import EMPTY, merge, parse
+from agent.documents.yjs.messages import Kind
+from agent.documents.yjs.update import EMPTY, merge, parse
 from agent.features.rooms.store import DocumentRoomStore
 from agent.rooms.interfaces import CloseCode, RoomError
 from agent.rooms.relayed import RelayedEdits

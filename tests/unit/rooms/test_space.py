@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from agent.core.yjs.update import parse
+from agent.documents.yjs.update import parse
 from agent.rooms.interfaces import RoomError
 from tests.unit.rooms.rig import OldReplica, outage
 from tests.unit.rooms.updates import KIB, MIB, deletion, insertion, merged, sized, text_of

@@ -2,10 +2,10 @@
 
 import json
 
-from agent.core.yjs.blocks import STRING, TYPE, encode_header
-from agent.core.yjs.content import decode, to_json
-from agent.core.yjs.encoding import prefixed, uints
-from agent.core.yjs.update import merge, parse
+from agent.documents.yjs.blocks import STRING, TYPE, encode_header
+from agent.documents.yjs.content import decode, to_json
+from agent.documents.yjs.encoding import prefixed, uints
+from agent.documents.yjs.update import merge, parse
 
 KIB = 1024
 MIB = 1024 * KIB

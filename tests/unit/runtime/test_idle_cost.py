@@ -11,7 +11,7 @@ from agent.runtime.ticks import until_tick
 
 NEVER_IN_A_CLIENT = {
     *("pycrdt", "prometheus_client", "numpy", "psutil", "importlib.metadata"),
-    *("agent.core.raft.core", "agent.core.pbft.core", "agent.runtime.wal.store"),
+    *("agent.consensus.raft.core", "agent.consensus.pbft.core", "agent.consensus.wal.store"),
     *("sqlite3", "agent.documents.api.documents", "agent.chat.handlers.personas", "agent.chat.handlers.conversations"),
 }
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from agent.core.pbft.core import Pbft
-from agent.core.replica.log import Recovered
+from agent.consensus.pbft.core import Pbft
+from agent.consensus.replica.log import Recovered
 from agent.runtime.signatures import Ed25519Keys, new_key
 from tests.harness.consensus import byzantine_swarm
 

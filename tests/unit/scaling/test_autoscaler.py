@@ -5,14 +5,14 @@ from math import pi, sin
 import pytest
 
 from agent.coordinator.record import AgentRecord
+from agent.coordinator.rollouts.core.steps import RolloutPlan
 from agent.coordinator.rollouts.model import Phase, Rollout, RolloutEvent
 from agent.coordinator.scaling.autoscaler import Autoscaler
+from agent.coordinator.scaling.core.engine import Decision
+from agent.coordinator.scaling.core.policy import Ahead, Pool, Target
 from agent.coordinator.scaling.observations import Observations
 from agent.coordinator.scaling.policy import ScalingPolicy, ScalingStatus
 from agent.coordinator.scaling.rollouts import floors
-from agent.core.rollout.steps import RolloutPlan
-from agent.core.scaling.engine import Decision
-from agent.core.scaling.policy import Ahead, Pool, Target
 
 CPU = (Target(metric="cpu", value=0.5),)
 DAY = 1_440

@@ -2,9 +2,9 @@
 
 import pytest
 
-from agent.core.scaling.policy import HPA_BEHAVIOR, Behavior, Rules, Step, Target
-from agent.core.scaling.stabilization import Stabilizer
-from agent.core.scaling.targets import Reading, want
+from agent.coordinator.scaling.core.policy import HPA_BEHAVIOR, Behavior, Rules, Step, Target
+from agent.coordinator.scaling.core.stabilization import Stabilizer
+from agent.coordinator.scaling.core.targets import Reading, want
 
 
 def cpu(*values: float | None, ready: bool = True) -> tuple[Reading, ...]:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from agent.core.scaling.forecast import DAY, KEPT, Series
+from agent.coordinator.scaling.core.forecast import DAY, KEPT, Series
 
 
 def test_trimming_keeps_the_last_eight_days():

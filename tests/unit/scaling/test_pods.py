@@ -8,13 +8,13 @@ import pytest
 
 from agent.coordinator.record import AgentRecord
 from agent.coordinator.scaling.autoscaler import Autoscaler
+from agent.coordinator.scaling.core.engine import Engine, Observation
+from agent.coordinator.scaling.core.targets import Reading
 from agent.coordinator.scaling.observations import Observations
 from agent.coordinator.scaling.pod_metrics import MeasuredPod, application_usage
 from agent.coordinator.scaling.policy import ScalingPolicy, ScalingStatus, contradictions
 from agent.coordinator.scaling.status_cache import in_namespace
 from agent.coordinator.workloads.pods import Pod
-from agent.core.scaling.engine import Engine, Observation
-from agent.core.scaling.targets import Reading
 
 NOTHING = ScalingStatus(at=0, current=0, replicas=0)
 WEB = {"namespace": "shop", "name": "web"}

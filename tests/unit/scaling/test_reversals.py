@@ -2,11 +2,11 @@
 
 import pytest
 
-from agent.core.scaling.engine import Engine, Observation
-from agent.core.scaling.forecast import Seasonal
-from agent.core.scaling.policy import Ahead, Policy, Target
-from agent.core.scaling.regression import Margin
-from agent.core.scaling.targets import Reading
+from agent.coordinator.scaling.core.engine import Engine, Observation
+from agent.coordinator.scaling.core.forecast import Seasonal
+from agent.coordinator.scaling.core.policy import Ahead, Policy, Target
+from agent.coordinator.scaling.core.regression import Margin
+from agent.coordinator.scaling.core.targets import Reading
 
 METRICS = (Target(metric="in_flight", value=1.0), Target(metric="p99_s", value=1.0))
 

@@ -10,8 +10,8 @@ from agent.chat.scoring.meaning import Meaning, Model
 from agent.chat.scoring.relevance import numpy
 from agent.chat.search import postings
 from agent.chat.search.corpus import Corpus
-from agent.core.crdt.entries import Entry, Kind
-from agent.core.words import plain_words
+from agent.chat.words import plain_words
+from agent.documents.crdt.entries import Entry, Kind
 
 MODEL = Model(1, 2, 0.0)
 MEANING = Meaning(MODEL, [numpy.array([1, 0], "<f4").tobytes()])

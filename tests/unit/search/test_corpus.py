@@ -9,7 +9,7 @@ from agent.chat.scoring import relevance
 from agent.chat.scoring.relevance import numpy
 from agent.chat.search import corpus as corpus_module
 from agent.chat.search.corpus import Corpus, Run, estimated_size
-from agent.core.words import plain_words, terms_of
+from agent.chat.words import plain_words, terms_of
 from tests.unit.search.corpora import corpus_of, key_of, segment, term
 
 NOUNS = ["wolf", "ale", "sword", "moon", "oak"]

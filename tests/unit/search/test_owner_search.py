@@ -18,9 +18,9 @@ from agent.chat.personas.model import COLLECTION
 from agent.chat.scoring.fingerprints import fingerprint
 from agent.chat.search import message_indexer, message_search, postings, word_cache
 from agent.chat.search.corpus import estimated_size
-from agent.core.crdt.editor import EditError
-from agent.core.replication.partitions import partition_of
+from agent.documents.crdt.editor import EditError
 from agent.documents.interface.service import Edit, NotOwnerError
+from agent.documents.replication.core.partitions import partition_of
 from agent.runtime.api.errors import ApiError
 from tests.harness.chat_clients.simulated_owner import simulated_owner
 from tests.harness.chat_clients.virtual_time import in_virtual_time, now, offloads

@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from agent.chat.scoring.relevance import Occurrences, Scorer, Texts, best_first, numpy, with_meaning
-from agent.core.words import Word
+from agent.chat.words import Word
 
 NEIGHBOURS = {-2: 0.2, -1: 0.4, 0: 1.0, 1: 0.4, 2: 0.2}
 TOPIC = dict.fromkeys(range(-8, 9), 1.0)

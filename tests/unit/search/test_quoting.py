@@ -15,7 +15,7 @@ from agent.chat.search.context_api import ChatsQuery
 from agent.chat.search.message_search import Match, Shown
 from agent.chat.search.passage_reader import PassageReader, shortened
 from agent.chat.search.postings import Hit
-from agent.core.words import query_words
+from agent.chat.words import query_words
 from tests.harness.chat_clients.virtual_time import offloads, simulate
 from tests.unit.search.corpora import entry, key_of
 

@@ -7,7 +7,7 @@ from agent.chat.scoring.fingerprints import fingerprint
 from agent.chat.scoring.topics import Topic, topics_of
 from agent.chat.search import later_mentions, passages, similar_chats
 from agent.chat.search.corpus import Corpus
-from agent.core.words import plain_words
+from agent.chat.words import plain_words
 from tests.unit.search.corpora import MEANING, corpus_of, numbers, segment, term, vector_sets
 
 FACT = "My rabbit Pim likes clover."

@@ -9,17 +9,17 @@ import pytest
 from msgspec import msgpack
 from msgspec.structs import replace
 
+from agent.chat import words
 from agent.chat.indexes import message_index
 from agent.chat.indexes.message_index import Manifest, Segment
 from agent.chat.search import message_indexer, postings
 from agent.chat.search.corpus import Corpus
 from agent.chat.search.message_indexer import Conversation, Indexer
 from agent.chat.search.postings import Wanted
-from agent.core import words
-from agent.core.crdt.entries import Kind
-from agent.core.stored_names import IndexName
-from agent.core.words import plain_words
+from agent.chat.words import plain_words
+from agent.documents.crdt.entries import Kind
 from agent.documents.interface import terms
+from agent.documents.stored_names import IndexName
 from tests.unit.search.corpora import entry, key_of, term
 
 KEY = key_of("ann/inn")

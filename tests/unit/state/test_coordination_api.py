@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from agent.core.machine.commands import Put
-from agent.core.machine.config import Limits
-from agent.core.machine.envelope import encode_command
+from agent.consensus.machine.commands import Put
+from agent.consensus.machine.config import Limits
+from agent.consensus.machine.envelope import encode_command
 from tests.harness.proxy.client import RawClient
 from tests.harness.state.threaded_api import StateRig, request, state_rig
 from tests.harness.wait import wait_until
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.usefixtures("role")
 @pytest.fixture
 def stopped_rig(monkeypatch: pytest.MonkeyPatch) -> Iterator[StateRig]:
     """A rig whose machine time advances only through `pass_time`."""
-    for module in ("tests.harness.state.single_node", "agent.state.clock"):
+    for module in ("tests.harness.state.single_node", "agent.consensus.state.clock"):
         monkeypatch.setattr(f"{module}.time", SimpleNamespace(monotonic=lambda: 0.0))
     with state_rig() as rig:
         yield rig
@@ -274,7 +274,7 @@ def test_incomplete_barrier_releases_on_timeout(rig: StateRig) -> None:
 
 
 def test_excess_waiter_is_rejected(rig: StateRig) -> None:
-    import agent.state.waits as waits
+    import agent.consensus.state.waits as waits
 
     with state_rig() as small:
         one, two = lease(small), lease(small)
@@ -285,7 +285,7 @@ def test_excess_waiter_is_rejected(rig: StateRig) -> None:
 
 
 def test_waiting_writes_nothing_and_leaves_nothing_behind(stopped_rig: StateRig, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("agent.state.remote_reads.HOLD_S", 0.01)
+    monkeypatch.setattr("agent.consensus.state.remote_reads.HOLD_S", 0.01)
     rig = stopped_rig
     one, two = lease(rig), lease(rig)
     rig.json("POST", "/v1/locks/l", {"lease": one})

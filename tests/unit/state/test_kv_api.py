@@ -4,7 +4,7 @@ from urllib.parse import quote
 
 import pytest
 
-from agent.core.machine.config import Limits
+from agent.consensus.machine.config import Limits
 from tests.harness.state.threaded_api import StateRig, ask, key_path, request, state_rig
 
 pytestmark = pytest.mark.usefixtures("role")

@@ -110,7 +110,7 @@ def test_waits_end_when_their_turn_comes(rig: StateRig) -> None:
 
 
 def test_replica_that_cannot_hold_more_queries_is_polled(rig: StateRig, monkeypatch) -> None:
-    monkeypatch.setattr("agent.state.query_handler.HELD_MAX", 0)
+    monkeypatch.setattr("agent.consensus.state.query_handler.HELD_MAX", 0)
     watcher = Watcher(rig.through_remote(), "/v1/watch")
     watcher.next()
     reads = rig.service.reads

@@ -5,10 +5,10 @@ from typing import Any
 
 import pytest
 
-from agent.core.machine.config import Limits
-from agent.core.machine.envelope import encode_command, seal
-from agent.core.machine.machine import Machine
-from agent.core.replica.log import COMMAND, Entry
+from agent.consensus.machine.config import Limits
+from agent.consensus.machine.envelope import encode_command, seal
+from agent.consensus.machine.machine import Machine
+from agent.consensus.replica.log import COMMAND, Entry
 from tests.harness.proxy.client import RawClient
 from tests.harness.state.threaded_api import StateRig, ask, request, state_rig
 from tests.harness.wait import wait_until
@@ -214,7 +214,7 @@ def test_watches_survive_a_snapshot(rig: StateRig) -> None:
     other = Machine()
     chunks = rig.run(lambda: list(rig.machine.snapshot()))
     other.restore(chunks)
-    from agent.core.machine.commands import Put
+    from agent.consensus.machine.commands import Put
 
     for number in (2, 3):
         other.apply(Entry(1, other.index + 1, COMMAND, seal(10, 0, 0, 0, encode_command(Put(b"k", b"%d" % number)))))
@@ -241,8 +241,8 @@ def test_watches_are_bounded_and_notified_of_shutdown() -> None:
 
 
 def test_event_query_is_bounded_and_returns_a_cursor(rig: StateRig, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("agent.state.watches.SCAN_MAX", 4)
-    monkeypatch.setattr("agent.state.watches.EVENTS_MAX", 2)
+    monkeypatch.setattr("agent.consensus.state.watches.SCAN_MAX", 4)
+    monkeypatch.setattr("agent.consensus.state.watches.EVENTS_MAX", 2)
     for number in range(10):
         rig.ask("PUT", "/v1/kv/" + ("last" if number == 9 else "k"), b"")
     steps = []
@@ -410,7 +410,7 @@ def test_counters_make_no_events(rig: StateRig) -> None:
 
 
 def test_heartbeat_of_a_quiet_watch_carries_the_revision(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("agent.state.remote_reads.HOLD_S", 0.05)
+    monkeypatch.setattr("agent.consensus.state.remote_reads.HOLD_S", 0.05)
     with state_rig(heartbeat=0.05) as rig:
         watcher = Watcher(rig, "/v1/watch?key=quiet")
         watcher.next()

@@ -18,7 +18,7 @@ BEGIN
         USING ERRCODE = '0A000', HINT = 'Call it by name from the application, once for each key.';
 END $$;
 
--- The text that starts the body. The hash is that of agent/core/sql/hashing.py.
+-- The text that starts the body. The hash is that of agent/database/sql/hashing.py.
 CREATE OR REPLACE FUNCTION pilotfish.key_check(language name, family text, argument int) RETURNS text
 STABLE STRICT LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $body$
     SELECT format('%s pilotfish.require_bucket(((pg_catalog.%s($%s, 0x7A5B22367996DCFD) & %4$s) + 0x15E5A8E3) & %4$s); ',

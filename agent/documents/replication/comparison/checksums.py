@@ -11,11 +11,11 @@ from itertools import groupby
 from typing import Final
 
 from agent.core.clocks.vector import descends
-from agent.core.crdt import expiry
-from agent.core.replication.messages import ChecksumRequest, Checksums, DocumentChecksums
 from agent.documents import damage
+from agent.documents.crdt import expiry
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import Replica, decode_entry
+from agent.documents.replication.core.messages import ChecksumRequest, Checksums, DocumentChecksums
 from agent.documents.replication.snapshot_reader import large_entry, stored_entries
 from agent.documents.storage.database import Database, Row
 

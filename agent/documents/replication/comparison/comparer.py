@@ -14,8 +14,6 @@ from typing import Final, NamedTuple
 from msgspec.msgpack import encode
 from msgspec.structs import replace
 
-from agent.core.replication.messages import ChecksumRequest, Checksums, ComparisonMessage, Differing, Owners, PartitionMessages
-from agent.core.replication.roster import Roster
 from agent.documents.keys import DocumentKey
 from agent.documents.partitions.store import PartitionedStore
 from agent.documents.replica import ERASURES
@@ -23,6 +21,8 @@ from agent.documents.replication.comparison import checksums, findings
 from agent.documents.replication.comparison.checksums import PagePair
 from agent.documents.replication.comparison.findings import Difference
 from agent.documents.replication.comparison.repair import count_unsendable, repair
+from agent.documents.replication.core.messages import ChecksumRequest, Checksums, ComparisonMessage, Differing, Owners, PartitionMessages
+from agent.documents.replication.core.roster import Roster
 from agent.documents.replication.streams import region_of
 from agent.documents.storage.database import StorageError
 from agent.documents.store import JOINING

@@ -7,10 +7,10 @@ from msgspec import Struct
 from msgspec.json import decode, encode
 from msgspec.structs import replace
 
-from agent.core.stored_names import FlagPrefix
 from agent.documents.keys import DocumentKey
 from agent.documents.stats import DifferenceStatus
 from agent.documents.store import Store
+from agent.documents.stored_names import FlagPrefix
 
 START: Final = DocumentKey("", "")
 Repair = Literal["send", "discard"]

@@ -13,15 +13,15 @@ from urllib.parse import unquote
 from msgspec.msgpack import encode
 
 from agent.core.clocks.hybrid import physical_ms
-from agent.core.crdt.editor import Editor
-from agent.core.crdt.entries import Entry
-from agent.core.stored_names import RequestPrefix
 from agent.documents import damage
+from agent.documents.crdt.editor import Editor
+from agent.documents.crdt.entries import Entry
 from agent.documents.erasure.ownership import is_content, owns, share_of
 from agent.documents.erasure.records import Extent, erasure_state, extents_of
 from agent.documents.keys import DocumentKey, public
 from agent.documents.replica import Replica, Write
 from agent.documents.replication.comparison.checksums import checksum
+from agent.documents.stored_names import RequestPrefix
 
 CHANGE_BYTES: Final = 1024 * 1024
 

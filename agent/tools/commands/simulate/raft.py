@@ -11,7 +11,7 @@ from concurrent.futures import ProcessPoolExecutor
 
 from msgspec import Struct, to_builtins
 
-from agent.core.raft.config import RaftConfig
+from agent.consensus.raft.config import RaftConfig
 from agent.tools.sim.consensus.cores import raft
 from agent.tools.sim.consensus.failover import measure
 from agent.tools.sim.consensus.nemesis import FEATURES

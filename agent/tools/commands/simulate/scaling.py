@@ -9,8 +9,8 @@ from typing import Final
 import msgspec
 
 from agent.cli import series_options
-from agent.core.scaling.engine import horizon
-from agent.core.scaling.policy import HPA_BEHAVIOR, Ahead, Policy, Target
+from agent.coordinator.scaling.core.engine import horizon
+from agent.coordinator.scaling.core.policy import HPA_BEHAVIOR, Ahead, Policy, Target
 from agent.ml.dependencies import missing
 from agent.ml.forecast import OfflineForecast, backtest
 from agent.tools.sim import forecast_accuracy

@@ -10,10 +10,10 @@ from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
-from agent.core.pbft import messages as m
-from agent.core.pbft.context import Sign
-from agent.core.pbft.messages import NULL
-from agent.core.pbft.wire import batch_digest, statement
+from agent.consensus.pbft import messages as m
+from agent.consensus.pbft.context import Sign
+from agent.consensus.pbft.messages import NULL
+from agent.consensus.pbft.wire import batch_digest, statement
 
 SignedT = TypeVar("SignedT", bound=m.Signed)
 Out = list[tuple[float, int, m.Message]]

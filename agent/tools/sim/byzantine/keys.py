@@ -2,7 +2,7 @@
 
 from hashlib import blake2b
 
-from agent.core.pbft.context import Sign
+from agent.consensus.pbft.context import Sign
 
 
 class Keys:

@@ -7,10 +7,10 @@ from typing import Generic, TypeVar
 
 import msgspec
 
-from agent.core.modes.epochs import Epochs
-from agent.core.pbft.core import Pbft
-from agent.core.replica import io
-from agent.core.replica.log import Entry, HardState, Recovered, SnapshotMeta
+from agent.consensus.modes.core.epochs import Epochs
+from agent.consensus.pbft.core import Pbft
+from agent.consensus.replica import io
+from agent.consensus.replica.log import Entry, HardState, Recovered, SnapshotMeta
 from agent.tools.sim.engine import Engine
 
 FSYNC_S = 0.001
@@ -27,7 +27,7 @@ class Disk:
         self.snapshots: dict[int, tuple[SnapshotMeta, bytes]] = {snapshot.index: (snapshot, data)}
 
     def write(self, persist: io.Persist) -> None:
-        """Apply a batch like the real log (`core/wal/log.py`), which never overwrites committed entries."""
+        """Apply a batch like the real log (`consensus/wal/core/log.py`), which never overwrites committed entries."""
         if persist.entries:
             first = persist.entries[0].index
             assert first > self.hard.commit, f"an entry at index {first}, up to {self.hard.commit} is committed"

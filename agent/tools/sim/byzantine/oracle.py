@@ -2,8 +2,8 @@
 
 from msgspec import Struct
 
-from agent.core.replica import io
-from agent.core.replica.log import COMMAND, Entry
+from agent.consensus.replica import io
+from agent.consensus.replica.log import COMMAND, Entry
 from agent.tools.sim.byzantine.node import CoreT, Node
 
 ADVERSARY_PREFIX = b"liar's "

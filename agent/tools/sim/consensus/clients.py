@@ -6,7 +6,7 @@ from typing import Any, Protocol
 
 from msgspec import Struct
 
-from agent.core.machine.outcome import Outcome
+from agent.consensus.machine.outcome import Outcome
 from agent.tools.sim.consensus import machine
 from agent.tools.sim.consensus.host import Host, Reply, Response
 from agent.tools.sim.consensus.machine import Command, Query

@@ -2,10 +2,10 @@
 
 from random import Random
 
-from agent.core.raft.config import RaftConfig
-from agent.core.raft.core import Raft
-from agent.core.raft.wire import decode, encode
-from agent.core.replica.log import Recovered
+from agent.consensus.raft.config import RaftConfig
+from agent.consensus.raft.core import Raft
+from agent.consensus.raft.wire import decode, encode
+from agent.consensus.replica.log import Recovered
 from agent.tools.sim.consensus.run import Core
 
 RAFT_FAST = RaftConfig(

@@ -1,4 +1,4 @@
-"""Implements the replica host contract (`core/replica/io.py`) in simulated time."""
+"""Implements the replica host contract (`consensus/replica/io.py`) in simulated time."""
 
 from collections import deque
 from collections.abc import Callable
@@ -9,7 +9,7 @@ from typing import Any, cast
 
 import msgspec
 
-from agent.core.replica.io import (
+from agent.consensus.replica.io import (
     Applied,
     Changed,
     Chunk,
@@ -33,8 +33,8 @@ from agent.core.replica.io import (
     Unreachable,
     Wake,
 )
-from agent.core.replica.log import MEMBERS, Entry, Members, Recovered, SnapshotMeta
-from agent.core.wal.disk import Op
+from agent.consensus.replica.log import MEMBERS, Entry, Members, Recovered, SnapshotMeta
+from agent.consensus.wal.core.disk import Op
 from agent.tools.sim.consensus.host import Host
 from agent.tools.sim.consensus.machine import state_of
 from agent.tools.sim.consensus.service import Service

@@ -12,12 +12,12 @@ from math import inf
 from random import Random
 from typing import Any
 
-from agent.core.hierarchy.commands import BootstrapGlobal
-from agent.core.hierarchy.representative import ActingEffect, CommandApplied, Representative, ToRegion
-from agent.core.machine.envelope import TICK, encode_command, seal
-from agent.core.machine.outcome import Outcome
-from agent.core.replica.io import Changed, Input, Propose, Receive, Refused, Wake
-from agent.core.replica.log import Entry, Members, Peer, Recovered
+from agent.consensus.hierarchy.core.commands import BootstrapGlobal
+from agent.consensus.hierarchy.core.representative import ActingEffect, CommandApplied, Representative, ToRegion
+from agent.consensus.machine.envelope import TICK, encode_command, seal
+from agent.consensus.machine.outcome import Outcome
+from agent.consensus.replica.io import Changed, Input, Propose, Receive, Refused, Wake
+from agent.consensus.replica.log import Entry, Members, Peer, Recovered
 from agent.tools.sim.consensus.driver import Factory
 from agent.tools.sim.consensus.host import Host, Reply, Response
 from agent.tools.sim.consensus.machine import Command, Query, fetch, fetched, read

@@ -6,7 +6,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from agent.core.raft.config import RaftConfig
+from agent.consensus.raft.config import RaftConfig
 from agent.tools.sim.consensus.clients import Clients, ClientsConfig
 from agent.tools.sim.consensus.cores import RAFT_FAST, raft
 from agent.tools.sim.consensus.hierarchy import World

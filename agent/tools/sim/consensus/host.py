@@ -6,9 +6,9 @@ from math import inf
 
 from msgspec import Struct
 
-from agent.core.machine.machine import Machine
-from agent.core.replica.io import Input, Persist, Replica
-from agent.core.replica.log import Members, SnapshotMeta
+from agent.consensus.machine.machine import Machine
+from agent.consensus.replica.io import Input, Persist, Replica
+from agent.consensus.replica.log import Members, SnapshotMeta
 from agent.tools.sim.consensus.store import Store
 
 

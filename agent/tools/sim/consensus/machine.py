@@ -4,10 +4,10 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from agent.core.machine.commands import EQUAL, VALUE, VERSION, Check, CounterAdd, OpGet, Put, SessionOpen, Txn
-from agent.core.machine.envelope import encode_command, seal
-from agent.core.machine.machine import Machine, built_in
-from agent.core.machine.outcome import Outcome
+from agent.consensus.machine.commands import EQUAL, VALUE, VERSION, Check, CounterAdd, OpGet, Put, SessionOpen, Txn
+from agent.consensus.machine.envelope import encode_command, seal
+from agent.consensus.machine.machine import Machine, built_in
+from agent.consensus.machine.outcome import Outcome
 
 REGISTRY: Final = built_in()
 KEY_ABSENT: Final = (Check(VERSION, EQUAL, 0),)

@@ -7,8 +7,8 @@ reveal.
 from collections.abc import Callable
 from random import Random
 
-from agent.core.replica.io import Change, Transfer
-from agent.core.replica.log import Members
+from agent.consensus.replica.io import Change, Transfer
+from agent.consensus.replica.log import Members
 from agent.tools.sim.consensus.host import Host, Response, Waiter
 from agent.tools.sim.consensus.swarm import ConsensusSwarm
 

@@ -12,8 +12,8 @@ Log matching follows by induction.
 from bisect import bisect_right
 from zlib import crc32
 
-from agent.core.replica.io import Changed, Persist
-from agent.core.replica.log import Entry, Members, Recovered, SnapshotMeta
+from agent.consensus.replica.io import Changed, Persist
+from agent.consensus.replica.log import Entry, Members, Recovered, SnapshotMeta
 from agent.tools.sim.consensus.driver import Driver
 from agent.tools.sim.consensus.host import Host
 from agent.tools.sim.consensus.watch import Watcher

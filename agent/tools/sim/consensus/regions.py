@@ -1,4 +1,4 @@
-"""Simulated regional groups that embed the global log (`core/hierarchy`), and the invariant checker for that log."""
+"""Simulated regional groups that embed the global log (`consensus/hierarchy/core`), and the invariant checker for that log."""
 
 from collections.abc import Callable
 from functools import partial
@@ -6,14 +6,14 @@ from math import inf
 from typing import Any, Protocol
 from zlib import crc32
 
-from agent.core.hierarchy.commands import SnapshotChunk
-from agent.core.hierarchy.part import GlobalPart, global_part
-from agent.core.hierarchy.representative import Representative
-from agent.core.machine.machine import BUILT_IN, Machine
-from agent.core.machine.outcome import Outcome
-from agent.core.machine.registry import Registry
-from agent.core.machine.shared import SharedState
-from agent.core.replica.log import Entry
+from agent.consensus.hierarchy.core.commands import SnapshotChunk
+from agent.consensus.hierarchy.core.part import GlobalPart, global_part
+from agent.consensus.hierarchy.core.representative import Representative
+from agent.consensus.machine.machine import BUILT_IN, Machine
+from agent.consensus.machine.outcome import Outcome
+from agent.consensus.machine.registry import Registry
+from agent.consensus.machine.shared import SharedState
+from agent.consensus.replica.log import Entry
 from agent.tools.sim.consensus.host import Host, Response
 from agent.tools.sim.consensus.oracle import Violation
 from agent.tools.sim.consensus.swarm import ConsensusSwarm

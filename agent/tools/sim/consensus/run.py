@@ -7,7 +7,7 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import replace
 
-from agent.core.replica.log import SnapshotMeta
+from agent.consensus.replica.log import SnapshotMeta
 from agent.tools.sim.consensus.clients import Clients, ClientsConfig
 from agent.tools.sim.consensus.driver import Factory
 from agent.tools.sim.consensus.host import Host

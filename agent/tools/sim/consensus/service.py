@@ -2,8 +2,8 @@
 
 from typing import TYPE_CHECKING
 
-from agent.core.replica.io import Changed, Propose, Proposed, Read, ReadReady, Refused
-from agent.core.replica.log import Entry
+from agent.consensus.replica.io import Changed, Propose, Proposed, Read, ReadReady, Refused
+from agent.consensus.replica.log import Entry
 from agent.tools.sim.consensus.host import Host, Reply, Response, Waiter
 from agent.tools.sim.consensus.machine import Command, Query, envelope, read
 

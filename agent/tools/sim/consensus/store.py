@@ -1,4 +1,4 @@
-"""Runs the real WAL code (`core/wal`) on a simulated disk with latency.
+"""Runs the real WAL code (`consensus/wal/core`) on a simulated disk with latency.
 
 Each operation has two steps: `start` puts the data in the page cache and `finish` makes it durable. A crash can interrupt any
 operation between them.
@@ -8,13 +8,13 @@ from collections.abc import Sequence
 from hashlib import sha256
 from typing import Final
 
-from agent.core.replica.io import Persist
-from agent.core.replica.log import Recovered, SnapshotMeta
-from agent.core.wal import log as wal
-from agent.core.wal import snapshot
-from agent.core.wal.disk import TEMP_SUFFIX, Op, Remove, Rename, Sync, SyncFolder, Truncate, Write, snapshot_name
-from agent.core.wal.log import Log, WalConfig
-from agent.core.wal.opening import InitialLog, open_log
+from agent.consensus.replica.io import Persist
+from agent.consensus.replica.log import Recovered, SnapshotMeta
+from agent.consensus.wal.core import log as wal
+from agent.consensus.wal.core import snapshot
+from agent.consensus.wal.core.disk import TEMP_SUFFIX, Op, Remove, Rename, Sync, SyncFolder, Truncate, Write, snapshot_name
+from agent.consensus.wal.core.log import Log, WalConfig
+from agent.consensus.wal.core.opening import InitialLog, open_log
 from agent.tools.sim.disk import SimDisk
 from agent.tools.sim.folder import SimFolder
 

@@ -1,7 +1,7 @@
 """A group of replicas on simulated machines, with fault injection.
 
-`factory(me, random, recovered, now)` creates any core that follows `core/replica/io.py`. The WAL (`core/wal`) and state machine
-(`core/machine`) are the real ones, on a disk that loses and tears unsynced writes.
+`factory(me, random, recovered, now)` creates any core that follows `consensus/replica/io.py`. The WAL (`consensus/wal/core`) and state
+machine (`consensus/machine`) are the real ones, on a disk that loses and tears unsynced writes.
 
     swarm = ConsensusSwarm(Engine(seed), factory, Settings(voters=3))
     swarm.watch(Oracle(swarm))               # checks the promises at every step
@@ -19,10 +19,10 @@ from typing import Any
 
 import msgspec
 
-from agent.core.machine.envelope import TICK
-from agent.core.machine.machine import Machine
-from agent.core.replica.log import MEMBERS, Members, Peer, SnapshotMeta
-from agent.core.wal.opening import InitialLog
+from agent.consensus.machine.envelope import TICK
+from agent.consensus.machine.machine import Machine
+from agent.consensus.replica.log import MEMBERS, Members, Peer, SnapshotMeta
+from agent.consensus.wal.core.opening import InitialLog
 from agent.tools.sim.consensus.driver import WAKE, Driver, Factory
 from agent.tools.sim.consensus.host import Host, Response
 from agent.tools.sim.consensus.machine import Command, new_machine, state_of

@@ -1,7 +1,7 @@
 """The observer interface for events in a simulated group."""
 
-from agent.core.replica.io import Changed, Persist
-from agent.core.replica.log import Entry, Recovered, SnapshotMeta
+from agent.consensus.replica.io import Changed, Persist
+from agent.consensus.replica.log import Entry, Recovered, SnapshotMeta
 from agent.tools.sim.consensus.host import Host
 
 

@@ -1,19 +1,20 @@
 """Runs the production coordinator logic on the simulated fleet.
 
-`agent.core.control.lease` detects failures, `agent.core.placement` reassigns shards and `agent.core.scaling` sets replica counts.
+`agent.core.control.lease` detects failures, `agent.core.placement` reassigns shards and `agent.coordinator.scaling.core` sets replica
+counts.
 """
 
 from bisect import bisect_right
 from random import Random
 from typing import Final
 
+from agent.coordinator.scaling.core.engine import Engine, Observation
+from agent.coordinator.scaling.core.policy import Policy, Target
+from agent.coordinator.scaling.core.targets import Reading
 from agent.core.control.lease import DEAD, LivenessDetector, Timings
 from agent.core.placement.handover import settle
 from agent.core.placement.model import Loads, Member, Rules, Slice
 from agent.core.placement.slicer import plan_slices
-from agent.core.scaling.engine import Engine, Observation
-from agent.core.scaling.policy import Policy, Target
-from agent.core.scaling.targets import Reading
 from agent.tools.sim.fleet.assumptions import Assumptions, Workload
 
 POLL_S: Final = 0.25
