@@ -23,7 +23,4 @@ Limits on input:
 Pilotfish user data starts with `f5 01`, a kind (0 gossip, 1 request, 2 response) and an 8-byte clock. Serf logs and drops it. Agents
 rebroadcast Serf's own messages once, use its delegate versions (2–5) and tag format, and send its leave intent. Serf agents rotate keys
 separately, with `serf keys`.
-
-`phi_threshold` derives the probe timeout from past round trips. It is off by default because it saves little: most of the detection time is
-the refutation period.
 """

@@ -45,8 +45,6 @@ class SwimConfig(Struct, frozen=True):
     before any member is suspected.
     """
     lag_min_s: float = 0.05
-    phi_threshold: float = 0.0
-    """If positive, derive the direct ping timeout from ack history instead of using `probe_timeout_s` (phi-accrual, see `phi.py`)."""
 
     gossip_interval_s: float = 0.1
     """Minimum time between gossip rounds, which run only while messages are queued. The first round does not wait for it."""

@@ -11,7 +11,6 @@ from agent.core.swim.datagram_loss import DatagramLoss
 from agent.core.swim.io import SendPacket
 from agent.core.swim.members import Member, place_of
 from agent.core.swim.messages import SUSPECT, Ack, IndirectPing, Nack, Ping, Place, Suspect
-from agent.core.swim.phi import PhiDetector
 from agent.core.swim.rules import Rules
 
 NACK_SHARE: Final = 0.8
@@ -57,7 +56,6 @@ class Prober:
         self._probe: Probe | None = None
         self._relays: dict[int, Relay] = {}
         self.datagram_loss = DatagramLoss()
-        self.phi = PhiDetector(context.config.phi_threshold) if context.config.phi_threshold > 0 else None
         # Members that start together must not probe together.
         self.wake_at = context.now + context.uniform() * context.config.probe_interval_s
         self._next_at = self.wake_at
@@ -91,12 +89,7 @@ class Prober:
         if member is None:
             return
         timeout_s = config.probe_timeout_s * multiplier
-        end = self._next_at
-        if self.phi is not None:
-            # An indirect probe takes two round trips, and a nack takes NACK_SHARE of the relay's own timeout.
-            timeout_s = self.phi.timeout_s(config.probe_timeout_s) * multiplier
-            end = min(end, context.now + timeout_s + config.probe_timeout_s * multiplier)
-        probe = Probe(member, context.number(), context.now, timeout_s, end)
+        probe = Probe(member, context.number(), context.now, timeout_s, self._next_at)
         self._probe = probe
         context.counters.probes += 1
         self._ping(member, probe.seq)
@@ -148,8 +141,6 @@ class Prober:
             if not probe.indirect:
                 member = probe.member
                 member.rtt_s += (delay_s - member.rtt_s) * (RTT_WEIGHT if member.rtt_s else 1.0)
-                if self.phi is not None:
-                    self.phi.note(delay_s)
             self.datagram_loss.on_datagram_ack(probe.member.node.name)
             self._succeed(-1)
             return True

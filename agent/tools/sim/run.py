@@ -14,8 +14,7 @@ from agent.tools.sim.recorder import Crash, Recorder
 from agent.tools.sim.scenarios import SCENARIOS, network_for
 from agent.tools.sim.swarm import Swarm
 
-SETTINGS = ("ours", "lifeguard", "plain", "phi")
-PHI_THRESHOLD = 8.0
+SETTINGS = ("ours", "lifeguard", "plain")
 
 
 class GossipScenario(Struct, frozen=True):
@@ -25,7 +24,7 @@ class GossipScenario(Struct, frozen=True):
     scenario: str = "crash"
     preset: str = "lan"
     setting: str = "ours"
-    """ours; lifeguard: the paper's; plain: SWIM with suspicion; phi: ours with phi-accrual on ack history."""
+    """ours; lifeguard: the paper's; plain: SWIM with suspicion."""
     loss: float = 0.0
     zones: int = 3
     regions: int = 1
@@ -70,8 +69,6 @@ def config_of(plan: GossipScenario) -> SwimConfig:
         return plain(config)
     if plan.setting == "lifeguard":
         return lifeguard(config)
-    if plan.setting == "phi":
-        return replace(config, phi_threshold=PHI_THRESHOLD)
     if plan.setting == "ours":
         return config
     raise ValueError(f"setting: found {plan.setting!r}, expected one of {', '.join(SETTINGS)}")

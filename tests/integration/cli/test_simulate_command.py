@@ -44,7 +44,7 @@ def test_a_preset_can_be_changed_field_by_field() -> None:
 
 def test_settings_are_compared_in_one_run() -> None:
     done = simulate("swim", "--nodes", "6", "--minutes", "0.2", "--compare", "--json", "--scenario", "loss")
-    assert [run["plan"]["setting"] for run in json.loads(done.stdout)] == ["ours", "lifeguard", "plain", "phi"]
+    assert [run["plan"]["setting"] for run in json.loads(done.stdout)] == ["ours", "lifeguard", "plain"]
 
 
 def test_plot_is_drawn_or_missing_matplotlib_reported(tmp_path: Path) -> None:

@@ -122,13 +122,6 @@ def test_traffic_grows_with_log_n_only() -> None:
     assert most.stream_bytes_s < 1.6 * middle.stream_bytes_s
 
 
-@pytest.mark.slow
-def test_phi_accrual_notices_sooner_where_round_trips_are_steady() -> None:
-    ours, phi = (run(GossipScenario(30, 1.5, 4, "crash", setting=setting)) for setting in ("ours", "phi"))
-    assert phi.detected == phi.crashes
-    assert phi.suspected_s["p50"] < ours.suspected_s["p50"]
-
-
 def agreed_after_s(swarm: Swarm) -> float:
     """Advance time until all members agree on the membership."""
     engine = swarm.engine

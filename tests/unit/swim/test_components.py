@@ -1,8 +1,5 @@
 """The membership core's parts, each by itself."""
 
-import math
-from random import Random
-
 import pytest
 from msgspec.structs import replace
 
@@ -11,7 +8,6 @@ from agent.core.swim.broadcasts import Broadcasts
 from agent.core.swim.config import LAN, PRESETS, plain, validate
 from agent.core.swim.members import place_of
 from agent.core.swim.messages import Suspect, User
-from agent.core.swim.phi import SAMPLES_MIN, PhiDetector
 from agent.core.swim.schema import pack_body
 from agent.core.swim.serf import DEDUPLICATION_MAX, RELAYED_BYTES_MAX, Relay
 from agent.core.swim.sizes import PACKED_BYTES, size_of
@@ -113,21 +109,6 @@ def test_the_users_queue_is_bounded_and_drops_what_was_sent_most() -> None:
     assert {message.payload for message in broadcasts.fill(1000, 9)} == {b"one", b"two", b"three"}  # type: ignore[union-attr]
     with pytest.raises(ValueError, match="expected at most"):
         broadcasts.user("", b"x" * 1000)
-
-
-def test_phi_grows_with_lateness_and_its_timeout_is_where_it_meets_the_threshold() -> None:
-    random = Random(1)
-    detector = PhiDetector(8.0)
-    assert detector.timeout_s(0.2) == 0.2
-    for _ in range(300):
-        detector.note(max(0.0, random.gauss(0.020, 0.004)))
-    assert len(detector._delays) == 128 and SAMPLES_MIN <= 128
-    assert detector.phi(0.020) == pytest.approx(-math.log10(0.5), abs=0.2)
-    assert detector.phi(0.03) < detector.phi(0.04) < detector.phi(0.05)
-    timeout_s = detector.timeout_s(0.2)
-    assert 0.03 < timeout_s < 0.08
-    assert detector.phi(timeout_s) == pytest.approx(8.0, abs=0.1)
-    assert detector.phi(10.0) > 100
 
 
 def test_serf_broadcasts_are_relayed_once_and_unicasts_never() -> None:

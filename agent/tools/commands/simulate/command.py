@@ -40,7 +40,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--setting",
         choices=SETTINGS,
         default="ours",
-        help="failure detector; ours: Pilotfish's; lifeguard: as in the paper; phi: phi-accrual timeouts",
+        help="failure detector; ours: Pilotfish's; lifeguard: as in the paper; plain: SWIM without Lifeguard",
     )
     swim.add_argument("--plain", action="store_true", help="SWIM without Lifeguard: --setting plain")
     swim.add_argument("--compare", action="store_true", help="run every detector with the same seed and faults")
