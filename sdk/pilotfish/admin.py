@@ -4,7 +4,8 @@ import json
 from typing import Any, Final
 
 from pilotfish.errors import NotConfigured, SidecarError
-from pilotfish.transport import Answer, Call, Transport
+from pilotfish.http_wire import Answer
+from pilotfish.transport import Call, Transport
 
 PATIENCE_S: Final = 20.0
 """Timeout of cluster-wide operations, which wait for unresponsive members."""

@@ -287,7 +287,7 @@ class Documents:
         return await self.request("POST", "/v1/documents", {}, {"format": 2, "personas": "by_user"})
 
     async def compact_erasures(self) -> dict[str, Any]:
-        """Irreversibly compress the erasure records of a store from before version 0.6, and return the status. Needs the admin role."""
+        """Irreversibly compress a store's uncompressed erasure records, and return the status. Needs the admin role."""
         return await self.request("POST", "/v1/documents", {}, {"format": 2, "erasures": "compact"})
 
     async def resend(self, webhook: str, *, emptied: bool = False) -> int:

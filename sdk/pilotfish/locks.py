@@ -127,15 +127,7 @@ class Election:
 
     async def _leaders(self, outage: Outage) -> AsyncGenerator[Holder | None, None]:
         """The leaders that one request reports."""
-        try:
-            response = await self._api.stream(f"{self._path}/observe", {}, {"Accept": "text/event-stream"}, SILENCE_S)
-        except Unavailable as error:
-            if error.code != "not_ready":
-                raise
-            leader = await self.leader()  # up to version 0.7, an agent without a replica cannot stream changes
-            outage.end()
-            yield leader
-            return
+        response = await self._api.stream(f"{self._path}/observe", {}, {"Accept": "text/event-stream"}, SILENCE_S)
         outage.end()
         events = server_sent(response)
         try:

@@ -20,7 +20,8 @@ from pilotfish.errors import (
     Unavailable,
     error_of,
 )
-from pilotfish.transport import Answer, Api, Call, duration, segment
+from pilotfish.http_wire import Answer
+from pilotfish.transport import Api, Call, duration, segment
 from pilotfish.types import Item, Octets, each_octets, from_json, octets, tag_names, to_json
 from pilotfish.versions import Seen
 

@@ -8,10 +8,9 @@ from functools import partial
 from typing import Any, Final, Literal
 
 from pilotfish.context import Context
-from pilotfish.conversations import Conversation, ConversationChange
-from pilotfish.conversations import Message as Message
+from pilotfish.conversations import Conversation, ConversationChange, Message
 from pilotfish.documents import Documents, Level, level_options, persist, poll
-from pilotfish.errors import Conflict, InvalidRequest, NotFound
+from pilotfish.errors import Conflict, NotFound
 from pilotfish.parts import length_of
 from pilotfish.replies import IDLE_TIMEOUT_S, STREAMING, ReplyWriter, TokenMerger
 from pilotfish.transport import json_body, segment
@@ -300,7 +299,7 @@ class Persona:
             text = first["text"]
             status = first["status"]
             alternative = first["alternative"]
-        else:  # it has ended, or its owner has version 0.4
+        else:  # it has ended
             message = await self.message(conversation, id)
             if message is None:
                 raise NotFound(f"message {id} is not in this conversation", "message_not_found", 404)
@@ -320,17 +319,10 @@ class Persona:
 
     async def _reply_pages(self, conversation: str, id: str, alternative: str, after: str) -> AsyncIterator[dict[str, Any]]:
         options = {"conversation": conversation, "id": id, "alternative": alternative, **level_options(self._consistency)}
-        while True:
-            try:
-                async for page in poll(self._documents, self._path("stream"), COLLECTION, options, after):
-                    after = page["cursor"]
-                    yield page
-                    if page["status"] != STREAMING:
-                        return
-            except InvalidRequest as error:
-                if error.code != "bad_request" or "." not in after:
-                    raise
-                after = after.partition(".")[0]  # an owner of version 0.4 takes only the offset in the text
+        async for page in poll(self._documents, self._path("stream"), COLLECTION, options, after):
+            yield page
+            if page["status"] != STREAMING:
+                return
 
     async def import_messages(
         self,

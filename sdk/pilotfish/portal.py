@@ -14,7 +14,6 @@ from contextvars import ContextVar, copy_context
 from functools import partial
 from typing import Any, Final, TypeVar
 
-from pilotfish.loop_thread import CLOSE_S as CLOSE_S
 from pilotfish.loop_thread import LoopThread, Undo
 from pilotfish.process import STATE_LOCK, detect_fork, leave_to_parent, reset_after_fork
 

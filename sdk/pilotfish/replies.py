@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import math
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import suppress
@@ -11,7 +10,7 @@ from functools import partial
 from typing import Any, Final, Self
 
 from pilotfish.conversations import ConversationChange, Message
-from pilotfish.errors import AccessDenied, AgentUnreachable, Conflict, NotFound, OutcomeUnknown, SidecarError, TooLarge, Unavailable
+from pilotfish.errors import AgentUnreachable, Conflict, NotFound, OutcomeUnknown, SidecarError, TooLarge, Unavailable
 from pilotfish.parts import Part, joined, last_pieces, length_of
 
 HEARTBEAT_S: Final = 2.0
@@ -239,10 +238,6 @@ class ReplyWriter:
                 if response is None:
                     return
                 self.status = response["status"]
-            except AccessDenied:
-                if not may_hold:
-                    raise
-                self._offer_hold_at = math.inf  # the browser listener of version 0.5 refuses the offer
             except NotFound:
                 self.status = "deleted"
             except Conflict:  # a new owner has only the last checkpoint
@@ -265,16 +260,14 @@ class ReplyWriter:
         if not self._held.done():
             return None
         response = self._held.result()
-        if "watched" not in response:  # an agent before version 0.6 wants every token
-            self._offer_hold_at = math.inf
-        elif response["watched"]:
+        if response.get("watched", True):  # absent once the reply has ended
             self._offer_hold_at = time.monotonic() + HEARTBEAT_S
         else:
             self._has_news.set()
         return response
 
     def _body(self, text_end: int, pieces: list[Part]) -> Page:
-        """It omits unused fields, which an agent of version 0.4 would refuse."""
+        """Unused fields are omitted, which keeps a batch of tokens small."""
         optional = {"run": self._run, "parts": pieces, "parts_offset": self._acknowledged_parts}
         used = {name: value for name, value in optional.items() if value}
         return {"offset": self._acknowledged_text, "text": self.text[self._acknowledged_text : text_end], **used}

@@ -176,7 +176,7 @@ class Scene:
         try:
             response: dict[str, Any] = (await self._api.ask(call, None, waits_s=wait_s)).json()
         except NotConfigured as error:
-            raise NotConfigured("scenes need an agent later than 0.2 with `consensus:` in its configuration", error.code, 404) from None
+            raise NotConfigured("scenes need an agent with `consensus:` in its configuration", error.code, 404) from None
         return response
 
 

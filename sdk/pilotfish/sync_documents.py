@@ -116,7 +116,7 @@ class Documents:
         return self._portal.run(self.asynchronous.spread_personas())
 
     def compact_erasures(self) -> dict[str, Any]:
-        """Irreversibly compress the erasure records of a store from before version 0.6, and return the status. Needs the admin role."""
+        """Irreversibly compress a store's uncompressed erasure records, and return the status. Needs the admin role."""
         return self._portal.run(self.asynchronous.compact_erasures())
 
     def resend(self, webhook: str, *, emptied: bool = False) -> int:

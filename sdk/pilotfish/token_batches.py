@@ -6,14 +6,12 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
-from pilotfish.errors import NotFound, SidecarError
+from pilotfish.errors import SidecarError
 
 INTERVAL_S: Final = 0.025
 """The least time between two requests. A token after a pause is sent at once."""
 REPLIES_MAX: Final = 256
 ITEM_BYTES_MAX: Final = 4096
-REFUSED_S: Final = 60.0
-"""After an agent of version 0.4 has refused a batch, replies use their own requests for this long."""
 _Item = tuple[str, "asyncio.Future[bool]"]
 
 
@@ -22,12 +20,11 @@ class TokenBatches:
         self._post = post
         self._items: list[_Item] = []
         self._next_at = 0.0
-        self._refused_until = 0.0
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def offer(self, tokens: dict[str, Any], **reply: str) -> bool:
         """Whether the agent has taken the tokens. Otherwise they need a request of their own."""
-        if "end" in tokens or time.monotonic() < self._refused_until:
+        if "end" in tokens:
             return False
         encoded = json.dumps({**reply, "tokens": tokens})
         if len(encoded) > ITEM_BYTES_MAX:
@@ -53,8 +50,6 @@ class TokenBatches:
         try:
             replies = ",".join(encoded for encoded, _ in items)
             outcomes = await self._post(b'{"replies":[%b]}' % replies.encode())
-        except NotFound:
-            self._refused_until = time.monotonic() + REFUSED_S
         except SidecarError:
             pass  # each reply's own request reports it
         finally:

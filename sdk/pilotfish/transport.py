@@ -19,12 +19,10 @@ import aiohttp
 from yarl import URL
 
 from pilotfish.address import Address
-from pilotfish.connections import CONNECTIONS_MAX as CONNECTIONS_MAX
 from pilotfish.connections import AsyncConnections, BlockingConnections, NotSent
 from pilotfish.credentials import Credentials, RenewedTls
 from pilotfish.errors import AgentUnreachable, Full, InvalidRequest, NotFound, OutcomeUnknown, SidecarError, Unavailable, error_of
-from pilotfish.http_wire import Answer as Answer
-from pilotfish.http_wire import ResponseReader, encode_request
+from pilotfish.http_wire import Answer, ResponseReader, encode_request
 from pilotfish.live import LiveConnection
 from pilotfish.portal import INLINE_CALLER, on_loop, sleep
 from pilotfish.process import detect_fork, leave_to_parent, reset_after_fork

@@ -41,7 +41,7 @@ class Turn:
         self.conversation = start["conversation"]
         self.context = Context.of(start["context"])
         self.dropped = start["dropped"]
-        self.shed = start.get("shed", "")  # version 0.6 does not send it
+        self.shed = start["shed"]
         self._reply = self._new_writer(self.conversation, partial(_already_started, start["reply"]))
         await self._reply.__aenter__()
         return self

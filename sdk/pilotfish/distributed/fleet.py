@@ -2,8 +2,7 @@
 
 import math
 import os
-from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from typing import Any, Final
 
 from pilotfish.address import Address, find_admin
@@ -40,9 +39,6 @@ class Fleet(Admin):
     async def assess(self) -> tuple[Metrics, dict[str, Any]]:
         """Return the fleet's metrics, and the overview's fields on its health. Raises SidecarError."""
         overview = await self.get("/v1/overview", None, self.timeout_s)
-        if "health" not in overview:
-            replicas = await self.get("/v1/replication", None, self.timeout_s)
-            return _legacy_metrics(overview, replicas), {}
         health = overview["health"]
         fleet, *others = health["scopes"]
         return _metrics(fleet["readings"]), {
@@ -63,21 +59,4 @@ def _metrics(readings: Mapping[str, Any]) -> Metrics:
         "cache_hit_rate": values["cache_hit_rate"],
         "replication_lag_ms": values["replication_lag_ms"],
         "consensus_latency_ms": values["consensus_latency_ms"],
-    }
-
-
-def _legacy_metrics(overview: Mapping[str, Any], replicas: Sequence[Mapping[str, Any]]) -> Metrics:
-    """Derive the metrics for a coordinator up to 0.6, which does not compute them."""
-    services = overview["services"]
-    requests = sum(service["requests_per_s"] for service in services)
-    failures = sum(service["errors_per_s"] for service in services)
-    lookups = Counter(overview["caching"]["responses"]) + Counter(overview["caching"]["objects"])
-    # A p99 beyond the histogram's last bound is null.
-    latencies = [service["p99_ms"] or math.inf for service in services if service["p50_ms"] is not None]
-    return {
-        "global_latency_p99": max(latencies, default=None),
-        "system_availability": percent(requests - failures, requests),
-        "failure_rate": percent(failures, requests),
-        "cache_hit_rate": percent(lookups.total() - lookups["miss"], lookups.total()),
-        "replication_lag_ms": max((replica["lag_ms"] for replica in replicas if replica["lag_ms"] is not None), default=None),
     }

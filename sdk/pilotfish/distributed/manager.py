@@ -92,7 +92,7 @@ class DistributedSystemsManager:
             return None, {}
         try:
             return self._portal.run(self._fleet.assess())
-        except (SidecarError, LookupError) as error:  # LookupError: an older coordinator
+        except SidecarError as error:
             _log.warning("Pilotfish: the overview covers only the local agent, because the coordinator's API failed: %r", error)
             return None, {}
 

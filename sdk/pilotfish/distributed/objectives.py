@@ -48,19 +48,9 @@ class ObjectiveDeclaration:
             await asyncio.sleep(RENEW_S)
             await self._declare()
 
-    async def _post(self) -> None:
-        try:
-            await self._admin.post("/objectives", self._objectives, TIMEOUT_S)
-        except SidecarError as error:
-            if "unknown field" not in error.detail:
-                raise
-            # Agents up to 0.6 accept only the objectives that raise alerts.
-            known = {name: value for name, value in self._objectives.items() if name not in _CONSOLE_ONLY}
-            await self._admin.post("/objectives", known, TIMEOUT_S)
-
     async def _declare(self) -> None:
         try:
-            await self._post()
+            await self._admin.post("/objectives", self._objectives, TIMEOUT_S)
             self._has_warned = False
         except SidecarError as error:
             if not self._has_warned:

@@ -99,7 +99,7 @@ async function* watch<T>(session: CausalSession, collection: string, query: Quer
 
 export interface ListingOptions {
   prefix?: string;
-  /** Do not fetch the documents that were deleted before the call: the default of `scan`. A browser's `watch` needs agents of 0.6. */
+  /** Do not fetch the documents that were deleted before the call: the default of `scan`. */
   skip_deleted?: boolean;
 }
 
@@ -137,17 +137,12 @@ export class Documents {
   /** All documents, or those with an ID prefix or with conflicts. One that changes during the scan may appear twice. */
   async *scan<T = Fields>(collection: string, options: CallOptions & LevelOptions & ListingOptions & { conflicts?: boolean } = {}) {
     const [call, { prefix, conflicts, skip_deleted, ...level }] = splitOptions(options);
-    let skips = skip_deleted !== false;
     const read = (after: string | undefined) => {
-      const query = { ...levelQuery(level), prefix, conflicts, skip_deleted: skips || undefined, after };
+      const query = { ...levelQuery(level), prefix, conflicts, skip_deleted: skip_deleted !== false || undefined, after };
       return this.causal.send<Page>(collection, { ...call, method: "GET", path: collectionPath(collection), query });
     };
     for (let after: string | undefined, more = true; more; ) {
-      const page: Page = await read(after).catch((error: unknown) => {
-        if (!skips || !(error instanceof InvalidRequest) || error.status === 401) throw error;
-        skips = false; // the browser listener of version 0.5 and earlier refuses the parameter
-        return read(after);
-      });
+      const page: Page = await read(after);
       yield* snapshots<T>(page).filter((snapshot) => snapshot.value !== null);
       ({ cursor: after, more } = page);
     }

@@ -5,7 +5,7 @@ import { type HttpRequest, type HttpResponse, now, sleep } from "./transport.js"
 /** The agent sends a heartbeat every 25 seconds. */
 const SILENCE_MS = 60_000;
 const HANDSHAKE_MS = 5_000;
-/** After a handshake has failed, watches use long polls for this long. The agent may be older, or a proxy may block WebSockets. */
+/** After a handshake has failed, watches use long polls for this long. A proxy may block WebSockets. */
 const REFUSED_S = 20;
 const SPREAD_S_MAX = 30;
 /** A watch that the agent continues is ended if the application takes this long to ask for more. It resumes from its cursor. */

@@ -2,7 +2,7 @@
 
 import type { Documents, WatchOptions } from "./documents.js";
 import { type Query, segment } from "./encoding.js";
-import { Conflict, InvalidRequest, NotFound } from "./errors.js";
+import { Conflict, NotFound } from "./errors.js";
 import { codePoints, lengthOf } from "./parts.js";
 import { type ReplyText, TokenMerger } from "./replies.js";
 import { ReplyWriter, type StartedReply, type WriterOptions } from "./reply_writer.js";
@@ -172,7 +172,7 @@ export class Persona {
 
   /** The text of a message so far, and then each further piece, until it ends. Throws NotFound. */
   async *followMessage(conversation: string, id: string, { signal }: { signal?: AbortSignal } = {}): AsyncGenerator<string, void> {
-    // This needs no database while the reply streams. It names no alternative if the reply has ended, or its owner has version 0.4.
+    // This needs no database while the reply streams. It names no alternative if the reply has ended.
     const first = await this.#send<ReplyText>("GET", "stream", { query: { conversation, id }, signal });
     const message = first.alternative
       ? { content: first.text, status: first.status, selected: first.alternative }
@@ -190,16 +190,10 @@ export class Persona {
 
   async *#replyPages(reply: Query, after: string, signal: AbortSignal | undefined): AsyncGenerator<ReplyText, void> {
     const fetchPage = (wait_s: number, watch: number) => this.#send<ReplyText>("GET", "stream", { query: { ...reply, after }, wait_s, watch, signal });
-    try {
-      for await (const page of this.#session.transport.poll(fetchPage, signal)) {
-        yield page;
-        if (page.status !== "streaming") return;
-        after = page.cursor;
-      }
-    } catch (error) {
-      const partsAt = after.indexOf(".");
-      if (!(error instanceof InvalidRequest && error.code === "bad_request") || partsAt < 0) throw error;
-      yield* this.#replyPages(reply, after.slice(0, partsAt), signal); // an owner of version 0.4 takes only the offset in the text
+    for await (const page of this.#session.transport.poll(fetchPage, signal)) {
+      yield page;
+      if (page.status !== "streaming") return;
+      after = page.cursor;
     }
   }
 

@@ -155,7 +155,6 @@ class Sender {
       const batch = this.#batchFrom(pieces);
       const hasEverything = units + PIECE_LENGTH_MAX >= this.text.length && pieces + batch.length === this.pieces.length;
       const isLast = hasEverything && !(batch.length && fields.end); // a part and a payload may not fit one request
-      // An agent of version 0.4 would refuse these fields.
       const parts = this.pieces.length ? { parts: joined([], batch), parts_offset: partsOffset } : {};
       const tokens = { ...(isLast ? fields : {}), ...parts, run: this.#run, offset, text };
       const mayHold = isLast && !fields.end && !this.#isEnding && !this.#isAborted && now() >= this.#offerHoldAt;
@@ -185,9 +184,8 @@ class Sender {
       this.requests.post(tokens, Math.min(HOLD_S, this.idle_timeout_s)).then(resolve, reject);
     });
     if (!response) return undefined;
-    if (response.watched === undefined) this.#offerHoldAt = Infinity; // an agent before version 0.6 wants every token
-    else if (response.watched) this.#offerHoldAt = now() + HEARTBEAT_S;
-    else this.#hasNews.abort(null);
+    if (response.watched === false) this.#hasNews.abort(null);
+    else this.#offerHoldAt = now() + HEARTBEAT_S;
     return response;
   }
 

@@ -1,7 +1,6 @@
 /** Gathers the tokens of all of a backend's replies into one request. */
 
 import { toJson } from "./encoding.js";
-import { NotFound } from "./errors.js";
 import type { Result } from "./schemas.js";
 import { type Transport, now, sleep } from "./transport.js";
 
@@ -10,8 +9,6 @@ const INTERVAL_S = 0.025;
 const TIMEOUT_S = 1;
 const REPLIES_MAX = 256;
 const ITEM_LENGTH_MAX = 2048;
-/** After an agent of version 0.4 has refused a batch, replies use their own requests for this long. */
-const REFUSED_S = 60;
 
 /** A browser's transport has none, since user tokens cannot send batches. */
 export const tokenBatches = new WeakMap<Transport, TokenBatches>();
@@ -20,13 +17,12 @@ export class TokenBatches {
   #replies: string[] = [];
   #accepted = Promise.resolve<boolean[]>([]);
   #nextAt = 0;
-  #refusedUntil = 0;
 
   constructor(private readonly transport: Transport) {}
 
   /** Whether the agent has taken the tokens. Otherwise they need a request of their own. */
   async offer(tokens: { end?: unknown }, reply: Record<string, string>): Promise<boolean> {
-    if (tokens.end || now() < this.#refusedUntil) return false;
+    if (tokens.end) return false;
     const encoded = toJson({ ...reply, tokens });
     if (encoded.length > ITEM_LENGTH_MAX) return false;
     if (!this.#replies.length || this.#replies.length === REPLIES_MAX) {
@@ -45,8 +41,7 @@ export class TokenBatches {
     try {
       const call = { method: "POST", path: "/v1/reply-tokens", body, timeout_s: TIMEOUT_S } as const;
       return (await this.transport.json<Result<"/v1/reply-tokens", "post">>(call)).accepted;
-    } catch (error) {
-      if (error instanceof NotFound) this.#refusedUntil = now() + REFUSED_S;
+    } catch {
       return []; // each reply's own request reports it
     }
   }

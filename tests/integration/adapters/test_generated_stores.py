@@ -86,7 +86,7 @@ def test_a_store_agrees_with_sqlite(sidecar, seed):
 
 
 @pytest.mark.parametrize("seed", sampled_seeds(range(4)))
-def test_where_langgraphs_stores_disagree_the_results_of_0_5_stay(sidecar, seed):
+def test_where_langgraphs_stores_disagree_the_results_stay_fixed(sidecar, seed):
     """`$ne` matches a missing field, "10" is above "9", and a namespace's children follow it, all as in `InMemoryStore`."""
     random = Random(seed)
     ours, theirs = PilotfishStore(sidecar, f"disputed{seed}"), InMemoryStore()

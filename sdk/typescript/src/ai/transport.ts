@@ -160,7 +160,7 @@ export class PilotfishChatTransport<M extends UIMessage = UIMessage> implements 
   /** Store an earlier message. An outage fails the whole turn, which keeps the order. A route that refuses it, or throws, must not block the chat. */
   async #deliver(request: Sending<M>, message: UIMessage): Promise<void> {
     const outcome = await this.#post(request, { trigger: "submit-message", message, storeOnly: true });
-    if ("chunks" in outcome) await outcome.chunks.pipeTo(new WritableStream()); // a backend of version 0.5 replies to it
+    if ("chunks" in outcome) await outcome.chunks.pipeTo(new WritableStream()); // a route of the application's own may ignore `storeOnly`
     else if (isRefusal(outcome.status) || outcome.status === 500) this.#onError(outcome.error);
     else throw outcome.error;
   }
