@@ -14,7 +14,7 @@ from msgspec.json import encode
 
 from agent.consensus.machine import commands as c
 from agent.consensus.state.outcomes import value_of
-from agent.documents.interface.changes import ChangeStreams, Notice, OwnerTooOldError, Topic
+from agent.documents.interface.changes import ChangeStreams, Notice, Topic
 from agent.documents.interface.owners import Forwarder
 from agent.documents.keys import DocumentKey
 from agent.runtime.api.errors import NO, UNKNOWN, ApiError
@@ -186,7 +186,7 @@ class HeadSubscription:
         self._stream.add(self._topic, self._on_notice)
 
     async def confirm(self, deadline: float) -> bool:
-        with suppress(ApiError, OwnerTooOldError, TimeoutError):
+        with suppress(ApiError, TimeoutError):
             async with asyncio.timeout_at(deadline):
                 await self._stream.confirm(self._topic)
         return self.is_active

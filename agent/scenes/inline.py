@@ -1,41 +1,30 @@
-"""Format 1: a scene whose last events are keys in the consensus store, as the SDK of 0.2 keeps them."""
+"""Format 1: a scene whose last events are keys in the consensus store. It needs no document store."""
 
 from base64 import urlsafe_b64encode
 from collections.abc import Callable
 from hashlib import blake2b
-from typing import Any, Final
+from typing import Final
 
 import msgspec
-from msgspec import Raw, Struct
 from msgspec.structs import astuple, replace
 
 from agent.consensus.machine import commands as c
 from agent.consensus.state.client import Item
 from agent.runtime.api.errors import NO, ApiError
 from agent.runtime.api.typed import well_formed
+from agent.scenes.migrations import decode_stored_event
 from agent.scenes.model import EMPTY, Change, SceneEvent, SceneState
 from agent.scenes.ordering import InlineState, Keys, Ordering
 
 EVENTS_KEPT: Final = 1000
 
 
-class _StoredEvent(Struct):
-    """The SDK of 0.2 did not check the types of names."""
-
-    sequence: int
-    kind: Any
-    author: Any
-    data: Raw
-    next_player: Any
-
-
-_decode_event = msgspec.json.Decoder(_StoredEvent).decode
 _decode_outcome = msgspec.json.Decoder(tuple[bytes, SceneState]).decode
 
 
 def decode_event(item: Item) -> SceneEvent:
     try:
-        return SceneEvent(*astuple(_decode_event(well_formed(item.value))))
+        return decode_stored_event(well_formed(item.value))
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
         raise ApiError(409, "conflict", f"the key {item.key.decode(errors='replace')} does not hold an event: {error}", NO) from None
 
@@ -45,7 +34,7 @@ def event_key(prefix: bytes, sequence: int) -> bytes:
 
 
 def _request_key(prefix: bytes, change: Change) -> bytes:
-    """It sorts after `timer`, outside the ranges that the SDK of 0.2 reads."""
+    """It sorts after `timer`, outside the range that holds the scene's state."""
     return b"%bused/%b" % (prefix, urlsafe_b64encode(blake2b(change.request.encode(), digest_size=12).digest()))
 
 

@@ -26,7 +26,7 @@ LEASE_KEYS_MAX: Final = 2000
 
 
 class InlineState(SceneState, frozen=True, tag_field="format", tag=1):
-    """Format 1, which the SDK of 0.2 also reads and writes: the events are keys too."""
+    """Format 1: the events are keys too."""
 
 
 class Pointer(Struct, frozen=True, tag_field="format", tag=2):
@@ -57,13 +57,9 @@ _decode_state = msgspec.json.Decoder(InlineState | Pointer).decode
 
 
 def prefix_of(name: bytes) -> bytes:
-    """As the SDK of 0.2 encodes it."""
+    """The name is percent-encoded like a segment of a URL's path."""
     segment = quote(name, safe="")
     return b"%b%b/" % (PREFIX, (segment.replace(".", "%2E") if name in (b".", b"..") else segment).encode())
-
-
-class NotAScene(ApiError):
-    """An application keeps a value of its own in the scene's `state` key."""
 
 
 class SharedLease:
@@ -114,7 +110,7 @@ class Ordering:
         try:
             stored = _decode_state(state.value) if state else None
         except (msgspec.MsgspecError, ValueError) as error:
-            raise NotAScene(409, "conflict", f"the key {prefix.decode()}state does not hold a scene: {error}", NO) from None
+            raise ApiError(409, "conflict", f"the key {prefix.decode()}state does not hold a scene: {error}", NO) from None
         return Keys(prefix, stored, state.revision if state else 0, timer.lease if timer else 0, page.revision)
 
     async def wait_for_change(self, keys: Keys, deadline: float) -> None:

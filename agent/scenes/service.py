@@ -10,7 +10,7 @@ from agent.runtime.api.errors import NO, ApiError
 from agent.scenes.inline import InlineView
 from agent.scenes.interfaces import DocumentAccess, View
 from agent.scenes.model import Change, SceneEvent, SceneState
-from agent.scenes.ordering import InlineState, NotAScene, Ordering, Pointer, prefix_of
+from agent.scenes.ordering import InlineState, Ordering, Pointer, prefix_of
 
 RECHECK_S: Final = 60.0
 """Less than a pointer's lifetime, so a scene cannot become hidden between two checks."""
@@ -96,26 +96,6 @@ class Scene:
         async with self._writing(deadline):
             return change.event(await self._commit(change, deadline))
 
-    async def view_in_documents(self, deadline: float, check_hidden: bool) -> View | None:
-        """The scene as it is now. None if the scene is in format 1 or does not exist. Unlike `read`, this records no timeout."""
-        try:
-            view = await self._view(deadline, check_hidden=check_hidden)
-        except NotAScene:
-            return None
-        exists = view.keys.stored is not None or view.state.sequence > 0
-        return view if exists and not isinstance(view, InlineView) else None
-
-    async def append_if(self, change: Change, is_expected: Callable[[View], bool], deadline: float) -> bool:
-        """Make one attempt, for a client that applies the rules of turn-taking itself. Returns whether the change is committed."""
-        async with self._writing(deadline):
-            view = await self._view(deadline, change.request)
-            if await view.earlier(change, deadline):
-                return True
-            if is_expected(view) and await view.commit(change, deadline):
-                return True
-            await self._abandon(deadline)
-            return False
-
     async def delete(self, change: Change, deadline: float) -> bool:
         store = self._ordering.store
         async with self._writing(deadline):
@@ -173,13 +153,12 @@ class Scene:
         if self._documents is not None:
             await self._documents.abandon(deadline)
 
-    async def _view(self, deadline: float, request: str = "", check_hidden: bool = True) -> View:
+    async def _view(self, deadline: float, request: str = "") -> View:
         try:
             while True:
                 keys = await self._ordering.read(self._prefix, deadline)
                 if isinstance(keys.stored, InlineState) or (self._documents is None and keys.stored is None):
-                    if check_hidden:
-                        await self._reject_hidden_scene(deadline)
+                    await self._reject_hidden_scene(deadline)
                     return InlineView(self._ordering, keys)
                 if self._documents is None:
                     assert isinstance(keys.stored, Pointer)

@@ -150,7 +150,7 @@ class InlineSubjects:
                 owed = await external.report(Report(self.identity, holds_data, done, checkpoint), now() + ROUND_S)
                 scan_at = now() + SCAN_S if scans else scan_at
                 if scans and holds_data and not owed and not checkpoint.erased_until:
-                    await self._checkpoint(reported_at, now() + ROUND_S)  # version 0.6 kept none
+                    await self._checkpoint(reported_at, now() + ROUND_S)  # the group's first checkpoint
                 present = await self._first_segments(now() + ROUND_S) if owed else set()
                 for due in owed:
                     if due.subject.partition("/")[0] in present:

@@ -1,6 +1,6 @@
 """Relates a consensus group's revisions to the clock, so that a late erasure can spare the events that followed its time.
 
-A format 1 event cannot hold its own time, because the SDK of 0.2 rejects unknown fields.
+A format 1 event does not hold its own time.
 """
 
 from itertools import pairwise

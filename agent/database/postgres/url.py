@@ -27,7 +27,7 @@ class ServerUrl(NamedTuple):
         return other._replace(hosts=self.hosts, database=self.database, sslmode=self.sslmode, sslrootcert=self.sslrootcert)
 
     def without_credentials(self) -> str:
-        """The form that the shard map stores. Routers of earlier releases accept no further options in it."""
+        """The form that the shard map stores. Each router adds its own login options."""
         hosts = ",".join(f"[{host}]:{port}" if ":" in host else f"{host}:{port}" for host, port in self.hosts)
         return f"postgresql://{hosts}/{quote(self.database, safe='')}?{urlencode(self._tls_options())}"
 

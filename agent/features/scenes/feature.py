@@ -10,7 +10,6 @@ from agent.features.documents.spec import CHANGE_STREAMS, DOCUMENT_FORWARDER, DO
 from agent.framework.feature import Feature
 from agent.runtime.api.typed import TypedRoutes
 from agent.scenes import api as scene_api
-from agent.scenes.key_requests import KeyRequests
 from agent.scenes.ordering import Ordering
 from agent.scenes.service import Scenes
 
@@ -25,7 +24,7 @@ class ScenesFeature(Feature):
             SceneStorage(requests)
         states = {"local": agent.get(STATE), "global": agent.get(GLOBAL_STATE)}
         groups = {scope: Ordering(StateClient(state)) for scope, state in states.items() if state is not None}
-        self._routes: list[TypedRoutes | KeyRequests] = []
+        self._routes: list[TypedRoutes] = []
         check_token = None
         if (forwarder := agent.get(DOCUMENT_FORWARDER)) is not None:
             from agent.documents.subjects.revocation import refuse_revoked
@@ -34,8 +33,6 @@ class ScenesFeature(Feature):
         for scope, ordering in groups.items():
             scenes = self._scenes(ordering, scope)
             self._routes.append(TypedRoutes(server, scene_api.API, scene_api.SceneApi(scenes, check_token), agent.log, scope))
-            if forwarder is not None:
-                self._routes.append(KeyRequests(server.router, scope, scenes, ordering, agent.log))
         if groups:
             self._extend_subjects(groups)
 

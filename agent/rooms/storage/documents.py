@@ -14,7 +14,7 @@ from agent.core.clocks.vector import descends
 from agent.documents.crdt.document import Document
 from agent.documents.crdt.editor import EditError
 from agent.documents.crdt.entries import Change, is_covered
-from agent.documents.interface.changes import Broadcasts, ChangeStream, ChangeStreams, Notice, OwnerTooOldError, Topic
+from agent.documents.interface.changes import Broadcasts, ChangeStream, ChangeStreams, Notice, Topic
 from agent.documents.interface.jobs import Need, Replica, Write
 from agent.documents.interface.owners import Forwarder, Operation, Q, R, timeout_error
 from agent.documents.interface.service import DocumentsConfig, DocumentService, Edit, check_collection
@@ -222,11 +222,7 @@ class Following:
 
     async def _poll_when_needed(self, topic: Topic) -> None:
         await self._must_poll.wait()
-        try:
-            await self._stream.confirm(topic)
-        except OwnerTooOldError:
-            self._deliver(await self._poll(POLL_S))
-            return
+        await self._stream.confirm(topic)
         while self._is_remote and not self._closed:
             self._deliver(await self._poll(POLL_S))
         self._must_poll.clear()

@@ -1,7 +1,6 @@
 """Named versions of a room. The document `ROOM/@versions` lists them, and `ROOM/@versions/#/HASH` holds each one's snapshot.
 
-A document's ID outlives its erasure, so it must not contain the name. Versions before 0.4 know only `ROOM/@versions/NAME`, which is
-therefore still read, and written while one of them runs.
+A document's ID outlives its erasure, so it must not contain the name.
 """
 
 import asyncio
@@ -18,10 +17,11 @@ from agent.documents.crdt.editor import EditError, Editor
 from agent.documents.crdt.entries import Change, Entry, Kind
 from agent.documents.interface.jobs import Need, Replica, Write
 from agent.documents.interface.owners import Forwarder, Operation, R
-from agent.documents.interface.service import DocumentService, outdated_agents
+from agent.documents.interface.service import DocumentService
 from agent.documents.keys import DocumentKey
 from agent.documents.yjs.versions import SUFFIX, RoomVersion
 from agent.rooms.storage import entries as yjs_entries
+from agent.rooms.storage import migrations
 
 JOIN_S: Final = 10.0
 
@@ -43,10 +43,6 @@ class Query(Struct, frozen=True, array_like=True):
     @property
     def content_key(self) -> DocumentKey:
         return DocumentKey(self.room.collection, f"{self.room.id}{SUFFIX}/#/{self.name_hash}")
-
-    @property
-    def named_content_key(self) -> DocumentKey:
-        return DocumentKey(self.room.collection, f"{self.room.id}{SUFFIX}/{self.name}")
 
 
 _LIST: Final = Operation("yjs.versions", Query, list[RoomVersion])
@@ -97,18 +93,18 @@ class YjsVersions:
         return await self._forwarder.call(DocumentKey(*query.room).partition, operation, query, deadline)
 
 
-def _write_version(query: Query, content_key: DocumentKey, fingerprint: str, replica: Replica) -> Change:
+def _write_version(query: Query, replica: Replica) -> Change:
     """Store the snapshot and list it, unless the request has done so before."""
     for earlier in replica.changes_of_request(query.index_key, query.request):
-        if earlier.fingerprint not in (query.name.encode(), query.name_hash.encode()):
+        if earlier.fingerprint not in (query.name_hash.encode(), migrations.version_fingerprint(query.name)):
             raise EditError("idempotency_mismatch", "this Idempotency-Key was already used for a different request")
         return earlier
     if query.name in replica.document(query.index_key).root.children:
         raise EditError("conflict", f"the room already has a version named {query.name!r}")
-    yjs_entries.write_update(replica, content_key, query.snapshot)
-    replica.write(content_key, Write(lambda editor: editor.set(("name",), query.name), unlimited=True))  # for exports
+    yjs_entries.write_update(replica, query.content_key, query.snapshot)
+    replica.write(query.content_key, Write(lambda editor: editor.set(("name",), query.name), unlimited=True))  # for exports
     version = RoomVersion(query.name, round(time.time(), 3), len(query.snapshot))
-    listing = Write(lambda editor: editor.set((query.name,), version), "", query.request, fingerprint.encode())
+    listing = Write(lambda editor: editor.set((query.name,), version), "", query.request, query.name_hash.encode())
     return replica.write(query.index_key, listing)
 
 
@@ -119,7 +115,7 @@ class _Owner:
         self._service = service
 
     async def _prepare(self, query: Query) -> None:
-        self._service.key(*query.named_content_key)
+        self._service.key(query.room.collection, f"{query.index_key.id}/{query.name}")  # limits the name's length
         await self._service.wait_joined(asyncio.get_running_loop().time() + JOIN_S)
 
     async def list_all(self, query: Query, peer: str) -> list[RoomVersion]:
@@ -129,25 +125,20 @@ class _Owner:
     async def load(self, query: Query, peer: str) -> list[bytes]:
         await self._prepare(query)
         found = await self._service.inspect(query.content_key, yjs_entries.entries_of)
-        entries = found.value or (await self._service.inspect(query.named_content_key, yjs_entries.entries_of)).value
-        return [stored.update() for stored in yjs_entries.stored_updates(entries)]
+        if not found.value:
+            found = await self._service.inspect(migrations.version_key(query.room, query.name), yjs_entries.entries_of)
+        return [stored.update() for stored in yjs_entries.stored_updates(found.value)]
 
     async def save(self, query: Query, peer: str) -> list[RoomVersion]:
         await self._prepare(query)
-        content_key = query.content_key
-        fingerprint = query.name_hash
-        if outdated_agents(self._service):
-            content_key = query.named_content_key
-            fingerprint = query.name
-        write = partial(_write_version, query, content_key, fingerprint)
+        write = partial(_write_version, query)
         await self._service.transact(query.index_key, write, Need(query.index_key, None, query.request))
         return await self.list_all(query, peer)
 
     async def delete(self, query: Query, peer: str) -> bool:
         def write(replica: Replica) -> Change:
             replica.write(query.index_key, Write(lambda editor: editor.remove((query.name,))))
-            if replica.document(query.named_content_key).exists:
-                replica.write(query.named_content_key, Write(Editor.delete))
+            migrations.delete_version(replica, query.room, query.name)
             return replica.write(query.content_key, Write(Editor.delete))
 
         exists = any(version.name == query.name for version in await self.list_all(query, peer))

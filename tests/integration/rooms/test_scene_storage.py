@@ -43,8 +43,8 @@ def expire(sidecar, name):
         sidecar.kv.delete(f"scenes/{name}/{key}")
 
 
-def store_as_release(sidecar, name, events, first=1):
-    """The keys that the SDK of 0.2 writes."""
+def store_in_consensus(sidecar, name, events, first=1):
+    """The keys that an agent without documents writes."""
     for sequence, (author, data) in enumerate(events, first):
         event = {"sequence": sequence, "kind": "post", "author": author, "data": data, "next_player": None}
         sidecar.kv.put(f"scenes/{name}/events/{sequence:016d}", json.dumps(event))
@@ -101,47 +101,11 @@ def test_deletion_removes_the_events(sidecar, name):
     assert "secret" not in str(documents(sidecar, name))
 
 
-def test_key_requests_of_the_0_2_sdk_reach_a_scene_in_documents(agent, sidecar, name):
-    scene, prefix = sidecar.scene(name), f"scenes/{name}/"
-    scene.post("ann", "first")
-    expire(sidecar, name)
-    (stored,) = sidecar.kv.range(start=prefix + "state", end=prefix + "timer\0").items
-    assert stored.json() == {"format": 1, "sequence": 1, "players": [], "turn": 0, "turn_s": 0}
-
-    event = {"sequence": 2, "kind": "post", "author": "bob", "data": "second", "next_player": None}
-    transaction = {
-        "if": [{"key": prefix + "state", "revision": stored.mod_revision}, {"key": prefix + "timer", "lease": 0}],
-        "then": [
-            {"put": {"key": prefix + "state", "value": json.dumps(stored.json() | {"sequence": 2})}},
-            {"put": {"key": f"{prefix}events/{2:016d}", "value": json.dumps(event)}},
-        ],
-    }
-    with httpx.Client(base_url=f"http://{agent.addresses['api'][0]}", timeout=60, trust_env=False) as client:
-        for request, succeeds in (("original", True), ("original", True), ("too late", False)):
-            response = client.post("/v1/txn?timeout=60s", json=transaction, headers={"Idempotency-Key": request})
-            assert response.json()["succeeded"] == succeeds
-    assert [event.data for event in scene.history()] == ["first", "second"]
-
-    events = {"start": f"{prefix}events/{1:016d}", "end": prefix + "state"}
-    first_page = sidecar.kv.range(**events, limit=1)
-    last_page = sidecar.kv.range(**events, after=first_page.next)
-    assert ([item.json() for item in last_page.items], last_page.next) == ([event], None)
-    sidecar.kv.delete_range(prefix)
-    assert scene.history() == []
-
-
-def test_an_applications_own_keys_under_scenes_stay_plain_keys(sidecar, name):
-    prefix = f"scenes/{name}/"
-    sidecar.kv.put(prefix + "state", "mine")
-    assert [item.value for item in sidecar.kv.range(start=prefix + "state", end=prefix + "timer\0").items] == [b"mine"]
-    assert sidecar.kv.delete_range(prefix) == 1
-
-
 def test_a_second_scene_of_one_name_does_not_hide_the_first(sidecar, name):
     scene = sidecar.scene(name)
     scene.post("ann", "history")
     expire(sidecar, name)
-    store_as_release(sidecar, name, [("bob", "through an agent without documents")])
+    store_in_consensus(sidecar, name, [("bob", "through an agent without documents")])
     for operation in (scene.history, scene.upgrade):
         with pytest.raises(Conflict, match="exists twice"):
             operation()
@@ -150,7 +114,7 @@ def test_a_second_scene_of_one_name_does_not_hide_the_first(sidecar, name):
 
 
 def test_a_scene_in_consensus_stays_there_until_upgraded(sidecar, name):
-    store_as_release(sidecar, name, [("ann", number) for number in range(3)], first=2000)
+    store_in_consensus(sidecar, name, [("ann", number) for number in range(3)], first=2000)
     scene = sidecar.scene(name)
     scene.set_turns(["ann", "bob"], turn_s=600)
     assert keys(sidecar, name)["events/0000000000002003"].json()["next_player"] == "ann"
@@ -169,7 +133,7 @@ def test_export_and_erasure_cover_a_users_events_and_scenes(sidecar, name, in_co
     user = f"user-{name}"
     shared, own = sidecar.scene(name), sidecar.scene(f"{user}/dream")
     for scene in (shared, own) if in_consensus else ():
-        store_as_release(sidecar, quote(scene.name, safe=""), [("narrator", "opening")])
+        store_in_consensus(sidecar, quote(scene.name, safe=""), [("narrator", "opening")])
     shared.post(user, "private words")
     shared.post("bob", "public words")
     own.post("narrator", "a dream")
@@ -189,7 +153,7 @@ def test_export_and_erasure_cover_a_users_events_and_scenes(sidecar, name, in_co
 def test_erasure_reaches_another_regions_scenes_in_consensus(tmp_path):
     with DocumentRegions(tmp_path, "eu", "us", strong=True) as regions:
         eu, us = regions.client("eu"), regions.client("us")
-        store_as_release(us, "old", [("ann", "private words")])
+        store_in_consensus(us, "old", [("ann", "private words")])
         for sidecar in (eu, us):
             sidecar.scene("new").post("ann", "in documents")
         assert [len(sidecar.scene("new").history()) for sidecar in (eu, us)] == [1, 1]

@@ -155,10 +155,3 @@ def test_order_is_total_through_a_leader_failure(group, leader, views):
     seen += islice(stream, 25)
     assert [event.sequence for event in seen] == list(range(1, 31))
     assert seen == views[1].history() == posted
-
-
-def test_the_0_2_sdks_state_read_works_without_a_replica(group, views, name):
-    views[0].post("narrator", "first")
-    with Sidecar(group.agents["d"].addresses["api"][0], timeout_s=60) as sidecar:
-        (state,) = sidecar.kv.range(start=f"scenes/{name}/state", end=f"scenes/{name}/timer\0").items
-    assert (state.json()["format"], state.json()["sequence"]) == (1, 1)
