@@ -66,7 +66,7 @@ async def on_purge(agent: AgentContext, request: web.Request) -> web.Response:
         elif peers is not None:
             acks["context"] = peers.purge(parsed.kind, parsed.host, parsed.value, parsed.soft)
         elif parsed.waits:
-            acks = PurgeAcks(acked=1, of=1, missing=[], early=[], context="")
+            acks = PurgeAcks(acked=1, expected_acks=1, missing=[], early=[], context="")
     except ValueError as error:
         return error_response(f"{count} responses were purged here, but the other agents cannot be notified: {error}")
     remote_cache = agent.path.remote_cache
@@ -80,13 +80,13 @@ def _format_result(result: "PurgeResult") -> PurgeAcks:
     """Format a purge's acknowledgements, including those by region in a multi-region cluster."""
     fields: PurgeAcks = {
         "acked": result.acked,
-        "of": result.of,
+        "expected_acks": result.of,
         "missing": list(result.missing),
         "early": list(result.early),
         "context": result.context,
     }
     if result.regions:
-        fields["regions"] = {name: {"acked": each.acked, "of": each.of} for name, each in result.regions.items()}
+        fields["regions"] = {name: {"acked": each.acked, "expected_acks": each.of} for name, each in result.regions.items()}
         fields["unreachable"] = list(result.unreachable)
     return fields
 
@@ -111,7 +111,7 @@ async def on_load(agent: AgentContext, request: web.Request) -> web.Response:
         return error_response(str(error))
     for listener in agent.load_listeners:
         listener(LoadReport(float(ai) if ai is not None else None, in_flight, queue, metrics, ttl_s))
-    return web.json_response(LoadTaken(taken=True, ttl_s=ttl_s))
+    return web.json_response(LoadTaken(accepted=True, ttl_s=ttl_s))
 
 
 async def body_of(request: web.Request) -> dict[str, Any]:

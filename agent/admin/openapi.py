@@ -5,7 +5,6 @@ from typing import Any, Final
 
 from agent.admin import responses as r
 from agent.admin.objectives import Objectives
-from agent.core.former_names import ADMIN_FIELDS, with_plain_fields
 from agent.core.schema import (
     ANYTHING,
     COUNT,
@@ -112,10 +111,9 @@ def build_document(specs: Iterable[FeatureSpec]) -> dict[str, Any]:
             merged.update(added)
     of_features = [name for name in status if name not in common["properties"]]
     components["Status"] = {**common, "properties": status, "required": [*common["required"], *of_features]}
-    document = {
+    return {
         "openapi": "3.1.0",
         "info": {"title": "Pilotfish agent admin API", "version": "1"},
         "paths": with_operation_ids(paths),
         "components": {"schemas": with_portable_arrays(components)},
     }
-    return with_plain_fields(document, ADMIN_FIELDS)

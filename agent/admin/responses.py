@@ -45,12 +45,12 @@ class Cache(CacheStatus, CacheListing):
 
 class RegionAcks(TypedDict):
     acked: Count
-    of: Count
+    expected_acks: Count
 
 
 class PurgeAcks(TypedDict, total=False):
     acked: Count
-    of: Count
+    expected_acks: Count
     missing: list[str]
     early: list[str]
     context: str
@@ -64,7 +64,7 @@ class Purged(PurgeAcks):
 
 
 class LoadTaken(TypedDict):
-    taken: bool
+    accepted: bool
     ttl_s: float
 
 

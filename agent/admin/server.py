@@ -15,7 +15,6 @@ from agent.admin import page, responses
 from agent.admin.api import AdminApi, RequestError, error_response
 from agent.admin.applications import on_load, on_purge
 from agent.admin.objectives import on_objectives
-from agent.core.former_names import ADMIN_FIELDS
 from agent.core.host_port import host_and_port
 from agent.framework.context import AgentContext, ReloadStatus
 from agent.framework.exposure import exposures, member_exposures
@@ -24,7 +23,6 @@ from agent.framework.spec import FeatureSpec, resolve
 from agent.proxy.telemetry.counters import CLASSES, LATENCY_BOUNDS_S, OUTCOMES
 from agent.proxy.telemetry.explain import explain, find
 from agent.runtime.origin_checks import foreign_site, known_name
-from agent.runtime.plain_fields import plain_fields
 from agent.runtime.runner import make_runner
 from agent.runtime.unix_socket import UnixSocket
 
@@ -64,7 +62,7 @@ class AdminServer:
     def _application(self) -> web.Application:
         app = web.Application(
             client_max_size=65_536,
-            middlewares=[_errors_as_json, _check_host, _check_origin, *self.agent.admin_middlewares, plain_fields(ADMIN_FIELDS)],
+            middlewares=[_errors_as_json, _check_host, _check_origin, *self.agent.admin_middlewares],
         )
         get, post = app.router.add_get, app.router.add_post
         self._add_health_routes(app.router)

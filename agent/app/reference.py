@@ -5,7 +5,6 @@ from typing import Final
 from agent.admin.metric_definitions import definitions
 from agent.admin.openapi import build_document
 from agent.app.registry import FEATURES
-from agent.core import former_names
 from agent.framework.metrics import COUNTER, GAUGE, HISTOGRAM, INFO
 
 CATALOGUE: Final = definitions(FEATURES)
@@ -49,13 +48,6 @@ _FOOTER: Final = """
 `flag`: see
 [troubleshooting](../operations/troubleshooting.md).
 """
-_FORMER_HEAD: Final = """\
-## Former names
-
-These names keep working beside the current ones: the agent exports both metrics, logs both events and returns both JSON fields.
-
-| former name | kind | labels or routes | current name |
-|---|---|---|---|"""
 
 
 def page() -> str:
@@ -66,20 +58,4 @@ def page() -> str:
         lines.append(f"| {', '.join(f'`{sample}`' for sample in sample_names(name))} | {kind} | {shown} | {meaning} |")
     for name, (kind, meaning) in PROCESS.items():
         lines.append(f"| {', '.join(f'`{sample}`' for sample in sample_names(name))} | {kind} |  | {meaning} |")
-    return "\n".join([*lines, _FOOTER, *_former_names(), ""])
-
-
-def _former_names() -> list[str]:
-    lines = [_FORMER_HEAD]
-    for new, old in former_names.METRICS.items():
-        kind, labels, _ = CATALOGUE[new]
-        samples = ", ".join(f"`{old}{suffix}`" for suffix in _SUFFIXES[kind])
-        lines.append(f"| {samples} | {kind} | {', '.join(f'`{label}`' for label in labels)} | `{sample_names(new)[0]}` |")
-    lines += [f"| `{old}` | log event | | `{new}` |" for new, old in former_names.LOG_EVENTS.items()]
-    for api, fields in (("admin", former_names.ADMIN_FIELDS), ("coordinator", former_names.COORDINATOR_FIELDS)):
-        routes: dict[tuple[str, str], list[str]] = {}
-        for route, renamed in fields.items():
-            for names in renamed.items():
-                routes.setdefault(names, []).append(f"`{route}`")
-        lines += [f"| `{old}` | {api} API field | {', '.join(where)} | `{new}` |" for (old, new), where in routes.items()]
-    return lines
+    return "\n".join([*lines, _FOOTER])

@@ -121,18 +121,20 @@ def health(found: dict[str, Any]) -> RenderableType:
     """Render this agent's health, the member counts and the unhealthy members."""
     own = Text(f"{plain(found['name'])}: ")
     own.append_text(_level(found["health"]))
-    score, trouble = found["health_score"], found.get("trouble")  # absent in older builds
-    if not trouble:
+    score, problem = found["health_score"], found["problem"]
+    if not problem:
         own.append("; local health is good" if score == 0 else f"; local health is degraded (score {score}: probe timeouts are extended)")
     own.append("; encrypted" if found["encrypted"] else "; NOT encrypted", style="" if found["encrypted"] else "yellow")
     parts: list[RenderableType] = [own, _totals(found["counts"])]
-    if trouble:
-        parts.append(Text(plain(trouble), style="red"))
-    if found["withheld"]:
-        parts.append(Text(f"not announced because the health check fails: {plain(', '.join(found['withheld']))}", style="yellow"))
-    if found["unwell"]:
+    if problem:
+        parts.append(Text(plain(problem), style="red"))
+    if found["failing_announcements"]:
+        parts.append(
+            Text(f"not announced because the health check fails: {plain(', '.join(found['failing_announcements']))}", style="yellow")
+        )
+    if found["unhealthy_members"]:
         table = columns("unhealthy", "state", "says")
-        for row in found["unwell"]:
+        for row in found["unhealthy_members"]:
             level = _level({"level": row["level"], "reason": row["reason"]}) if row["level"] else Text("-")
             table.add_row(Text(plain(row["name"])), Text(row["state"], style=COLOURS[row["state"]]), level)
         parts.append(table)
@@ -151,16 +153,18 @@ def keys(found: dict[str, Any]) -> RenderableType:
 
 def keys_changed(found: dict[str, Any]) -> RenderableType:
     """Render a key rotation step: acknowledgements, errors, and how many members hold each key."""
-    everywhere = found["acknowledged"] == found["of"] and not found["errors"]
+    everywhere = found["acknowledged"] == found["expected_acks"] and not found["errors"]
     where = "by members of the cluster" if found["scope"] == "cluster" else "by this agent only: repeat the command on every other agent"
     parts: list[RenderableType] = [
-        Text(f"{found['op']}: acknowledged {found['acknowledged']} of {found['of']} {where}", style="" if everywhere else "yellow")
+        Text(
+            f"{found['op']}: acknowledged {found['acknowledged']} of {found['expected_acks']} {where}", style="" if everywhere else "yellow"
+        )
     ]
     parts.extend(Text(f"  {plain(name)}: {plain(error)}", style="red") for name, error in sorted(found["errors"].items()))
     parts.extend(Text(f"  {plain(name)}: has left; if it returns, it needs the new keys", style="yellow") for name in found.get("left", ()))
     table = columns("fingerprint", "primary", "members", "primary on", right=("members", "primary on"))
     for row in found["keys"]:
-        counts = (f"{row.get(name, '?')} of {found['of']}" for name in ("members", "sealing"))
+        counts = (f"{row.get(name, '?')} of {found['expected_acks']}" for name in ("members", "encrypting_members"))
         table.add_row(plain(row["fingerprint"]), "yes" if row["primary"] else "", *counts)
     return Group(*parts, table)
 

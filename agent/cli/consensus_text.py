@@ -57,13 +57,14 @@ def status(found: dict[str, Any]) -> RenderableType:
 
 def regions(found: dict[str, Any]) -> RenderableType:
     """Render the global group's status and its regions."""
+    representative = f", represented by {found['is_representative']}" if found["is_representative"] else ""
     lines = [
         ("global group", f"{found['group']} {found['group_id']}".strip()),
-        ("this region", f"{found['region']}: {found['state']}" + (f", represented by {found['acts']}" if found["acts"] else "")),
-        ("leading region", found["leader_region"] or f"none for {found['without_s']:.0f} s"),
+        ("this region", f"{found['region']}: {found['state']}{representative}"),
+        ("leading region", found["leader_region"] or f"none for {found['leaderless_s']:.0f} s"),
         ("term", str(found["term"])),
         ("committed, applied", f"{found['commit']}, {found['applied']}"),
-        ("local copy", "of unknown age" if found["fresh_s"] is None else f"at most {found['fresh_s']:.1f} s old"),
+        ("local copy", "of unknown age" if found["staleness_s"] is None else f"at most {found['staleness_s']:.1f} s old"),
     ]
     if found["reason"]:
         lines.append(("waiting for" if found["state"] != "off" else "off", found["reason"]))
@@ -103,7 +104,7 @@ def mode(found: dict[str, Any]) -> RenderableType:
     lines = [
         ("mode", f"{found['mode']}{', pinned' if found['pinned'] else ''}{', switching' if found['switching'] else ''}"),
         ("epoch", f"{found['epoch']}, after index {found['since_index']}, since {since}"),
-        ("reason", found["why"]),
+        ("reason", found["reason"]),
         ("election", f"{found['election_ms']} ms, set through the log" if found["election_ms"] else ""),
         ("configured", found["configured"]),
     ]
@@ -114,10 +115,10 @@ def mode(found: dict[str, Any]) -> RenderableType:
     keyless = [name for name, known in found["keys"].items() if not known]
     if keyless:
         lines.append(("without key", ", ".join(sorted(keyless))))
-    consent = found["consent"]
-    if consent is not None:
+    approvals = found["approvals"]
+    if approvals is not None:
         lines.append(
-            ("requested here", f"{consent['mode']}; requested by {plural(consent['voters'], 'voter')}, {consent['needed']} required")
+            ("requested here", f"{approvals['mode']}; requested by {plural(approvals['voters'], 'voter')}, {approvals['needed']} required")
         )
     if found["suspicions"]:
         lines.append(("suspicions", ", ".join(f"{kind} {count}" for kind, count in sorted(found["suspicions"].items()))))
@@ -132,11 +133,11 @@ def mode(found: dict[str, Any]) -> RenderableType:
 def _rules(rules: dict[str, Any] | None) -> list[tuple[str, str]]:
     if rules is None:
         return []
-    stats, advice = rules["figures"], rules["advice"]
+    stats, advice = rules["metrics"], rules["advice"]
     advised = f"{advice['mode']}, election {advice['election_ms']} ms: {advice['gain']:.0%} lower command latency" if advice else ""
     return [
         ("model recommends", advised),
-        ("rules recommend", f"{rules['wish']}: {rules['why']}" if rules["wish"] else "nothing yet"),
+        ("rules recommend", f"{rules['recommendation']}: {rules['reason']}" if rules["recommendation"] else "nothing yet"),
         (
             "metrics",
             (
@@ -149,10 +150,10 @@ def _rules(rules: dict[str, Any] | None) -> list[tuple[str, str]]:
 
 def ordered_mode(found: dict[str, Any]) -> str:
     """Describe the result of a mode change request."""
-    consent = found["consent"]
-    if consent is not None:
+    approvals = found["approvals"]
+    if approvals is not None:
         return (
-            f"{consent['mode']} is requested by {plural(consent['voters'], 'voter')}, {consent['needed']} required: "
+            f"{approvals['mode']} is requested by {plural(approvals['voters'], 'voter')}, {approvals['needed']} required: "
             "repeat the command on the "
             "other voters"
         )
@@ -166,7 +167,7 @@ def members(rows: list[dict[str, Any]]) -> RenderableType:
         table.add_row(
             Text(plain(row["name"])),
             Text(row["role"], style=ROLES[row["role"]]),
-            Text(row["becomes"]),
+            Text(row["pending_role"]),
             Text("yes" if row["alive"] else "no", style="" if row["alive"] else "red"),
             Text(plain(row["zone"])),
             Text(plain(row["region"])),

@@ -59,14 +59,14 @@ class KeyRotation:
             "op": operation,
             "scope": "cluster" if local.of > 1 or regions else "local",
             "acknowledged": local.acknowledged + sum(each.acknowledged for each in remote.values()),
-            "of": local.of + sum(each.of for each in remote.values()),
+            "expected_acks": local.of + sum(each.of for each in remote.values()),
             "errors": errors,
             "left": left,
             "keys": [
-                {"fingerprint": name, "primary": name in own[:1], "members": count, "sealing": encrypting[name]}
+                {"fingerprint": name, "primary": name in own[:1], "members": count, "encrypting_members": encrypting[name]}
                 for name, count in holders.items()
             ],
-            "regions": {name: {"acknowledged": each.acknowledged, "of": each.of} for name, each in sorted(regions.items())},
+            "regions": {name: {"acknowledged": each.acknowledged, "expected_acks": each.of} for name, each in sorted(regions.items())},
         }
 
     async def _check(self, operation: str, key: str, *, force: bool) -> None:
@@ -79,10 +79,11 @@ class KeyRotation:
         row = next(each for each in found["keys"] if each["fingerprint"] == name)
         if operation == "use" and row["members"] < found["acknowledged"]:
             raise ValueError(
-                f"{found['acknowledged'] - row['members']} of {found['of']} members do not have the key; install it again first"
+                f"{found['acknowledged'] - row['members']} of {found['expected_acks']} members do not have the key; install it again first"
             )
-        if operation == "remove" and row["sealing"]:
-            raise ValueError(f"{row['sealing']} of {found['of']} members still encrypt with the key; switch them to the other key first")
+        if operation == "remove" and row["encrypting_members"]:
+            members = f"{row['encrypting_members']} of {found['expected_acks']} members"
+            raise ValueError(f"{members} still encrypt with the key; switch them to the other key first")
         missing = sorted(name for name, text in found["errors"].items() if text != FOREIGN)
         if missing and not force:
             raise ValueError(

@@ -255,7 +255,7 @@ class ClusterNode(ClusterState):
                 "encrypted": self.keys.ring is not None,
                 "health_score": self.swim.health,
                 "health": health_json(health if isinstance(health, Health) else Health()),
-                "trouble": self._problem(),
+                "problem": self._problem(),
             },
             "members": [member_json(each, self.facts_of(each.name)) for each in sorted(rows, key=lambda each: each.name)],
             "keys": self.keys.fingerprints(),

@@ -100,7 +100,7 @@ class LocalMember(TypedDict):
     encrypted: bool
     health_score: Annotated[int, Meta(ge=0, le=8)]
     health: HealthStatus
-    trouble: str
+    problem: str
 
 
 class KeyStatus(TypedDict):
@@ -139,12 +139,12 @@ class KeyUse(TypedDict):
     fingerprint: str
     primary: bool
     members: Count
-    sealing: Count
+    encrypting_members: Count
 
 
 class Acknowledgements(TypedDict):
     acknowledged: Count
-    of: Count
+    expected_acks: Count
 
 
 class KeysChanged(Acknowledgements):

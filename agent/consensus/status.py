@@ -21,7 +21,7 @@ class MemberStatus(TypedDict):
     name: str
     id: Count
     role: Role
-    becomes: PendingRole
+    pending_role: PendingRole
     zone: str
     region: str
     priority: Count
@@ -63,8 +63,8 @@ class GroupProgress(TypedDict):
     applied: Count
     machine_time_ms: Count
     revision: Count
-    fresh_s: float | None
-    under_way: Count
+    staleness_s: float | None
+    in_flight: Count
     peers: dict[str, PeerLinkStatus]
 
 
@@ -111,10 +111,10 @@ class ModeMetrics(TypedDict):
 
 class SelectorStatus(TypedDict):
     advice: ModeAdvice | None
-    wish: OptionalMode
-    why: str
+    recommendation: OptionalMode
+    reason: str
     windows: Count
-    figures: ModeMetrics
+    metrics: ModeMetrics
 
 
 class ModeStatus(TypedDict):
@@ -122,14 +122,14 @@ class ModeStatus(TypedDict):
     epoch: Count
     since_index: Count
     since_s: Count
-    why: str
+    reason: str
     pinned: bool
     configured: ModeSetting
     switching: bool
     blank: bool
     refused: str
     keys: dict[str, bool]
-    consent: ModeApprovals | None
+    approvals: ModeApprovals | None
     suspicions: dict[str, Count]
     election_ms: Count
     rules: SelectorStatus | None

@@ -225,12 +225,12 @@ class Coordinator:
         leader = self.leader()
         return {
             "id": self.identity,
-            "leads": self.leads(),
+            "is_leader": self.leads(),
             "leader": leader.id if leader is not None else "",
             "term": self.term.number if self.term is not None else 0,
             "build": self.replicas.own.build,
             "uptime_s": round(self.context.wall() - self.started_at, 1),
-            "store": {"kind": self.context.config.store.kind, "available": not store_error, "trouble": store_error},
+            "store": {"kind": self.context.config.store.kind, "available": not store_error, "problem": store_error},
             "replicas": rows,
         }
 

@@ -35,7 +35,7 @@ class UpstreamSummary(TypedDict):
     panic: bool
     breaker: BreakerState
     concurrency_limit: float
-    retries_under_way: Count
+    retries_in_flight: Count
     refused: dict[str, Count]
 
 

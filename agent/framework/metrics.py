@@ -16,8 +16,6 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import accumulate
 from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, Protocol, TypeAlias, TypeVar
 
-from agent.core import former_names
-
 if TYPE_CHECKING:  # the first scrape imports them, because they would delay start-up
     from prometheus_client.core import Metric
     from prometheus_client.samples import Exemplar
@@ -67,9 +65,8 @@ class Families:
         self._families[name] = self._classes[INFO](name, self._definitions[name][2], value=value)
 
     def metrics(self) -> list["Metric"]:
-        """In definition order, followed by the renamed ones under their former names."""
-        current = [self._families[name] for name in self._definitions if name in self._families]
-        return current + [_renamed(one, former_names.METRICS[one.name]) for one in current if one.name in former_names.METRICS]
+        """In definition order."""
+        return [self._families[name] for name in self._definitions if name in self._families]
 
 
 class Distribution(Protocol):
@@ -161,11 +158,3 @@ def _as_tuple(labels: Labels) -> tuple[str, ...]:
 
 def _pairs(samples: Mapping[Labels, Any] | Iterable[tuple[Labels, Any]]) -> Iterable[tuple[Labels, Any]]:
     return samples.items() if isinstance(samples, Mapping) else samples
-
-
-def _renamed(metric: "Metric", name: str) -> "Metric":
-    from prometheus_client.core import Metric
-
-    copy = Metric(name, f"The former name of {metric.name}", metric.type)
-    copy.samples = [sample._replace(name=name + sample.name.removeprefix(metric.name)) for sample in metric.samples]
-    return copy

@@ -89,7 +89,7 @@ class ObjectPrefetcher:
         return {
             **stats.counts(),
             "precision": round((stats.used + stats.late) / done, 4) if done else None,
-            "under_way": planner.budget.in_flight,
+            "in_flight": planner.budget.in_flight,
             "contexts": len(planner.chain),
             "visitors": len(planner.trails),
             "ranker": "",

@@ -10,7 +10,6 @@ import sys
 import time
 from typing import Any, Final
 
-from agent.core.former_names import LOG_EVENTS
 from agent.runtime.redaction import redact_values
 
 LEVELS: Final = {"debug": 0, "info": 1, "warning": 2, "error": 3}
@@ -36,11 +35,9 @@ class Logger:
         self.form = form
 
     def write(self, level: str, event: str, **details: Any) -> None:
-        """Log one event. Details must be plain values. A renamed event is also logged under its former name."""
+        """Log one event. Details must be plain values."""
         if LEVELS[level] < self.threshold:
             return
-        if event in LOG_EVENTS:
-            self.write(level, LOG_EVENTS[event], **details)
         now = time.time()
         if int(now) != self._second:
             self._second = int(now)

@@ -44,7 +44,7 @@ class Coordinators(Pilotfish):
     def leader(self) -> int:
         for number in self._members.running:
             try:
-                if json.loads(get(self._replicas[number], "/healthz", 1.0)[2])["leads"]:
+                if json.loads(get(self._replicas[number], "/healthz", 1.0)[2])["is_leader"]:
                     return number
             except (OSError, ValueError):
                 continue

@@ -61,7 +61,7 @@ class Cache:
 
         cluster: purge on every agent.
         soft: allow the responses to be served stale.
-        wait_s: wait for acknowledgements; the result then has `acked`, `of` and `missing`.
+        wait_s: wait for acknowledgements; the result then has `acked`, `expected_acks` and `missing`.
         after: the `context` of a purge that must be applied first.
         """
         given = {"url": url, "prefix": prefix, "host": host, "tag": tag, "service": service}

@@ -52,7 +52,7 @@ class Faults:
     def _kill_acting(self) -> str:
         who = ""
         with contextlib.suppress(OSError):
-            who = self.realm.globally(self.random.choice(self.realm.running))["acts"]
+            who = self.realm.globally(self.random.choice(self.realm.running))["is_representative"]
         if who in self.realm.running:
             self._kill(who)
         return f"kill {who or 'nobody'}, who acts"

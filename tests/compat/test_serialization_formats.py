@@ -168,7 +168,7 @@ def form(kind: type[msgspec.Struct]) -> dict[str, Any]:
     config = kind.__struct_config__
     told = msgspec.inspect.type_info(kind)
     assert isinstance(told, msgspec.inspect.StructType)
-    fields = [[field.name, encoded_as(field.type), field.required] for field in told.fields]
+    fields = [[field.encode_name, encoded_as(field.type), field.required] for field in told.fields]
     return {"array": config.array_like, "strict": config.forbid_unknown_fields, "tag": config.tag, "fields": fields}
 
 

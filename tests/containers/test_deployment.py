@@ -102,7 +102,7 @@ def test_a_sharded_chat_is_updated_scaled_and_released_without_a_failure():
         reader.follow("sleep")
         released = reader.settle("chat-canary", 2, "3")
         (rollout,) = reader.coordinator("rollouts/chat")
-        assert [event["share"] for event in rollout["history"] if event["who"] == "coordinator"][:2] == [0.5, 1.0], rollout
+        assert [event["share"] for event in rollout["history"] if event["actor"] == "coordinator"][:2] == [0.5, 1.0], rollout
         assert released["reconnects"] >= shrunk["reconnects"] + len(ROOMS)
 
         reader.follow("delete deployment")

@@ -42,7 +42,7 @@ function endpoint(row, slowest, clustered) {
     number(count(row.failures), share > 0.05 ? "bad-text" : ""),
     h("td", {}, [row.region, row.zone].filter(Boolean).join("/") || "–"),
     h("td", { title: row.origin }, row.origin === "static" ? h("span", { class: "dim" }, "configured") : row.origin),
-    clustered && h("td", {}, peers(row.peers_say)));
+    clustered && h("td", {}, peers(row.peer_reports)));
 }
 
 function peers(told) {

@@ -76,7 +76,7 @@ def _members(admin: Admin, args: argparse.Namespace) -> int:
 def _health(admin: Admin, args: argparse.Namespace) -> int:
     found = admin.get("/cluster/health")
     text.print_result(args.json, found, lambda: text.health(found))
-    return 1 if found["unwell"] or found["health_score"] or found.get("trouble") or found["health"]["level"] != "ok" else 0
+    return 1 if found["unhealthy_members"] or found["health_score"] or found.get("problem") or found["health"]["level"] != "ok" else 0
 
 
 def _keys(admin: Admin, args: argparse.Namespace) -> int:
@@ -96,7 +96,7 @@ def _keys(admin: Admin, args: argparse.Namespace) -> int:
         wish["key"] = (sys.stdin.read() if args.key == "-" else Path(args.key).read_text(encoding="ascii")).strip()
     found = admin.post("/cluster/keys", wish)
     text.print_result(args.json, found, lambda: text.keys_changed(found))
-    return 0 if found["acknowledged"] == found["of"] and not found["errors"] else 1
+    return 0 if found["acknowledged"] == found["expected_acks"] and not found["errors"] else 1
 
 
 def _leave(admin: Admin, args: argparse.Namespace) -> int:

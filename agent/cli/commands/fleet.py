@@ -94,7 +94,7 @@ def _replicas(found: dict[str, Any]) -> RenderableType:
             Text(text.plain(row["build"])),
         )
     store = found["store"]
-    summary = f"store: {store['kind']}" + ("" if store["available"] else f", unavailable: {text.plain(store['trouble'])}")
+    summary = f"store: {store['kind']}" + ("" if store["available"] else f", unavailable: {text.plain(store['problem'])}")
     warning = "" if found["leader"] else "\nno leader: the coordinator cannot make changes"
     return Group(table, Text(summary + warning, style="red" if warning or not store["available"] else ""))
 

@@ -48,7 +48,7 @@ def run(args: argparse.Namespace) -> int:
         print(f"pilotfish purge: {plain(problem)}", file=sys.stderr)
     elif not result["purged"] and not args.all:
         warn("purge", "no cached response on this agent matched")
-    is_alone = result.get("of", 1) == 1
+    is_alone = result.get("expected_acks", 1) == 1
     return 1 if unconfirmed or (problem and is_alone) else 0
 
 
@@ -65,8 +65,8 @@ def _unknown_service(admin: Admin, name: str) -> str:
 
 def _describe(result: dict[str, Any], unconfirmed: list[str]) -> str:
     line = f"{result['purged']} response(s) {'marked stale' if result['soft'] else 'purged'} on this agent"
-    if result.get("of", 1) > 1:
-        line += f"; {result['acked']} of {result['of']} agents confirmed"
+    if result.get("expected_acks", 1) > 1:
+        line += f"; {result['acked']} of {result['expected_acks']} agents confirmed"
     if unconfirmed:
         line += f"; not confirmed by {plain(', '.join(unconfirmed))}"
     return line

@@ -131,15 +131,15 @@ def _one(row: dict[str, Any]) -> RenderableType:
         f"  {row['now']}" if row["now"] else "",
         (
             f"  {row['requests']} requests evaluated in this step; regression scores: errors {evidence['errors']}, latency "
-            f"{evidence['slow']} (fails at {evidence['suffices']})"
+            f"{evidence['slow']} (fails at {evidence['threshold']})"
         ),
         *(f"  waiting for {agent}" for agent in row["missing"][:5]),
-        f"  unreachable, and may still use the previous traffic split: {', '.join(row['unreached'][:5])}" if row["unreached"] else "",
+        f"  unreachable, and may still use the previous traffic split: {', '.join(row['unreachable'][:5])}" if row["unreachable"] else "",
         *(f"  refused by {agent}: {why}" for agent, why in sorted(row["refused"].items())[:5]),
     ]
     for one in row["history"]:
         at = datetime.fromtimestamp(one["at"]).isoformat(" ", "seconds")
-        lines.append(f"  {at}  {one['share']:6.1%}  {one['what']} ({one['who']}){': ' + one['why'] if one['why'] else ''}")
+        lines.append(f"  {at}  {one['share']:6.1%}  {one['action']} ({one['actor']}){': ' + one['reason'] if one['reason'] else ''}")
     return Group(*(Text(text.plain(line)) for line in lines if line))
 
 
@@ -155,9 +155,9 @@ def _restart(coordinator: Coordinator, args: argparse.Namespace) -> int:
         found = coordinator.post(f"/v1/restart/{args.do}")
 
     def shown() -> RenderableType:
-        lines = [f"{found['phase']}: {found['done']} of {plural(found['of'], 'agent')} restarted", found["why"]]
+        lines = [f"{found['phase']}: {found['done']} of {plural(found['total'], 'agent')} restarted", found["reason"]]
         lines += [
-            f"restarting: {', '.join(found['away'])}" if found["away"] else "",
+            f"restarting: {', '.join(found['restarting'])}" if found["restarting"] else "",
             f"lost: {', '.join(found['lost'])}" if found["lost"] else "",
         ]
         return Group(*(Text(text.plain(line)) for line in lines if line))

@@ -71,13 +71,13 @@ def _all(found: list[dict[str, Any]]) -> RenderableType:
         return Text("no service is autoscaled: start with `pilotfish scaling set SERVICE max_replicas=10`")
     table = text.columns("service", "replicas", "recommended", "load", "prepared for", "enabled", "price per hour")
     for row in found:
-        stats = (row["current"], row["replicas"], _number(row["load"]), _number(row["load_ahead"]))
+        stats = (row["current"], row["replicas"], _number(row["load"]), _number(row["predicted_load"]))
         table.add_row(Text(text.plain(row["service"])), *map(str, stats), "yes" if row["apply"] else "dry run", _number(row["price_hour"]))
     return table
 
 
 def _one(row: dict[str, Any]) -> RenderableType:
-    error_line = f"error: {text.plain(row['trouble'])}" if row["trouble"] else ""
+    error_line = f"error: {text.plain(row['problem'])}" if row["problem"] else ""
     if not row["at"]:
         return Text(error_line or f"{text.plain(row['service'])}: no decision yet")
     mode = "enabled" if row["apply"] else "dry run"
@@ -88,7 +88,7 @@ def _one(row: dict[str, Any]) -> RenderableType:
             f"  on {', '.join((f'{name}: {count}' for name, count in row['pools'].items()))}, at {_number(row['price_hour'])} per hour"
         )
     if row["spot"]:
-        risk = f"{row['spot']:.0%} of the capacity is spot: expect {row['lost_hour']:.2g} replica interruptions per hour"
+        risk = f"{row['spot']:.0%} of the capacity is spot: expect {row['preemptions_per_hour']:.2g} replica interruptions per hour"
         lines.append(f"  {risk}; all spot replicas can be interrupted at once")
     return Text("\n".join([*map(text.plain, lines), *([error_line] if error_line else [])]))
 

@@ -14,7 +14,6 @@ from agent.cli import cluster_text as text
 from agent.cli import coordinator_client
 from agent.cli.coordinator_client import Coordinator, CoordinatorError
 from agent.cli.unmatched import warn, with_nearest
-from agent.core.former_names import SHARD_POLICY
 
 ROWS_MAX = 40
 """Maximum slices or moves shown. `--json` lists all."""
@@ -85,7 +84,7 @@ def _sets(found: dict[str, Any]) -> RenderableType:
     for row in found["sets"]:
         values = (row["owners"], row["slices"], row["moving"], row["pinned"], f"{row['imbalance']:.2f}", row["version"])
         table.add_row(Text(text.plain(row["name"])), row["mode"], *map(str, values))
-    overrides = [f"{kind}: {', '.join(map(text.plain, found[kind]))}" for kind in ("drained", "buried") if found[kind]]
+    overrides = [f"{kind}: {', '.join(map(text.plain, found[kind]))}" for kind in ("drained", "removed") if found[kind]]
     warnings = [text.plain(f"{row['name']}: {warning}") for row in found["sets"] for warning in row.get("warnings", ())]
     notes = overrides + warnings
     if not notes and not found["sets"]:
@@ -120,7 +119,7 @@ def _set(found: dict[str, Any]) -> RenderableType:
             )
         )
     parts.extend(Text(text.plain(warning)) for warning in found.get("warnings", ()))
-    parts.extend(Text(text.plain(f"version {one['version']}: {one['plan']['why']}")) for one in found["plans"][-5:])
+    parts.extend(Text(text.plain(f"version {one['version']}: {one['plan']['reason']}")) for one in found["plans"][-5:])
     return Group(*parts)
 
 
@@ -131,12 +130,12 @@ def _plan(coordinator: Coordinator, args: argparse.Namespace) -> int:
 
 
 def _moves(found: dict[str, Any]) -> RenderableType:
-    parts: list[RenderableType] = [Text(text.plain(found["why"]))]
+    parts: list[RenderableType] = [Text(text.plain(found["reason"]))]
     if found["moves"]:
-        table = text.columns("slots", "from", "to", "load", "why")
+        table = text.columns("slots", "from", "to", "load", "reason")
         for move in found["moves"][:ROWS_MAX]:
             names = (text.plain(", ".join(move["before"]) or "none"), text.plain(", ".join(move["after"])))
-            table.add_row(f"{move['start']}-{move['end'] - 1}", *names, f"{move['load']:.2%}", text.plain(move["why"]))
+            table.add_row(f"{move['start']}-{move['end'] - 1}", *names, f"{move['load']:.2%}", text.plain(move["reason"]))
         parts.append(table)
     if len(found["moves"]) > ROWS_MAX:
         parts.append(Text(f"and {len(found['moves']) - ROWS_MAX} more moves"))
@@ -192,8 +191,7 @@ def _policy(coordinator: Coordinator, args: argparse.Namespace) -> int:
                 policy[name] = int(value) if value.removeprefix("-").isdecimal() else value
 
     found = coordinator.change(_path(args, "/policy"), read, changed) if args.change else read()
-    shown = {name: value for name, value in found.items() if SHARD_POLICY.get(name) not in found}
-    text.print_result(args.json, found, lambda: "\n".join(f"{name}: {text.plain(str(value))}" for name, value in shown.items()))
+    text.print_result(args.json, found, lambda: "\n".join(f"{name}: {text.plain(str(value))}" for name, value in found.items()))
     if args.change:
         with suppress(CoordinatorError):
             _warn_if_unowned(coordinator, args.set)
@@ -217,7 +215,7 @@ _COMMANDS: dict[str, Callable[[Coordinator, argparse.Namespace], int]] = {
     "plan": _plan,
     "move": _move,
     "drain": _owner("drained"),
-    "bury": _owner("buried"),
+    "bury": _owner("removed"),
     "policy": _policy,
     "forgive": _forgive,
 }

@@ -75,8 +75,8 @@ def _tiers(status: dict[str, Any]) -> list[str]:
     found = []
     for tier in status.get("tiers", ()):
         healthy = sum(node["reads"] == node["writes"] == "closed" for node in tier["nodes"])
-        failing = "".join(f", {node['address']} {node['why']}" for node in tier["nodes"] if node["why"])
-        error = f", {tier['trouble']}" if tier["trouble"] else ""
+        failing = "".join(f", {node['address']} {node['reason']}" for node in tier["nodes"] if node["reason"])
+        error = f", {tier['problem']}" if tier["problem"] else ""
         found.append(f"  {tier['name']}: Redis ({tier['mode']}), {healthy} of {len(tier['nodes'])} nodes healthy{failing}{error}")
     return found
 

@@ -11,10 +11,8 @@ from urllib.parse import urldefrag
 
 from agent.cli import http_client
 from agent.cli.admin_client import Admin, AdminError, add_admin
-from agent.core.former_names import ADMIN_FIELDS
 
-PLAIN = {"beyond": "remote cache", **{path.removeprefix("steps."): new for path, new in ADMIN_FIELDS["/why"].items()}}
-"""What to print for names that the JSON keeps for compatibility."""
+STEP_TITLES = {"beyond": "remote cache"}
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -78,9 +76,9 @@ def as_text(found: dict[str, Any]) -> str:
         lines.append(f"  {found['flag']}: {found['flag_meaning']}; {found['detail']}")
     for step in found["steps"]:
         at = f"{step['at_ms']:8.3f} ms" if "at_ms" in step else " " * 11
-        fields = {PLAIN.get(key, key): value for key, value in step.items() if key not in ("step", "at_ms", "compared")}
+        fields = {key: value for key, value in step.items() if key not in ("step", "at_ms", "compared")}
         rest = ", ".join(f"{key}={_short(value)}" for key, value in fields.items() if value not in ("", None, []))
-        lines.append(f"{at}  {PLAIN.get(step['step'], step['step'])}: {rest}".removesuffix(": "))
+        lines.append(f"{at}  {STEP_TITLES.get(step['step'], step['step'])}: {rest}".removesuffix(": "))
         lines.extend(dict.fromkeys(f"{'':15}{_candidate(row)}" for row in step.get("compared", [])))  # a sole endpoint is drawn twice
     configured = {path: row for path, row in found.get("settings", {}).items() if row["source"] != "default"}
     if configured:

@@ -232,7 +232,7 @@ def _redis_rights(status: Found) -> Iterator[Finding]:
             text = f"{tier['name']}: Redis has denied {', '.join(denied)} in the last minute"
             yield Finding(grave=True, what=text, do="give its user the rights in docs/guides/tiers.md#redis-requirements")
     coherence = status.get("coherence") or {}
-    for name, tracking in coherence.get("guards", {}).items():
+    for name, tracking in coherence.get("tracking", {}).items():
         if tracking["refused"] and not tracking["of"]:
             text = f"{name}: Redis refuses client tracking, so objects are read from Redis instead of L1: {tracking['refused']}"
             advice = "allow PING, CLIENT TRACKING and CLIENT CACHING and restart the agent; see docs/guides/tiers.md#redis-requirements"
@@ -248,13 +248,13 @@ def _parts(found: Found) -> Iterator[Finding]:
     status = found.get("/status", {})
     yield from _redis_rights(status)
     for tier in status.get("tiers", ()):
-        if tier.get("trouble"):
-            yield Finding(grave=True, what=f"{tier['name']}: {tier['trouble']}", do="check the Redis requirements in docs/guides/tiers.md")
+        if tier.get("problem"):
+            yield Finding(grave=True, what=f"{tier['name']}: {tier['problem']}", do="check the Redis requirements in docs/guides/tiers.md")
         for node in tier["nodes"]:
-            if node["why"]:
+            if node["reason"]:
                 yield Finding(
                     grave=True,
-                    what=f"{tier['name']}: {node['address']}: {node['why']}",
+                    what=f"{tier['name']}: {node['address']}: {node['reason']}",
                     do="`pilotfish redis check`; docs/operations/troubleshooting.md",
                 )
     lost = (status.get("objects") or {}).get("writes_lost", 0)
@@ -267,14 +267,14 @@ def _parts(found: Found) -> Iterator[Finding]:
 
 
 def _cluster(found: Found) -> Iterator[Finding]:
-    problem = found.get("/cluster/health", {}).get("trouble")
+    problem = found.get("/cluster/health", {}).get("problem")
     if problem:
         yield Finding(
             grave=True,
             what=problem,
             do="docs/operations/cluster.md: members need one name and key, distinct ids, TCP and UDP",
         )
-    for each in found.get("/cluster/health", {}).get("withheld", ()):
+    for each in found.get("/cluster/health", {}).get("failing_announcements", ()):
         yield Finding(
             grave=True,
             what=f"{each} is not announced because its health check fails",

@@ -22,9 +22,9 @@ class GlobalStatus(GroupProgress):
     region: str
     role: RegionRole
     state: RegionState
-    acts: str
+    is_representative: str
     leader_region: str
     lag: Count
-    without_s: float
+    leaderless_s: float
     address: str
     regions: list[RegionStatus]

@@ -135,10 +135,10 @@ class ModeSelector:
             "advice": None
             if last is None
             else {"mode": NAMES[last.mode], "election_ms": last.tuning.election_ms, "gain": last.gain, "due": self.advice is not None},
-            "wish": NAMES[self.recommendation.mode] if self.recommendation is not None else "",
-            "why": self.recommendation.why if self.recommendation is not None else "",
+            "recommendation": NAMES[self.recommendation.mode] if self.recommendation is not None else "",
+            "reason": self.recommendation.why if self.recommendation is not None else "",
             "windows": self.windows,
-            "figures": {
+            "metrics": {
                 "voters": stats.voters,
                 "commands_s": stats.commands_s,
                 "conflicts": stats.conflicts,

@@ -1,6 +1,7 @@
 """Decodes request bodies into typed structs."""
 
 import re
+from collections.abc import Mapping
 from typing import Any, Final, TypeVar
 
 import msgspec
@@ -24,14 +25,18 @@ def check_etag(request: web.Request, policy: Struct | dict[str, Any] | None) -> 
         raise ApiError(412, "changed", "the policy has changed since it was read", NO)
 
 
-async def read_body(request: web.Request, kind: type[T]) -> T:
+async def read_body(request: web.Request, kind: type[T], stored_names: Mapping[str, str] | None = None) -> T:
     """Decode the body, treating an empty one as `{}`.
 
-    Durations, sizes and fractions may have units. Raises ApiError (400) naming the field.
+    Durations, sizes and fractions may have units. Raises ApiError (400) naming the field. If the body spells a field as the store
+    does (`stored_names`), the error gives its name in the API.
     """
     document: Any = None
     try:
         document = msgspec.json.decode(await request.read() or b"{}")
+        for name, stored in (stored_names or {}).items():
+            if isinstance(document, dict) and stored in document:
+                raise ApiError(400, "bad_request", f"{stored}: this field is now called {name}", NO)
         return msgspec.convert(with_numbers(document, kind), kind)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         raise ApiError(400, "bad_request", _number_error(str(error), document) or f"body: {error}", NO) from None

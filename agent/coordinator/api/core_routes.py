@@ -79,7 +79,7 @@ class CoreRoutes:
         )
 
     async def healthz(self, request: web.Request) -> web.Response:
-        return web.json_response(Alive(status="ok", id=self._coordinator.identity, leads=self._coordinator.leads()))
+        return web.json_response(Alive(status="ok", id=self._coordinator.identity, is_leader=self._coordinator.leads()))
 
     async def readyz(self, request: web.Request) -> web.Response:
         leader = self._coordinator.leader()

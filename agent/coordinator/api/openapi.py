@@ -6,7 +6,6 @@ from typing import Any, Final
 
 from agent import __version__
 from agent.coordinator.part import Route
-from agent.core.former_names import COORDINATOR_FIELDS, with_plain_fields
 from agent.core.schema import Schema, ref, response_schema, with_portable_arrays
 from agent.runtime.api.errors import ErrorBody
 
@@ -42,7 +41,7 @@ def document(routes: Iterable[Route], components: dict[str, Schema]) -> dict[str
         if route.role != "anyone":
             operation["security"] = [{"token": []}, {"certificate": []}]
         paths.setdefault(path, {})[method] = operation
-    described = {
+    return {
         "openapi": "3.1.0",
         "info": {"title": "Pilotfish coordinator API", "version": __version__},
         "paths": paths,
@@ -51,4 +50,3 @@ def document(routes: Iterable[Route], components: dict[str, Schema]) -> dict[str
             "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}, "certificate": {"type": "mutualTLS"}},
         },
     }
-    return with_plain_fields(described, COORDINATOR_FIELDS)

@@ -8,7 +8,7 @@ from agent.core.units import Count
 class Alive(TypedDict):
     status: Literal["ok"]
     id: str
-    leads: bool
+    is_leader: bool
 
 
 class Readiness(TypedDict):
@@ -19,7 +19,7 @@ class Readiness(TypedDict):
 class StoreStatus(TypedDict):
     kind: str
     available: bool
-    trouble: str
+    problem: str
 
 
 class ReplicaStatus(TypedDict):
@@ -32,7 +32,7 @@ class ReplicaStatus(TypedDict):
 
 class Status(TypedDict):
     id: str
-    leads: bool
+    is_leader: bool
     leader: str
     term: Count
     build: str

@@ -12,12 +12,10 @@ from agent.coordinator.audit import RECORDED, Audit
 from agent.coordinator.part import Handler, Route
 from agent.coordinator.replicas import Replica
 from agent.coordinator.store.interfaces import Conflict, OutcomeUnknown, StoreError, StoreUnavailable, TermOver, TooLarge
-from agent.core.former_names import COORDINATOR_FIELDS
 from agent.core.host_port import host_and_port, join_address
 from agent.runtime.api.errors import NO, UNKNOWN, ApiError
 from agent.runtime.log import Logger
 from agent.runtime.origin_checks import foreign_site, known_name
-from agent.runtime.plain_fields import plain_fields
 from agent.runtime.runner import make_runner
 from agent.runtime.unix_socket import UnixSocket
 
@@ -49,9 +47,7 @@ class Api:
         self.address = ""
         self.answers: dict[str, int] = {}
         """Response counts by status class."""
-        self.application = web.Application(
-            client_max_size=BODY_BYTES_MAX, middlewares=[self._errors_as_json, plain_fields(COORDINATOR_FIELDS)]
-        )
+        self.application = web.Application(client_max_size=BODY_BYTES_MAX, middlewares=[self._errors_as_json])
         for route in routes:
             if route.role not in ROLES:
                 raise ValueError(f"{route.method} {route.path}: found role {route.role!r}, expected one of {', '.join(ROLES)}")

@@ -14,7 +14,7 @@ class AgentRow(TypedDict):
     version: str
     state: str
     ready: bool
-    why: str
+    reason: str
     silent_s: float
     started_at: float
     cpu: float | None
@@ -34,7 +34,7 @@ class ServiceRow(TypedDict):
     in_flight: float
     queue: float
     agents: Count
-    short: Count
+    agents_missing_endpoints: Count
     hit_ratio: float | None
     p50_ms: float | None
     p99_ms: float | None

@@ -24,7 +24,15 @@ RESTART_ACTIONS: Final = ("pause", "resume", "stop")
 class Evidence(TypedDict):
     errors: float
     slow: float
-    suffices: float
+    threshold: float
+
+
+class HistoryEntry(TypedDict):
+    at: float
+    share: float
+    action: str
+    reason: str
+    actor: str
 
 
 class RolloutStatus(TypedDict):
@@ -38,20 +46,20 @@ class RolloutStatus(TypedDict):
     requests: Count
     evidence: Evidence
     missing: list[str]
-    unreached: list[str]
+    unreachable: list[str]
     refused: dict[str, str]
     plan: dict[str, Any]
-    history: tuple[RolloutEvent, ...]
+    history: list[HistoryEntry]
 
 
 class RestartStatus(TypedDict):
     phase: Literal["none", "running", "paused", "done", "failed"]
     started_at: float
-    of: Count
+    total: Count
     done: Count
-    away: list[str]
+    restarting: list[str]
     lost: list[str]
-    why: str
+    reason: str
     plan: dict[str, Any]
 
 
@@ -178,18 +186,18 @@ class RolloutRoutes:
             "share": rollout.share,
             "step": rollout.step + 1 if rollout.share else 0,
             "steps": len(rollout.plan.shares()),
-            "now": reason if active and rollout.phase == "running" else rollout.history[-1].why,
+            "now": reason if active and rollout.phase == "running" else rollout.history[-1].reason,
             "requests": observation.new.answered if observation is not None else 0,
             "evidence": {
                 "errors": round(observation.errors, 2) if observation is not None else 0.0,
                 "slow": round(observation.slow, 2) if observation is not None else 0.0,
-                "suffices": round(bar(rollout.plan), 2),
+                "threshold": round(bar(rollout.plan), 2),
             },
             "missing": part.missing(name),
-            "unreached": part.missing(name, "suspect", "dead"),
+            "unreachable": part.missing(name, "suspect", "dead"),
             "refused": part.context.fleet.failed(f"shifts/{name}"),
             "plan": msgspec.to_builtins(rollout.plan),
-            "history": msgspec.to_builtins(rollout.history),
+            "history": [_history_entry(event) for event in rollout.history],
         }
 
     # -- rolling restarts
@@ -215,23 +223,27 @@ class RolloutRoutes:
             if restart is None or restart.phase not in ("running", "paused"):
                 raise ApiError(409, "conflict", f"the restart is {restart.phase if restart else 'none'}, {action} does not apply", NO)
             if action == "stop":
-                changed = replace(restart, phase="failed", why=f"stopped by {actor}")
+                changed = replace(restart, phase="failed", reason=f"stopped by {actor}")
             else:
-                changed = replace(restart, phase="paused" if action == "pause" else "running", why="")
+                changed = replace(restart, phase="paused" if action == "pause" else "running", reason="")
             await self._part.keep(changed, actor, f"restart.{action}", "")
         return web.json_response(_restart(changed))
 
 
+def _history_entry(event: RolloutEvent) -> HistoryEntry:
+    return {"at": event.at, "share": event.share, "action": event.action, "reason": event.reason, "actor": event.actor}
+
+
 def _restart(restart: Restart | None) -> RestartStatus:
     if restart is None:
-        return {"phase": "none", "started_at": 0, "of": 0, "done": 0, "away": [], "lost": [], "why": "", "plan": {}}
+        return {"phase": "none", "started_at": 0, "total": 0, "done": 0, "restarting": [], "lost": [], "reason": "", "plan": {}}
     return {
         "phase": restart.phase,
         "started_at": restart.started_at,
-        "of": len(restart.of),
+        "total": len(restart.instances),
         "done": len(restart.done),
-        "away": sorted(restart.away),
+        "restarting": sorted(restart.restarting),
         "lost": list(restart.lost),
-        "why": restart.why,
+        "reason": restart.reason,
         "plan": msgspec.to_builtins(restart.plan),
     }

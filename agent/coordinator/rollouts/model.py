@@ -4,6 +4,7 @@ from typing import Final, Literal
 
 from msgspec import Struct
 
+from agent.coordinator.migrations import RESTART_NAMES, ROLLOUT_EVENT_NAMES
 from agent.coordinator.rollouts.core.steps import RolloutPlan
 from agent.core.units import Duration, Positive, Share
 
@@ -13,14 +14,14 @@ ROLLOUTS: Final = "rollouts/services/"
 HISTORY_MAX: Final = 200
 
 
-class RolloutEvent(Struct, frozen=True):
-    """A history entry. `at` is Unix time, `share` the new version's traffic from then on, and `who` a user or the coordinator."""
+class RolloutEvent(Struct, frozen=True, rename=ROLLOUT_EVENT_NAMES):
+    """A history entry. `at` is Unix time, `share` the new version's traffic from then on, and `actor` a user or the coordinator."""
 
     at: float
     share: float
-    what: str
-    why: str
-    who: str = "coordinator"
+    action: str
+    reason: str
+    actor: str = "coordinator"
 
 
 class Rollout(Struct, frozen=True, kw_only=True):
@@ -82,17 +83,17 @@ class RestartPlan(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True)
     """The restart fails once this many agents are lost."""
 
 
-class Restart(Struct, frozen=True, kw_only=True):
-    """A rolling restart. `of` maps each agent to its instance before the restart; `done` lists those that have returned."""
+class Restart(Struct, frozen=True, kw_only=True, rename=RESTART_NAMES):
+    """A rolling restart. `instances` maps each agent to its instance before the restart; `done` lists those that have returned."""
 
     plan: RestartPlan
     phase: Literal["running", "paused", "done", "failed"] = "running"
     started_at: float = 0.0
-    of: dict[str, int] = {}
+    instances: dict[str, int] = {}
     done: tuple[str, ...] = ()
-    away: dict[str, float] = {}
+    restarting: dict[str, float] = {}
     """Agents that were ordered to drain, with the Unix time of the command."""
     lost: tuple[str, ...] = ()
     """Agents that did not return in time."""
-    why: str = ""
+    reason: str = ""
     version: int = 1

@@ -63,39 +63,41 @@ class Watch:
 
 
 def advance(restart: Restart, agents: Agents, watch: Watch, now: float, wall: float) -> tuple[Restart, list[str]]:
-    """Return the updated restart and the agents to drain. They are already in `away`; store it before sending the commands."""
+    """Return the updated restart and the agents to drain. They are already in `restarting`; store it before sending the commands."""
     plan = restart.plan
     # Skip agents that have left the fleet.
-    of = {
-        name: instance for name, instance in restart.of.items() if name in restart.away or (name in agents and agents[name].state != "left")
+    instances = {
+        name: instance
+        for name, instance in restart.instances.items()
+        if name in restart.restarting or (name in agents and agents[name].state != "left")
     }
-    done, away, lost = list(restart.done), dict(restart.away), list(restart.lost)
-    for name, since in restart.away.items():
+    done, away, lost = list(restart.done), dict(restart.restarting), list(restart.lost)
+    for name, since in restart.restarting.items():
         record = agents.get(name)
-        if record is not None and record.instance != of[name] and watch.track_readiness(name, record, plan.settle, now):
+        if record is not None and record.instance != instances[name] and watch.track_readiness(name, record, plan.settle, now):
             done.append(name)
             del away[name]
         elif wall - since > plan.back_within + plan.settle:
             lost.append(name)
             del away[name]
-    restart = replace(restart, of=of, done=tuple(done), away=away, lost=tuple(lost))
+    restart = replace(restart, instances=instances, done=tuple(done), restarting=away, lost=tuple(lost))
     if len(lost) >= plan.failures_max:
         reason = f"{', '.join(lost)} did not come back within {plan.back_within:g} s: nothing more is restarted"
-        return replace(restart, phase="failed", why=reason), []
-    resend = [name for name in away if watch.claim_resend(name, agents.get(name), of[name], now)]
-    left = [name for name in of if name not in {*done, *away, *lost}]
+        return replace(restart, phase="failed", reason=reason), []
+    resend = [name for name in away if watch.claim_resend(name, agents.get(name), instances[name], now)]
+    left = [name for name in instances if name not in {*done, *away, *lost}]
     if not left and not away:
-        return replace(restart, phase="done", why=f"{plural(len(done), 'agent')} restarted"), []
+        return replace(restart, phase="done", reason=f"{plural(len(done), 'agent')} restarted"), []
     if restart.phase != "running":
         return restart, resend
     # Agents that are down for other reasons count against the budget, so a restart cannot worsen an outage.
-    available = {name for name in of if name not in away and watch.track_readiness(name, agents.get(name), 0.0, now)}
-    missing = len(of) - len(away) - len(lost) - len(available)
-    budget = max(int(plan.at_once * len(of)), 1) - len(away) - missing
+    available = {name for name in instances if name not in away and watch.track_readiness(name, agents.get(name), 0.0, now)}
+    missing = len(instances) - len(away) - len(lost) - len(available)
+    budget = max(int(plan.at_once * len(instances)), 1) - len(away) - missing
     ready = sorted((name for name in left if name in available), key=lambda name: (agents[name].region, agents[name].zone, name))
     batch = ready[: max(budget, 0)]  # one zone at a time where possible
     reason = f"waiting for {plural(missing, 'agent')} not ready for other reasons" if missing and not away and not batch else ""
     for name in batch:
-        of[name] = agents[name].instance
+        instances[name] = agents[name].instance
         watch.on_drain_sent(name, now)
-    return replace(restart, why=reason, away={**away, **dict.fromkeys(batch, wall)}), batch + resend
+    return replace(restart, reason=reason, restarting={**away, **dict.fromkeys(batch, wall)}), batch + resend

@@ -216,7 +216,7 @@ class RolloutsPart(Part):
             return
         changed, following = advance(restart, self.context.fleet.agents, self._watch, self.context.now(), self.context.wall())
         if changed != restart:
-            await self.keep(changed, COORDINATOR, f"restart.{changed.phase}", changed.why)
+            await self.keep(changed, COORDINATOR, f"restart.{changed.phase}", changed.reason)
         for name in following:  # an unresponsive agent must not delay the others or hold the lock
             self._drain_tasks.start(self._drain(name))
 
@@ -235,12 +235,12 @@ class RolloutsPart(Part):
         except ValueError as error:
             raise ApiError(400, "bad_request", str(error), NO) from None
         self._watch = Watch()
-        return await self.keep(Restart(plan=plan, started_at=self.context.wall(), of=of), actor, "restart.begun", "")
+        return await self.keep(Restart(plan=plan, started_at=self.context.wall(), instances=of), actor, "restart.begun", "")
 
     async def keep(self, restart: Restart, actor: str, what: str, why: str) -> Restart:
         """Store the restart, and audit the action with the agents that are down."""
         audit_event = AuditEvent(
-            actor, what, "agents", None, {"away": sorted(restart.away), "done": len(restart.done), "of": len(restart.of)}, why
+            actor, what, "agents", None, {"away": sorted(restart.restarting), "done": len(restart.done), "of": len(restart.instances)}, why
         )
         await self.context.audit.commit(audit_event, {RESTART: msgspec.json.encode(restart)}, term=self.fence())
         self.restart = restart

@@ -5,6 +5,7 @@ from typing import Any, Final, TypedDict
 
 import msgspec
 from aiohttp import web
+from msgspec import field
 
 from agent.coordinator.access_control import caller
 from agent.coordinator.api.body import check_etag, read_body
@@ -29,9 +30,14 @@ _PATH: Final = {"service": "name of the service, as agents report it, or SERVICE
 
 
 class Scaling(ScalingStatus, frozen=True, kw_only=True):
+    predicted_load: float | None = field(default=None, name="predicted_load")
+    replica_capacity: float = field(default=0.0, name="replica_capacity")
+    preemptions_per_hour: float = field(default=0.0, name="preemptions_per_hour")
+    pending_replicas: int | None = field(default=None, name="pending_replicas")
+    """Declared again, so that these four do not inherit their stored names."""
     service: str
     apply: bool
-    trouble: str
+    problem: str
     policy: dict[str, Any]
 
 
@@ -142,5 +148,5 @@ class ScalingRoutes:
 
 def _describe(autoscaler: Autoscaler) -> object:
     policy, status = msgspec.to_builtins(autoscaler.policy), msgspec.structs.asdict(autoscaler.status)
-    view = Scaling(service=autoscaler.name, apply=autoscaler.policy.apply, trouble=autoscaler.trouble, policy=policy, **status)
+    view = Scaling(service=autoscaler.name, apply=autoscaler.policy.apply, problem=autoscaler.problem, policy=policy, **status)
     return msgspec.to_builtins(view)

@@ -70,18 +70,18 @@ class Autoscaler:
         self.news = 0
         """Number of minutes not stored yet."""
         self.engine = self.build_engine(policy)
-        self.engine.carried = status.carried
+        self.engine.replica_capacity = status.replica_capacity
         self.learnt = False
         """Whether the load history stored by earlier leaders has been loaded."""
         if status.at:  # gives agents a full stabilization window to report before scaling down
             self.engine.pace.remember(now, status.replicas)
         self.wanted = status.replicas if status.at else None
         """The last recommendation, or None before the first."""
-        self.told = status.told
+        self.pending_replicas = status.pending_replicas
         """The replica count sent to the webhook and not yet reached, or None if nothing is pending. `UNKNOWN` after a failed call,
         which may still have been delivered.
         """
-        self.trouble = ""
+        self.problem = ""
         """The error from the last decision, if any."""
         self.woken = False
         """Whether a wake request arrived while the service had no replicas."""
@@ -129,12 +129,12 @@ class Autoscaler:
     def follow(self, policy: ScalingPolicy) -> bool:
         """Apply a new policy. Return whether the forecaster must be retrained because its horizon or settings changed."""
         engine = self.build_engine(policy)
-        engine.carried, engine.pace = self.engine.carried, self.engine.pace
+        engine.replica_capacity, engine.pace = self.engine.replica_capacity, self.engine.pace
         same = (policy.start_up, policy.forecast) == (self.policy.start_up, self.policy.forecast)
         if same:
             engine.forecaster = self.engine.forecaster
         if (policy.apply, policy.webhook) != (self.policy.apply, self.policy.webhook):
-            self.told = None
+            self.pending_replicas = None
         self._has_acted = self._has_acted and self.policy.apply
         self.engine, self.policy, self.learnt = engine, policy, same
         return not same
@@ -210,7 +210,7 @@ class Autoscaler:
     def hold_s(self, now: float) -> float:
         """Return how long callers should hold requests, or 0 unless the service is known to be asleep or waking."""
         workload, hold_s = self.workload, self.policy.start_up + WAKE_MARGIN_S
-        if self.policy.min_replicas or workload is None or workload.serving or self.trouble:
+        if self.policy.min_replicas or workload is None or workload.serving or self.problem:
             return 0.0
         if self.policy.kubernetes is None and not self._has_seen_replicas:
             return 0.0  # it may be running without agents
@@ -222,11 +222,11 @@ class Autoscaler:
         `changed` is whether Kubernetes was updated, or None if the webhook applies decisions. In that case it is also called when load
         falls before the requested replicas have started.
         """
-        if changed is not None or self.told == UNKNOWN:
-            return bool(changed) or self.told == UNKNOWN
-        known = decision.before if self.told is None else self.told
+        if changed is not None or self.pending_replicas == UNKNOWN:
+            return bool(changed) or self.pending_replicas == UNKNOWN
+        known = decision.before if self.pending_replicas is None else self.pending_replicas
         if known == decision.before == decision.replicas:
-            self.told = None  # target reached; later external changes must be corrected
+            self.pending_replicas = None  # target reached; later external changes must be corrected
         return known != decision.replicas
 
     def update_status(self, decision: Decision, wall: float, told: ScalingDecision | None) -> ScalingStatus:
@@ -239,13 +239,13 @@ class Autoscaler:
             replicas=decision.replicas,
             reasons=decision.reasons,
             load=decision.load,
-            load_ahead=decision.load_ahead,
-            carried=self.engine.carried,
+            predicted_load=decision.predicted_load,
+            replica_capacity=self.engine.replica_capacity,
             price_hour=chosen.price_hour if chosen is not None else None,
             pools=chosen.replicas if chosen is not None else {},
             spot=chosen.spot if chosen is not None else 0.0,
-            lost_hour=chosen.lost_hour if chosen is not None else 0.0,
-            told=self.told,
+            preemptions_per_hour=chosen.preemptions_per_hour if chosen is not None else 0.0,
+            pending_replicas=self.pending_replicas,
             history=history,
             namespaces=self.scope().namespaces,
         )
@@ -256,7 +256,7 @@ class Autoscaler:
         return [self._hour(at, band) for at, band in self.day.ahead()]
 
     def _hour(self, at: int, band: tuple[float, float, float]) -> Hour:
-        policy, carried = self.policy, self.engine.carried
+        policy, carried = self.policy, self.engine.replica_capacity
         if not carried:
             return Hour(at, band, None, None)
         low, middle, high = (max(min(round_up(load / carried), policy.max_replicas), policy.min_replicas) for load in band)

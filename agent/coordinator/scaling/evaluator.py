@@ -79,7 +79,7 @@ class ScalingPart(Part):
         if not self.autoscalers:
             return None
         replicas = sum(one.status.replicas for one in self.autoscalers.values())
-        failures = [f"{name}: {one.trouble}" for name, one in self.autoscalers.items() if one.trouble]
+        failures = [f"{name}: {one.problem}" for name, one in self.autoscalers.items() if one.problem]
         return Finding(f"{plural(replicas, 'replica')} needed", failures=failures)
 
     async def serve(self) -> None:
@@ -218,7 +218,7 @@ class ScalingPart(Part):
             await self._load_pods(autoscaler)
             selectors = tuple(map(selector_of, scales.values()))
             decision = autoscaler.decide(self.context.now(), self.context.wall(), observations, current, each, floor, selectors)
-            autoscaler.trouble = ""
+            autoscaler.problem = ""
             self._publish_waking()
             await self._store_status(autoscaler, decision, await self._act(autoscaler, decision, actuator, scales))
         except TermOver:
@@ -296,7 +296,7 @@ class ScalingPart(Part):
 
     def _record_failure(self, autoscaler: Autoscaler, text: str) -> None:
         self.failures[autoscaler.name] = self.failures.get(autoscaler.name, 0) + 1
-        autoscaler.trouble = text
+        autoscaler.problem = text
         self.context.log.warning("scaling_failed", service=autoscaler.name, text=text)
 
     # -- operator actions

@@ -95,7 +95,7 @@ class _Metrics:
 
 
 def _item(metric: str, service: str, status: ScalingStatus) -> dict[str, Any] | None:
-    value = status.replicas if metric == REPLICAS else status.load_ahead
+    value = status.replicas if metric == REPLICAS else status.predicted_load
     if value is None:
         return None
     at = datetime.fromtimestamp(int(status.at), UTC).strftime("%Y-%m-%dT%H:%M:%SZ")

@@ -74,9 +74,9 @@ class Actuator:
                 "pools": decision.mix.replicas if decision.mix is not None else {},
                 "reasons": list(decision.reasons),
             }
-            autoscaler.told = UNKNOWN
+            autoscaler.pending_replicas = UNKNOWN
             await deliver(policy.webhook, self._config.webhook_secret_file, f"msg_{uuid.uuid4().hex}", wall, document)
-            autoscaler.told = decision.replicas
+            autoscaler.pending_replicas = decision.replicas
         return notify or bool(changed)
 
 

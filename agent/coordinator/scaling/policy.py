@@ -5,6 +5,7 @@ from typing import Final
 
 from msgspec import Struct
 
+from agent.coordinator.migrations import SCALING_STATUS_NAMES
 from agent.coordinator.scaling.core.policy import Policy, problems
 
 NAME: Final = re.compile(r"[0-9a-z]([0-9a-z.-]{0,251}[0-9a-z])?")
@@ -50,7 +51,7 @@ class ScalingDecision(Struct, frozen=True, kw_only=True):
     error: str = ""
 
 
-class ScalingStatus(Struct, frozen=True, kw_only=True):
+class ScalingStatus(Struct, frozen=True, kw_only=True, rename=SCALING_STATUS_NAMES):
     """A service's status, readable by every replica. `at` is the Unix time of the last decision; `history` is oldest first."""
 
     at: float
@@ -58,17 +59,17 @@ class ScalingStatus(Struct, frozen=True, kw_only=True):
     replicas: int
     reasons: tuple[str, ...] = ()
     load: float | None = None
-    load_ahead: float | None = None
-    carried: float = 0.0
+    predicted_load: float | None = None
+    replica_capacity: float = 0.0
     """Requests per second that one replica handles at its targets, or 0 if unknown."""
     price_hour: float | None = None
     pools: dict[str, int] = {}
     spot: float = 0.0
     """Fraction of the capacity that is preemptible."""
-    lost_hour: float = 0.0
+    preemptions_per_hour: float = 0.0
     """Expected number of replicas preempted per hour."""
-    told: int | None = None
-    """The persisted value of `Autoscaler.told`."""
+    pending_replicas: int | None = None
+    """The persisted value of `Autoscaler.pending_replicas`."""
     history: tuple[ScalingDecision, ...] = ()
     version: int = 1
     namespaces: tuple[str, ...] = ()

@@ -57,10 +57,15 @@ class StoredStatuses:
 
 
 def _changed(old: ScalingStatus, new: ScalingStatus) -> bool:
-    if (old.current, old.replicas, old.pools, old.told, old.history) != (new.current, new.replicas, new.pools, new.told, new.history):
+    if _decided(old) != _decided(new):
         return True
-    drifted = _differs(old.load_ahead, new.load_ahead) or _differs(old.carried, new.carried)
+    drifted = _differs(old.predicted_load, new.predicted_load) or _differs(old.replica_capacity, new.replica_capacity)
     return drifted and abs(new.at - old.at) >= ESTIMATE_INTERVAL_S
+
+
+def _decided(status: ScalingStatus) -> tuple[object, ...]:
+    """The fields that are decisions, and not estimates."""
+    return status.current, status.replicas, status.pools, status.pending_replicas, status.history
 
 
 def _differs(old: float | None, new: float | None) -> bool:

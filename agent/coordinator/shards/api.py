@@ -9,17 +9,18 @@ from msgspec import Struct
 
 from agent.coordinator.access_control import caller
 from agent.coordinator.api.body import check_etag, read_body
+from agent.coordinator.migrations import OVERRIDE_NAMES, SHARD_POLICY_NAMES
 from agent.coordinator.part import Context, Route
 from agent.coordinator.shards.assigner import ShardsPart
 from agent.coordinator.shards.controller import ShardController
 from agent.coordinator.shards.planner import ShardPlanner
-from agent.coordinator.shards.policy import PolicyUpdate, ShardPolicy
+from agent.coordinator.shards.policy import PolicyUpdate
 from agent.coordinator.shards.views import PlanView, ShardSet, ShardSets, detail_view, plan_view, row
 from agent.coordinator.workloads.pods import NAMESPACE
 from agent.core.placement.model import RebalancePlan
 from agent.core.placement.slots import SLOTS, slot_of
 from agent.core.schema import TEXT, Schema, operation, request_schema, response_schemas
-from agent.runtime.api.errors import NO, ApiError, bad
+from agent.runtime.api.errors import ApiError, bad
 
 _SET: Final = {"set": "name of the shard set"}
 
@@ -37,7 +38,7 @@ class AgentOrder(Struct, frozen=True, forbid_unknown_fields=True):
     """An operator's override for an agent. None leaves a flag unchanged."""
 
     drained: bool | None = None
-    buried: bool | None = None
+    removed: bool | None = None
 
 
 def _with_units(schema: Schema) -> Schema:
@@ -119,7 +120,7 @@ class ShardRoutes:
                 "operator",
                 self.agent,
                 operation(
-                    "Move all shards off an agent (drained), or declare an unresponsive agent permanently gone (buried)",
+                    "Move all shards off an agent (drained), or declare an unresponsive agent permanently gone (removed)",
                     {200: "ShardOwner", 409: "ApiError", **errors},
                     body="ShardOwner",
                     path={"agent": "its id"},
@@ -133,7 +134,7 @@ class ShardRoutes:
         controller = self._controller()
         rows = [row(controller, planner, self._part.context.wall()) for _, planner in sorted(controller.planners.items())]
         overrides = controller.overrides
-        return web.json_response(ShardSets(sets=rows, drained=sorted(overrides.drained), buried=sorted(overrides.buried)))
+        return web.json_response(ShardSets(sets=rows, drained=sorted(overrides.drained), removed=sorted(overrides.removed)))
 
     async def show(self, request: web.Request) -> web.Response:
         controller, planner = self._find_set(request)
@@ -162,21 +163,15 @@ class ShardRoutes:
         return _plan(change.plan if change is not None else None)
 
     async def policy(self, request: web.Request) -> web.Response:
-        update = await read_body(request, PolicyUpdate)
-        sent = msgspec.json.decode(await request.read() or b"{}")
+        update = await read_body(request, PolicyUpdate, SHARD_POLICY_NAMES)
         for namespace in update.namespaces or ():
             if not NAMESPACE.fullmatch(namespace):
                 raise bad("namespaces", namespace, "the name of a Kubernetes namespace")
         async with self._part.decision_lock:
             controller, name = self._controller(), request.match_info["set"]
             planner = controller.planners.get(name)
-            current = planner.policy if planner is not None else None
             check_etag(request, planner.policy_json() if planner is not None else None)
-            try:
-                policy = update.stored(sent, current or ShardPolicy())
-            except ValueError as error:
-                raise ApiError(400, "bad_request", str(error), NO) from None
-            await self._part.set_policy(controller, name, policy, caller(request).name, update.namespaces)
+            await self._part.set_policy(controller, name, update.policy(), caller(request).name, update.namespaces)
         return web.json_response(controller.planners[name].policy_json())
 
     async def move(self, request: web.Request) -> web.Response:
@@ -203,11 +198,11 @@ class ShardRoutes:
         return self._details(controller, planner, None)
 
     async def agent(self, request: web.Request) -> web.Response:
-        body = await read_body(request, AgentOrder)
+        body = await read_body(request, AgentOrder, OVERRIDE_NAMES)
         agent = request.match_info["agent"]
         async with self._part.decision_lock:
-            overrides = await self._part.set_override(self._controller(), agent, body.drained, body.buried, caller(request).name)
-        return web.json_response({"drained": agent in overrides.drained, "buried": agent in overrides.buried})
+            overrides = await self._part.set_override(self._controller(), agent, body.drained, body.removed, caller(request).name)
+        return web.json_response({"drained": agent in overrides.drained, "removed": agent in overrides.removed})
 
     # -- helpers
 

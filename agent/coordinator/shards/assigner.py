@@ -79,9 +79,9 @@ class ShardsPart(Part):
         try:
             while True:
                 self._wake.clear()
-                for agent in filter(self._is_alive, tuple(controller.overrides.buried)):  # before it can own shards again
+                for agent in filter(self._is_alive, tuple(controller.overrides.removed)):  # before it can own shards again
                     async with self.decision_lock:
-                        await self.set_override(controller, agent, None, buried=False, actor="coordinator")
+                        await self.set_override(controller, agent, None, removed=False, actor="coordinator")
                 if len(controller.planners) >= SETS_MAX and controller.unknown():
                     async with self.decision_lock:
                         await self._make_room(controller)
@@ -272,17 +272,17 @@ class ShardsPart(Part):
         self._wake.set()
 
     async def set_override(
-        self, controller: ShardController, agent: str, drained: bool | None, buried: bool | None, actor: str
+        self, controller: ShardController, agent: str, drained: bool | None, removed: bool | None, actor: str
     ) -> OperatorOverrides:
-        """Set an agent's overrides; None leaves a flag unchanged. Raises ApiError for an unknown agent, or for burying a live one."""
-        if buried and self._is_alive(agent):
+        """Set an agent's overrides; None leaves a flag unchanged. Raises ApiError for an unknown agent, or for removing a live one."""
+        if removed and self._is_alive(agent):
             raise ApiError(409, "conflict", f"{agent} reported within the last few seconds: it is not gone", NO)
         before = controller.overrides
-        is_undo = not (drained or buried) and (agent in before.drained or agent in before.buried)
+        is_undo = not (drained or removed) and (agent in before.drained or agent in before.removed)
         if not is_undo and agent not in self.context.fleet.agents and not controller.has_place(agent):
             raise ApiError(404, "no_such_agent", f"no agent {agent[:80]!r} reports here, or has shards", NO)
         now = self.context.wall()
-        overrides = OperatorOverrides(_with(before.drained, agent, drained, now), _with(before.buried, agent, buried, now))
+        overrides = OperatorOverrides(_with(before.drained, agent, drained, now), _with(before.removed, agent, removed, now))
         event = AuditEvent(actor, "shards.agent", agent, _override_flags(before, agent), _override_flags(overrides, agent))
         await self.context.audit.commit(event, {OVERRIDES_KEY: msgspec.json.encode(overrides)}, term=self.fence())
         controller.overrides = overrides
@@ -303,7 +303,7 @@ def _with(names: Mapping[str, float], agent: str, wanted: bool | None, now: floa
 
 
 def _override_flags(overrides: OperatorOverrides, agent: str) -> dict[str, bool]:
-    return {"drained": agent in overrides.drained, "buried": agent in overrides.buried}
+    return {"drained": agent in overrides.drained, "removed": agent in overrides.removed}
 
 
 def _audit_event(change: Change, actor: str) -> AuditEvent | None:
@@ -319,4 +319,4 @@ def _audit_event(change: Change, actor: str) -> AuditEvent | None:
         "moves": [[move.start, move.end, list(move.before), list(move.after)] for move in plan.moves[:50]],
     }
     before = {"version": change.map.version - 1, "imbalance": plan.imbalance_before}
-    return AuditEvent(actor, "shards.plan", change.map.name, before, after, plan.why)
+    return AuditEvent(actor, "shards.plan", change.map.name, before, after, plan.reason)

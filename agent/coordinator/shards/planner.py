@@ -6,7 +6,7 @@ The caller invokes `next`, stores the change, then publishes it. In between, the
 from collections.abc import Collection, Mapping
 from typing import Any, Final
 
-from msgspec import Struct
+from msgspec import Struct, structs
 from msgspec.structs import replace
 
 from agent.coordinator.shards.policy import OperatorOverrides, PlacementHistory, ShardPolicy
@@ -20,7 +20,7 @@ from agent.core.placement.slots import SLOTS
 
 UNASSIGNED: Final = (Slice(0, SLOTS),)
 FALLS: Final = 3
-"""An owner with this many failures within `deadly_window` gets shards only after `interval` without another."""
+"""An owner with this many failures within `quarantine_window` gets shards only after `interval` without another."""
 REPORTED_VERSION_MAX: Final = 2**53
 """Higher versions in agent reports are ignored, so a faulty agent cannot make the map version overflow."""
 
@@ -69,7 +69,7 @@ class ShardPlanner:
 
     def policy_json(self) -> dict[str, Any]:
         """Return the policy as the API shows it."""
-        return self.policy.as_json() | {"namespaces": list(self.remembered.namespaces)}
+        return structs.asdict(self.policy) | {"namespaces": list(self.remembered.namespaces)}
 
     def next(
         self, owners: Mapping[str, Owner], overrides: OperatorOverrides, loads: Loads, wall: float, sure: bool, spread: bool
@@ -210,14 +210,14 @@ class ShardPlanner:
 
     def _kept(self, name: str, owners: Mapping[str, Owner], overrides: OperatorOverrides) -> bool:
         """Whether the owner is unresponsive but may still be serving."""
-        if self.policy.mode != "exclusive" or self.policy.silent_owners != "keep" or name in overrides.buried:
+        if self.policy.mode != "exclusive" or self.policy.silent_owners != "keep" or name in overrides.removed:
             return False
         return name not in owners or owners[name].state == "dead"
 
     def _flapping(self, wall: float) -> set[str]:
         """Return the owners that failed repeatedly, most recently within `interval`."""
         failures: dict[str, list[float]] = {}
-        for death in recent(self.remembered.deaths, wall, self.policy.deadly_window):
+        for death in recent(self.remembered.deaths, wall, self.policy.quarantine_window):
             failures.setdefault(death.member, []).append(death.at)
         return {name for name, at in failures.items() if len(at) >= FALLS and wall - at[-1] < self.policy.interval}
 
@@ -254,7 +254,7 @@ class ShardPlanner:
         policy = self.policy
         if policy.mode == "affinity":
             return frozenset()
-        return poisoned_slots(recent(self.remembered.deaths, wall, policy.deadly_window), policy.deadly_hosts)
+        return poisoned_slots(recent(self.remembered.deaths, wall, policy.quarantine_window), policy.quarantine_crashes)
 
     def record_crashes(self, owners: Mapping[str, Owner], wall: float) -> bool:
         """Record owners whose agent or application has died since the last call. Return whether there were any.
@@ -270,7 +270,7 @@ class ShardPlanner:
                 found.append(OwnerCrash(name, wall, _suspected_ranges(self.map, owner)))
             self._up[name] = up
         if found:
-            deaths = recent((*self.remembered.deaths, *found), wall, self.policy.deadly_window)
+            deaths = recent((*self.remembered.deaths, *found), wall, self.policy.quarantine_window)
             self.remembered = replace(self.remembered, deaths=deaths)
         return bool(found)
 

@@ -1,18 +1,20 @@
 """Stored shard policies, placement history and operator overrides."""
 
-from collections.abc import Container
-from typing import Any, Literal
+from typing import Final, Literal
 
-from msgspec import Struct, structs
+from msgspec import Struct, field
 
-from agent.core.former_names import SHARD_POLICY
+from agent.coordinator.migrations import OVERRIDE_NAMES, SHARD_POLICY_NAMES
 from agent.core.placement.document import Mode
 from agent.core.placement.model import Rules
 from agent.core.placement.poison_keys import OwnerCrash
 from agent.core.units import Duration, Positive, Share
 
+QUARANTINE_CRASHES: Final = 3
+QUARANTINE_WINDOW_S: Final = 600.0
 
-class ShardPolicy(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+
+class ShardPolicy(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, rename=SHARD_POLICY_NAMES):
     """A set's placement policy. Sets that agents report use the defaults until an operator sets one."""
 
     mode: Mode = "affinity"
@@ -22,7 +24,7 @@ class ShardPolicy(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True)
     silent_owners: Literal["replace", "keep"] = "replace"
     """What happens to an exclusive owner that loses contact with the coordinator. replace: it stops serving when its lease ends (3.5 s),
     and its shards are reassigned after 4 s. keep: it keeps serving, and its shards stay until it returns or an operator declares it gone
-    (`pilotfish shards bury`).
+    (`pilotfish shards mark-dead`).
     """
     replicas: Positive = 1
     """Owners per slice, in different zones where possible. Slices mode only."""
@@ -40,15 +42,9 @@ class ShardPolicy(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True)
     """How long an owner has to finish in-flight requests when an exclusive shard moves. The default covers a model's reply. Long polls and
     event subscriptions get at most `hold`. In every mode, it also limits the wait for a pause in which to close a WebSocket.
     """
-    deadly_hosts: Positive = 3
-    """Keys are quarantined once this many instances have crashed while holding them, within `deadly_window`."""
-    deadly_window: Duration = 600.0
-    """Stored policies keep these two names, because coordinators of earlier releases read them."""
-
-    def as_json(self) -> dict[str, Any]:
-        """The policy as the API returns it, with both names of each renamed field."""
-        fields = {name: getattr(self, name) for name in ShardPolicy.__struct_fields__}
-        return fields | {plain: fields[former] for former, plain in SHARD_POLICY.items()}
+    quarantine_crashes: Positive = QUARANTINE_CRASHES
+    """Keys are quarantined once this many instances have crashed while holding them, within `quarantine_window`."""
+    quarantine_window: Duration = QUARANTINE_WINDOW_S
 
     def rules(self) -> Rules:
         """Return the planner's rules for this policy."""
@@ -64,26 +60,14 @@ class ShardPolicy(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True)
 class PolicyUpdate(ShardPolicy, frozen=True, kw_only=True):
     """A policy as an operator sends it."""
 
-    quarantine_crashes: Positive | None = None
-    quarantine_window: Duration | None = None
+    quarantine_crashes: Positive = field(default=QUARANTINE_CRASHES, name="quarantine_crashes")
+    quarantine_window: Duration = field(default=QUARANTINE_WINDOW_S, name="quarantine_window")
+    """Declared again, so that these two do not inherit their stored names."""
     namespaces: tuple[str, ...] | None = None
     """The Kubernetes namespaces whose pods may own shards. It is stored in `PlacementHistory`."""
 
-    def stored(self, sent: Container[str], current: ShardPolicy) -> ShardPolicy:
-        """A client that reads, edits and writes a policy sends both names of a field, so the name whose value changed wins.
-
-        Raises ValueError if both changed, to different values.
-        """
-        fields = structs.asdict(self)
-        del fields["namespaces"]
-        for former, plain in SHARD_POLICY.items():
-            value = fields.pop(plain)
-            if value is None or (former in sent and value == getattr(current, former)):
-                continue
-            if former in sent and fields[former] not in (value, getattr(current, former)):
-                raise ValueError(f"{plain}: found {value:g}, but its former name {former} is {fields[former]:g}; send only {plain}")
-            fields[former] = value
-        return ShardPolicy(**fields)
+    def policy(self) -> ShardPolicy:
+        return ShardPolicy(**{name: getattr(self, name) for name in ShardPolicy.__struct_fields__})
 
 
 class PlacementHistory(Struct, frozen=True):
@@ -96,9 +80,9 @@ class PlacementHistory(Struct, frozen=True):
     """Whether an operator has named them."""
 
 
-class OperatorOverrides(Struct, frozen=True):
-    """Operator overrides for all sets, as agent → Unix time. `drained` agents own no shards; `buried` ones are permanently gone."""
+class OperatorOverrides(Struct, frozen=True, rename=OVERRIDE_NAMES):
+    """Operator overrides for all sets, as agent → Unix time. `drained` agents own no shards; `removed` ones are permanently gone."""
 
     drained: dict[str, float] = {}
-    buried: dict[str, float] = {}
+    removed: dict[str, float] = {}
     version: int = 1

@@ -23,7 +23,7 @@ class SliceView(TypedDict):
 
 
 class PlanView(TypedDict):
-    why: str
+    reason: str
     moves: tuple[Move, ...]
     splits: int
     merges: int
@@ -49,7 +49,7 @@ class MemberView(TypedDict):
     keys: float
     load: float
     requests_per_s: float
-    knows: int
+    map_version: int
 
 
 class KeyView(TypedDict):
@@ -72,7 +72,7 @@ class SetSummary(TypedDict):
 class ShardSets(TypedDict):
     sets: list[SetSummary]
     drained: list[str]
-    buried: list[str]
+    removed: list[str]
 
 
 class ShardSet(TypedDict):
@@ -152,7 +152,7 @@ def detail_view(controller: ShardController, planner: ShardPlanner, wall: float,
                 "keys": round(sum((one.end - one.start) / SLOTS / len(one.owners) for one in owned), 5),
                 "load": round(carried.get(name, 0.0) * (owner.member.weight if owner is not None else 1.0), 5),
                 "requests_per_s": round(controller.rate(planner.name, name), 2),
-                "knows": owner.knows if owner is not None else 0,
+                "map_version": owner.knows if owner is not None else 0,
             }
         )
     summary = row(controller, planner, wall)
@@ -174,9 +174,9 @@ def detail_view(controller: ShardController, planner: ShardPlanner, wall: float,
 
 def plan_view(plan: RebalancePlan | None) -> PlanView:
     if plan is None:
-        return {"why": "nothing is to be changed", "moves": (), "splits": 0, "merges": 0}
+        return {"reason": "nothing is to be changed", "moves": (), "splits": 0, "merges": 0}
     return {
-        "why": plan.why,
+        "reason": plan.reason,
         "moves": plan.moves,
         "splits": plan.splits,
         "merges": plan.merges,

@@ -44,13 +44,13 @@ class Move(Struct, frozen=True):
     after: tuple[str, ...]
     load: float
     """Its share of all load, from 0 to 1."""
-    why: str
+    reason: str
 
 
 class RebalancePlan(Struct, frozen=True):
     """Planned changes and their effect. Imbalance is the ratio of the highest member load to the mean."""
 
-    why: str
+    reason: str
     slices: tuple[Slice, ...]
     """The current slices with their new owners in `to`, for `handover` to apply."""
     moves: tuple[Move, ...] = ()

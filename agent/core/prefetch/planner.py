@@ -39,7 +39,7 @@ class PrefetchStats:
 
     def __init__(self) -> None:
         self.visits = 0
-        self.guesses = 0
+        self.predictions = 0
         """Predicted keys that were not cached."""
         self.unknown = 0
         """Predictions skipped because their cost is unknown."""
@@ -62,7 +62,7 @@ class PrefetchStats:
     def counts(self) -> PrefetchCounts:
         return {
             "visits": self.visits,
-            "guesses": self.guesses,
+            "predictions": self.predictions,
             "unknown": self.unknown,
             "unworthy": self.unworthy,
             "over_budget": self.over_budget,
@@ -193,7 +193,7 @@ class Planner:
             likely = prediction.key.replace(MARK, visitor, 1) if self._named else prediction.key
             if likely == key or likely in self._fetched or self._holds(likely):
                 continue
-            stats.guesses += 1
+            stats.predictions += 1
             known = self._known.get(prediction.key)
             if known is None or known.cost_ms <= 0.0:
                 stats.unknown += 1

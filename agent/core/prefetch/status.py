@@ -7,7 +7,7 @@ from agent.core.units import Count
 
 class PrefetchCounts(TypedDict):
     visits: Count
-    guesses: Count
+    predictions: Count
     unknown: Count
     unworthy: Count
     over_budget: Count
@@ -29,7 +29,7 @@ class Trainings(TypedDict):
 
 class PrefetchStatus(PrefetchCounts):
     precision: float | None
-    under_way: Count
+    in_flight: Count
     contexts: Count
     visitors: Count
     ranker: str

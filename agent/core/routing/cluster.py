@@ -391,7 +391,7 @@ class Cluster(EndpointSet):
             "panic": self.panic,
             "breaker": STATE_NAMES[self.breaker.state],
             "concurrency_limit": round(self.concurrency.limit, 1),
-            "retries_under_way": self.budget.spent,
+            "retries_in_flight": self.budget.spent,
             "refused": {
                 "requests_max": self.refused[REQUESTS_MAX],
                 "breaker": self.refused[BREAKER_OPEN],

@@ -67,8 +67,8 @@ class ClusterApi(AdminApi):
             host, target = subject("url", url)
         except ValueError as error:
             raise RequestError(400, f"url: found {url!r}, expected http://host/path: {error}") from None
-        members, told_by = self._mesh.holders(service, host, target) if self._mesh is not None else ([], 0)
-        return json_response(bodies.Holders(service=service, url=url, members=members, told_by=told_by))
+        members, reporting_members = self._mesh.holders(service, host, target) if self._mesh is not None else ([], 0)
+        return json_response(bodies.Holders(service=service, url=url, members=members, reporting_members=reporting_members))
 
     async def health(self, request: web.Request) -> web.StreamResponse:
         found = self._node().snapshot()
@@ -77,11 +77,11 @@ class ClusterApi(AdminApi):
             "name": own["name"],
             "health": own["health"],
             "health_score": own["health_score"],
-            "trouble": own["trouble"],
-            "withheld": views.withheld(self._mesh),
+            "problem": own["problem"],
+            "failing_announcements": views.failing_announcements(self._mesh),
             "encrypted": own["encrypted"],
             "counts": views.counts(rows),
-            "unwell": views.unhealthy_members(rows),
+            "unhealthy_members": views.unhealthy_members(rows),
         }
         return json_response(response)
 

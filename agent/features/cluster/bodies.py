@@ -41,11 +41,11 @@ class ClusterHealth(TypedDict):
     name: str
     health: HealthStatus
     health_score: Count
-    trouble: str
-    withheld: list[str]
+    problem: str
+    failing_announcements: list[str]
     encrypted: bool
     counts: MemberCounts
-    unwell: list[UnhealthyMember]
+    unhealthy_members: list[UnhealthyMember]
 
 
 class Keys(TypedDict):
@@ -57,7 +57,7 @@ class Holders(TypedDict):
     service: str
     url: str
     members: list[str]
-    told_by: Count
+    reporting_members: Count
 
 
 class Left(TypedDict):
@@ -88,7 +88,7 @@ class PeerReport(TypedDict):
 
 class MeshEndpoint(EndpointStatus):
     announced_by: str
-    peers_say: list[PeerReport]
+    peer_reports: list[PeerReport]
 
 
 class MeshService(UpstreamSummary):

@@ -44,7 +44,7 @@ def unhealthy_members(rows: list[MemberDetails]) -> list[UnhealthyMember]:
     return found
 
 
-def withheld(own: "Mesh | None") -> list[str]:
+def failing_announcements(own: "Mesh | None") -> list[str]:
     """List announcements withheld because their health check is failing."""
     return [f"{one.service} at {one.address}" for one in own.announcer.failing()] if own is not None else []
 
@@ -118,6 +118,6 @@ def services(clusters: list[UpstreamStatus], rows: list[MemberDetails]) -> list[
         endpoints: list[MeshEndpoint] = []
         for endpoint in cluster["endpoints"]:
             key = (cluster["name"], endpoint["address"])
-            endpoints.append({**endpoint, "announced_by": announced.get(key, ""), "peers_say": reports.get(key, [])})
+            endpoints.append({**endpoint, "announced_by": announced.get(key, ""), "peer_reports": reports.get(key, [])})
         found.append({**cluster, "endpoints": endpoints})
     return found

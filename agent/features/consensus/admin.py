@@ -144,7 +144,7 @@ class ConsensusApi(AdminApi):
             raise RequestError(504, "the group did not respond in time; check the outcome with `pilotfish consensus mode`") from None
         return json_response(
             bodies.ModeChangeAccepted(
-                status="accepted", order="mode", mode=mode, pinned=pinned, consent=consensus.modes.status()["consent"]
+                status="accepted", order="mode", mode=mode, pinned=pinned, approvals=consensus.modes.status()["approvals"]
             )
         )
 

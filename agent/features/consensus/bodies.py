@@ -42,7 +42,7 @@ class RegionChangeAccepted(Accepted):
 class ModeChangeAccepted(Accepted):
     mode: ModeSetting
     pinned: bool
-    consent: ModeApprovals | None
+    approvals: ModeApprovals | None
 
 
 class SnapshotTaken(TypedDict):

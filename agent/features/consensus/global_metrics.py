@@ -53,7 +53,7 @@ _STATUS.gauge("pilotfish_global_applied_index", "Highest global log index applie
 _STATUS.gauge(
     "pilotfish_global_staleness_seconds",
     "Staleness bound of the local copy of the global state; infinite if unknown",
-    lambda status: inf if status["fresh_s"] is None else status["fresh_s"],
+    lambda status: inf if status["staleness_s"] is None else status["staleness_s"],
 )
 _STATUS.gauge("pilotfish_global_regions", "Regions of the global group", lambda status: len(_members(status)))
 _STATUS.gauge(
@@ -62,7 +62,7 @@ _STATUS.gauge(
     lambda status: sum(row["connected"] for row in _members(status)),
 )
 _STATUS.gauge(
-    "pilotfish_global_commands_in_flight", "In-flight global commands from local applications", lambda status: status["under_way"]
+    "pilotfish_global_commands_in_flight", "In-flight global commands from local applications", lambda status: status["in_flight"]
 )
 _SERVICE.histogram(
     "pilotfish_global_commit_seconds", "Time from local proposal to result, for global commands", lambda hierarchy: hierarchy.stats.commit_s

@@ -125,7 +125,7 @@ _SERVICE.gauge(
     "0 while the disk rejects writes",
     lambda consensus: float(consensus.lifecycle.member is None or consensus.lifecycle.member.writable),
 )
-_STATUS.gauge("pilotfish_consensus_commands_in_flight", "In-flight commands from local applications", lambda status: status["under_way"])
+_STATUS.gauge("pilotfish_consensus_commands_in_flight", "In-flight commands from local applications", lambda status: status["in_flight"])
 _STATUS.gauge("pilotfish_consensus_log_bytes", "Size of the log on disk", lambda status: status["log_bytes"])
 _STATUS.gauge("pilotfish_consensus_snapshot_bytes", "Size of the latest snapshot", lambda status: status["snapshot_bytes"])
 _STATUS.gauge("pilotfish_consensus_snapshot_index", "Index of the newest snapshot", lambda status: status["snapshot_index"])

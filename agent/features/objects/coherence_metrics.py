@@ -116,7 +116,7 @@ def coherence_row(coherence: "Coherence") -> CoherenceStatus:
     return {
         "sent": dict(sorted(coherence.stats.sent.items())),
         "received": dict(sorted(coherence.stats.received.items())),
-        "guards": {
+        "tracking": {
             watch.tier: {
                 "trusted": watch.tracker.connection_counts()[0],
                 "of": watch.tracker.connection_counts()[1],

@@ -32,7 +32,7 @@ class RegionStreamStatus(TypedDict):
 class CoherenceStatus(TypedDict):
     sent: dict[str, Count]
     received: dict[str, Count]
-    guards: dict[str, TrackingStatus]
+    tracking: dict[str, TrackingStatus]
     regions: RegionStreamStatus | None
 
 

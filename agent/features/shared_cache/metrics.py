@@ -84,7 +84,7 @@ _PEERS.gauge(
     by="space",
 )
 _PEERS.gauge("pilotfish_peer_cache_breakers_open", "Peers with an open circuit breaker", lambda peers: len(peers.channel.states()))
-_WARM_UP.gauge("pilotfish_warm_entries", "Entries fetched from peers during cache warming", lambda warm: warm["things"])
+_WARM_UP.gauge("pilotfish_warm_entries", "Entries fetched from peers during cache warming", lambda warm: warm["entries"])
 _WARM_UP.gauge("pilotfish_warm_bytes", "Bytes fetched during cache warming", lambda warm: warm["bytes"])
 _WARM_UP.gauge("pilotfish_warm_seconds", "Duration of cache warming", lambda warm: warm["seconds"])
 

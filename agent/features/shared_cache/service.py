@@ -104,7 +104,7 @@ class SharedCache:
             return None
         return {
             "outcome": warming.outcome,
-            "things": warming.things,
+            "entries": warming.things,
             "bytes": warming.bytes,
             "peers": warming.peers,
             "seconds": round(warming.seconds, 3),

@@ -20,7 +20,7 @@ class CachePeer(TypedDict):
 
 class WarmUpStatus(TypedDict):
     outcome: str
-    things: Count
+    entries: Count
     bytes: Count
     peers: list[str]
     seconds: float

@@ -65,7 +65,7 @@ def tier_rows(tiers: "list[RedisTier]") -> list[TierStatus]:
             "available": tier.available,
             "writable": tier.writable,
             "in_flight": tier.client.in_flight,
-            "trouble": str(tier.client.node_pool.trouble or next(iter(tier.script_errors.values()), "")),
+            "problem": str(tier.client.node_pool.trouble or next(iter(tier.script_errors.values()), "")),
             "denied_commands": tier.client.denials.recent(),
             "nodes": [_row(node) for node in tier.client.node_pool.serving],
         }
@@ -78,6 +78,6 @@ def _row(node: "Node") -> NodeStatus:
         "address": node.name,
         "reads": STATE_NAMES[node.reads.state],
         "writes": STATE_NAMES[node.writes.state],
-        "why": node.reads.why or node.writes.why or "",
+        "reason": node.reads.why or node.writes.why or "",
         "connections": len(node.connections),
     }

@@ -10,7 +10,7 @@ class NodeStatus(TypedDict):
     address: str
     reads: BreakerState
     writes: BreakerState
-    why: str
+    reason: str
     connections: Count
 
 
@@ -20,7 +20,7 @@ class TierStatus(TypedDict):
     available: bool
     writable: bool
     in_flight: Count
-    trouble: str
+    problem: str
     denied_commands: list[str]
     nodes: list[NodeStatus]
 

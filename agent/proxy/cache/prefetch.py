@@ -219,7 +219,7 @@ class Prefetcher:
             found[name] = {
                 **stats.counts(),
                 "precision": round(stats.used / stats.fetched, 4) if stats.fetched else None,
-                "under_way": planner.budget.in_flight,
+                "in_flight": planner.budget.in_flight,
                 "contexts": len(planner.chain),
                 "visitors": len(planner.trails),
                 "ranker": service.ranker,

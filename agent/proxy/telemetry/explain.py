@@ -9,7 +9,6 @@ from typing import Annotated, Any, Final, NotRequired, TypedDict
 
 from msgspec import Meta
 
-from agent.core.former_names import ADMIN_FIELDS, add_plain_fields
 from agent.core.http import grpc
 from agent.core.routing.breaker import STATE_NAMES
 from agent.core.units import Count
@@ -28,7 +27,7 @@ STEPS: Final[dict[str, tuple[str, ...]]] = {
     "lookup": ("verdict", "section", "age_s", "fresh_for_s"),
     "collapsed": ("readers_before",),
     "beyond": ("layer", "outcome", "peer", "took_ms"),
-    "admission": ("service", "breaker", "in_flight", "concurrency_limit", "retries_under_way", "state"),
+    "admission": ("service", "breaker", "in_flight", "concurrency_limit", "retries_in_flight", "state"),
     "queued": ("ahead",),
     "refused": ("flag", "detail", "evidence", "rule"),
     "try": ("number", "endpoint", "hedge", "compared"),
@@ -98,9 +97,7 @@ def find(records: Iterable[RequestRecord], request_id: str, target: str) -> Requ
 
 def explanation_json(agent_id: str, record: RequestRecord) -> bytes:
     """Serialize the explanation as the JSON response to an X-Pilotfish-Why request."""
-    explanation = explain(agent_id, record)
-    add_plain_fields(explanation, ADMIN_FIELDS["/why"])
-    return json.dumps(explanation, indent=2).encode("ascii") + b"\n"
+    return json.dumps(explain(agent_id, record), indent=2).encode("ascii") + b"\n"
 
 
 def explain(agent_id: str, record: RequestRecord) -> Explanation:

@@ -77,7 +77,7 @@ class FakeNode:
                 "encrypted": self.encrypted,
                 "health_score": 0,
                 "health": {"level": "ok", "reason": ""},
-                "trouble": self.trouble,
+                "problem": self.trouble,
             },
             "members": self.rows,
             "keys": [{"fingerprint": fingerprint(key), "bits": 128, "primary": at == 0} for at, key in enumerate(self.keyring)],
@@ -120,11 +120,11 @@ class FakeNode:
                 raise ValueError("the primary key cannot be removed; use another key first")
             self.keyring.remove(key)
         keys = [
-            {"fingerprint": fingerprint(key), "primary": at == 0, "members": 2, "sealing": 2 * (at == 0)}
+            {"fingerprint": fingerprint(key), "primary": at == 0, "members": 2, "encrypting_members": 2 * (at == 0)}
             for at, key in enumerate(self.keyring)
         ]
         errors = {"web-3": "does not answer"}
-        return {"op": op, "scope": "cluster", "acknowledged": 2, "of": 3, "errors": errors, "left": [], "keys": keys}
+        return {"op": op, "scope": "cluster", "acknowledged": 2, "expected_acks": 3, "errors": errors, "left": [], "keys": keys}
 
     def subscribe(self, callback: Callable[[dict[str, Any]], None]) -> Callable[[], None]:
         self._callbacks.append(callback)

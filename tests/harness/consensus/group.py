@@ -83,7 +83,7 @@ class Group(Mesh):
     def voters(self, by: str) -> set[str]:
         rows = self.status(by)["members"]
         return {row["name"] for row in rows if row["role"] in ("leader", "voter")} | {
-            row["name"] for row in rows if row["becomes"] == "voter"
+            row["name"] for row in rows if row["pending_role"] == "voter"
         }
 
     def wait_for_voters(self, *names: str, by: str = "") -> None:
@@ -92,7 +92,7 @@ class Group(Mesh):
         def so() -> bool:
             rows = self.status(by or self.leader())["members"]
             voters = {row["name"] for row in rows if row["role"] in ("leader", "voter")}
-            return voters == set(names) and not any(row["becomes"] for row in rows)
+            return voters == set(names) and not any(row["pending_role"] for row in rows)
 
         wait_until(so, f"{names} to be the voters", BOUND_S)
 

@@ -51,7 +51,7 @@ class Coordinators(Group):
         def agreed() -> str:
             found = {ask(self.agents[name], "GET", "/readyz")[1]["reason"].partition(" leads")[0] for name in names}
             one = found.pop() if len(found) == 1 else ""
-            return one if one in names and ask(self.agents[one], "GET", "/healthz")[1]["leads"] else ""
+            return one if one in names and ask(self.agents[one], "GET", "/healthz")[1]["is_leader"] else ""
 
         return wait_until(agreed, f"one of {names} to lead", FAILOVER_S)
 

@@ -239,11 +239,9 @@ def test_metrics_match_the_catalog(agent: AgentProcess) -> None:
     rare = {"pilotfish_grpc_calls_total", "pilotfish_plugin_events_total"}
     # Features that this agent does not enable have their own tests.
     enabled = definitions(spec for spec in FEATURES if spec.name == "prefetch")
-    told -= {"pilotfish_prefetch_under_way", "pilotfish_prefetch_guesses_total"}  # former names
     assert told | rare == {sample for name in (*enabled, *PROCESS) for sample in sample_names(name)}
     page = (ROOT / "docs" / "reference" / "metrics.md").read_text()
-    current = page.partition("## Former names")[0]
-    assert {name for cell in re.findall(r"^\| (`[^|]*)\|", current, re.MULTILINE) for name in re.findall(r"`(\w+)`", cell)} == described
+    assert {name for cell in re.findall(r"^\| (`[^|]*)\|", page, re.MULTILINE) for name in re.findall(r"`(\w+)`", cell)} == described
 
 
 def test_histograms_and_counters_add_up_against_known_traffic() -> None:

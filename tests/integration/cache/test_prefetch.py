@@ -112,7 +112,7 @@ def test_prefetch_is_scoped_to_the_site(agent: AgentProcess, upstream: Upstream,
     purge(agent, "web", f"/to/{name}")
     visitor.get(f"/by/{name}", "X-Visitor: new", site)
     wait_until(lambda: ahead(upstream, f"/to/{name}"), "it to be fetched")
-    wait_until(lambda: agent.get("/prefetch")["web"]["under_way"] == 0, "it to have come")
+    wait_until(lambda: agent.get("/prefetch")["web"]["in_flight"] == 0, "it to have come")
     assert "hit" in visitor.get(f"/to/{name}", "X-Visitor: new", site)
 
 
@@ -144,7 +144,7 @@ def test_other_variants_are_not_prefetched(agent: AgentProcess, upstream: Upstre
         return bool(ahead(upstream, "/soon"))
 
     wait_until(both_are_stale, "what is as likely, and the same for all, to be fetched ahead")
-    wait_until(lambda: agent.get("/prefetch")["web"]["under_way"] == 0, "all that is fetched to have come")
+    wait_until(lambda: agent.get("/prefetch")["web"]["in_flight"] == 0, "all that is fetched to have come")
     assert ahead(upstream, "/tenants") == []
 
 
@@ -225,10 +225,10 @@ def test_in_flight_prefetches_are_bounded() -> None:
             visitor.get(f"{name}/from", "X-Visitor: new" + name)
         wait_until(lambda: sum(len(ahead(upstream, name)) for name in names) == 2, "two to be under way")
         found = agent.get("/prefetch")["web"]
-        assert found["under_way"] == 2
+        assert found["in_flight"] == 2
         assert found["over_budget"] >= 3
         held.set()
-        wait_until(lambda: agent.get("/prefetch")["web"]["under_way"] == 0, "all to have come")
+        wait_until(lambda: agent.get("/prefetch")["web"]["in_flight"] == 0, "all to have come")
 
 
 def test_invalid_model_is_rejected(upstream: Upstream, tmp_path: Path) -> None:

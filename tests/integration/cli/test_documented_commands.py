@@ -112,7 +112,7 @@ def grouped() -> Iterator[Group]:
 
 def _everybody_follows(change: Any) -> Any:
     async def changed(op: str, key: str, *, force: bool) -> Any:
-        return {**await change(op, key, force=force), "acknowledged": 3, "of": 3, "errors": {}}
+        return {**await change(op, key, force=force), "acknowledged": 3, "expected_acks": 3, "errors": {}}
 
     return changed
 

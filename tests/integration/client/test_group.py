@@ -61,7 +61,7 @@ def test_writes_are_visible_on_every_agent(group: Group) -> None:
             assert await two.lock("job").holder() is None
             assert (await one.status())["ready"] is True and await two.is_ready()
             assert {member["name"] for member in await one.cluster.members()} == {"a", "b", "c"}
-            assert (await one.cache.purge(everything=True, wait_s=5))["of"] == 3
+            assert (await one.cache.purge(everything=True, wait_s=5))["expected_acks"] == 3
             assert (await one.agent_status())["clustered"] is True
 
     run(test)

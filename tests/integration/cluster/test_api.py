@@ -119,7 +119,7 @@ def test_health_names_unhealthy_members_with_reasons(admin: AdminThread) -> None
     admin.node.rows.append(member("web-4", state="left"))
     _, value, _ = ask(admin, "GET", "/cluster/health")
     assert value["counts"] == {"alive": 2, "suspect": 0, "dead": 1, "left": 1}
-    assert value["unwell"] == [
+    assert value["unhealthy_members"] == [
         {"name": "web-2", "state": "alive", "level": "degraded", "reason": "event loop lags 210 ms"},
         {"name": "web-3", "state": "dead", "level": "", "reason": ""},
     ]
@@ -131,8 +131,8 @@ def test_mesh_lists_endpoint_announcers_and_peer_reports(admin: AdminThread) -> 
     admin.node.rows[2]["judgements"] = [{"service": "web", "address": "127.0.0.1:10", "breaker": "open", "ejected": False}]
     _, value, _ = ask(admin, "GET", "/cluster/mesh")
     first, second = sorted(value["services"][0]["endpoints"], key=lambda endpoint: len(endpoint["address"]))
-    assert (first["announced_by"], first["peers_say"]) == ("web-2", [])
-    assert (second["announced_by"], second["peers_say"]) == ("", [{"member": "web-3", "breaker": "open", "ejected": False}])
+    assert (first["announced_by"], first["peer_reports"]) == ("web-2", [])
+    assert (second["announced_by"], second["peer_reports"]) == ("", [{"member": "web-3", "breaker": "open", "ejected": False}])
     assert value["latency"]["names"] == ["test-1", "web-2", "web-3"]
     assert value["latency"]["ms"] == [[None, 0.42, 0.42], [0.5, None, None], [0.5, None, None]]
     assert value["members"][0]["cache"] == {"entries": 0, "bytes": 0, "hits": 0, "asked": 0}

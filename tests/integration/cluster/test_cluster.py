@@ -51,7 +51,7 @@ class Storm:
 
 
 def trouble(mesh: Mesh, name: str) -> str:
-    return str(mesh.agents[name].get("/cluster/health")["trouble"])
+    return str(mesh.agents[name].get("/cluster/health")["problem"])
 
 
 def test_agents_find_each_other_see_one_killed_and_welcome_it_back() -> None:
@@ -133,7 +133,7 @@ def test_keys_are_rotated_across_the_cluster_while_it_runs(tmp_path: Path) -> No
         a = mesh.agents["a"]
         for operation, key in (("install", OTHER_KEY), ("use", OTHER_KEY), ("remove", KEY)):
             done = a.post("/cluster/keys", {"op": operation, "key": key})
-            assert (done["scope"], done["acknowledged"], done["of"], done["errors"]) == ("cluster", 3, 3, {}), operation
+            assert (done["scope"], done["acknowledged"], done["expected_acks"], done["errors"]) == ("cluster", 3, 3, {}), operation
         listed = a.post("/cluster/keys", {"op": "list"})["keys"]
         assert [(row["primary"], row["members"]) for row in listed] == [(True, 3)]
         assert all(json.loads(path.read_text()) == [OTHER_KEY] for path in files.values())
@@ -168,7 +168,8 @@ def test_rotation_waits_for_members_that_missed_a_step(tmp_path: Path) -> None:
         assert a.post("/cluster/keys", {"op": "use", "key": OTHER_KEY})["acknowledged"] == 3
         path.write_text(json.dumps([KEY, OTHER_KEY]))
         wait_until(
-            lambda: [row["sealing"] for row in a.post("/cluster/keys", {"op": "list"})["keys"]] == [2, 1], "c to seal with the old key"
+            lambda: [row["encrypting_members"] for row in a.post("/cluster/keys", {"op": "list"})["keys"]] == [2, 1],
+            "c to seal with the old key",
         )
         status, answer = a.call("/cluster/keys", {"op": "remove", "key": KEY}, "POST")
         assert status == 400 and b"remove: 1 of 3 members still encrypt with the key" in answer
@@ -190,7 +191,7 @@ def test_rotation_does_not_strand_a_dead_member() -> None:
         mesh.agents["c"].kill()
         mesh.wait_for(["a"], c="dead")
         done = a.post("/cluster/keys", {"op": "install", "key": OTHER_KEY})
-        assert (done["acknowledged"], done["of"], list(done["errors"])) == (2, 3, ["c"])
+        assert (done["acknowledged"], done["expected_acks"], list(done["errors"])) == (2, 3, ["c"])
         status, answer = a.call("/cluster/keys", {"op": "use", "key": OTHER_KEY}, "POST")
         assert status == 400 and b"would cut off c," in answer
         assert a.call("/cluster/keys", {"op": "use", "key": OTHER_KEY, "force": "yes"}, "POST")[0] == 400
@@ -199,7 +200,7 @@ def test_rotation_does_not_strand_a_dead_member() -> None:
         assert status == 400 and b"would cut off c," in answer
         a.post("/cluster/remove", {"member": "c"})
         done = a.post("/cluster/keys", {"op": "remove", "key": KEY})
-        assert (done["acknowledged"], done["of"], done["errors"], done["left"]) == (2, 2, {}, ["c"])
+        assert (done["acknowledged"], done["expected_acks"], done["errors"], done["left"]) == (2, 2, {}, ["c"])
 
 
 def test_members_answer_pings_and_keep_serving_after_leave() -> None:
@@ -214,7 +215,7 @@ def test_members_answer_pings_and_keep_serving_after_leave() -> None:
         described = {name for each in own for name in sample_names(each)}
         wait_until(lambda: b.metric("pilotfish_cluster_probe_rtt_seconds", quantile="1"), "a probe")
         told = set(re.findall(r"^(pilotfish_cluster_\w+)", b.call("/metrics")[1].decode(), re.MULTILINE))
-        assert told == described | {"pilotfish_cluster_trouble"}  # a former name
+        assert told == described
         b.post("/cluster/leave")
         mesh.wait_for(["a"], b="left")
         assert b.get("/readyz")["ready"]

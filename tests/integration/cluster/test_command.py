@@ -63,7 +63,7 @@ def test_health_sets_the_exit_code(admin: AdminThread) -> None:
     done = cluster(admin, "health")
     assert done.returncode == 1
     assert re.search(r"web-2 +alive +degraded \(event loop lags\)", done.stdout)
-    assert json.loads(cluster(admin, "health", "--json").stdout)["unwell"][0]["name"] == "web-2"
+    assert json.loads(cluster(admin, "health", "--json").stdout)["unhealthy_members"][0]["name"] == "web-2"
 
 
 def test_health_reports_rejected_joins(admin: AdminThread) -> None:
@@ -182,16 +182,16 @@ def test_usage_error_exits_2(words: tuple[str, ...]) -> None:
     assert cluster("", *words).returncode == 2
 
 
-def test_missing_fields_from_other_builds_are_tolerated() -> None:
-    """During an upgrade, the command talks to both builds."""
+def test_a_missing_field_is_reported_as_another_version() -> None:
     told = {
         "name": "a",
         "health": {"level": "ok", "reason": ""},
         "health_score": 0,
+        "problem": "",
         "encrypted": True,
         "counts": {},
-        "withheld": [],
-        "unwell": [],
+        "failing_announcements": [],
+        "unhealthy_members": [],
     }
     with Upstream(lambda _: response(json.dumps(told))) as agent:
         done = cluster(agent.address, "health")

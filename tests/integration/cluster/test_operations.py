@@ -58,7 +58,7 @@ def test_a_cluster_is_looked_at_probed_rekeyed_and_left() -> None:
             done = cluster(a, "keys", op, "-", "--json", given=key)
             assert done.returncode == 0, done.stdout + done.stderr
             found = json.loads(done.stdout)
-            assert (found["scope"], found["acknowledged"], found["of"], found["errors"]) == ("cluster", 3, 3, {})
+            assert (found["scope"], found["acknowledged"], found["expected_acks"], found["errors"]) == ("cluster", 3, 3, {})
         new = b.get("/cluster/keys")["keys"][0]["fingerprint"]
         assert new != old
         assert all([row["fingerprint"] for row in mesh.agents[name].get("/cluster/keys")["keys"]] == [new] for name in "abc")

@@ -174,16 +174,16 @@ def test_purge_waits_for_all_regions_and_names_unreachable_members() -> None:
         joined(regions)
         for fleet, name in ((eu, "a1"), (eu, "a2"), (us, "b3")):  # gateways and others
             answer = waited(fleet, name)
-            assert (answer["acked"], answer["of"], answer["missing"], answer["unreachable"]) == (5, 5, [], []), answer
-            assert answer["regions"] == {name: dict.fromkeys(("acked", "expected_acks", "of"), n) for name, n in (("eu", 2), ("us", 3))}
+            assert (answer["acked"], answer["expected_acks"], answer["missing"], answer["unreachable"]) == (5, 5, [], []), answer
+            assert answer["regions"] == {name: dict.fromkeys(("acked", "expected_acks"), n) for name, n in (("eu", 2), ("us", 3))}
         # A causal context from one region is valid in the other.
         for fleet, name in ((us, "b3"), (eu, "a2")):
             again = waited(fleet, name, after=answer["context"])
-            assert (again["acked"], again["of"]) == (5, 5), str(again)
+            assert (again["acked"], again["expected_acks"]) == (5, 5), str(again)
         us.agents["b3"].signal(signal.SIGSTOP)
         try:
             answer = waited(eu, "a2", wait="1s")
-            assert "us/b3" in answer["missing"] or answer["of"] <= 4, answer
+            assert "us/b3" in answer["missing"] or answer["expected_acks"] <= 4, answer
             assert answer["acked"] <= 4, answer
         finally:
             us.agents["b3"].signal(signal.SIGCONT)
@@ -194,7 +194,7 @@ def test_purge_waits_for_all_regions_and_names_unreachable_members() -> None:
 
         def here_alone() -> bool:  # retried in case a1 is slow on a busy machine
             answers.append(waited(eu, "a2"))
-            return (answers[-1]["acked"], answers[-1]["of"], answers[-1]["unreachable"]) == (2, 2, ["us"])
+            return (answers[-1]["acked"], answers[-1]["expected_acks"], answers[-1]["unreachable"]) == (2, 2, ["us"])
 
         wait_until(here_alone, f"us to be named; answers were {answers}")
 
@@ -232,14 +232,14 @@ def test_key_commands_reach_every_region_or_fail() -> None:
         agents = {**eu.agents, **us.agents}
         for op, key, held in (("install", OTHER_KEY, 2), ("use", OTHER_KEY, 2), ("remove", KEY, 1)):
             told = agents["a2"].post("/cluster/keys", {"op": op, "key": key})
-            assert (told["acknowledged"], told["of"], told["errors"]) == (4, 4, {}), told
-            assert told["regions"] == {name: {"acknowledged": 2, "expected_acks": 2, "of": 2} for name in ("eu", "us")}
+            assert (told["acknowledged"], told["expected_acks"], told["errors"]) == (4, 4, {}), told
+            assert told["regions"] == {name: {"acknowledged": 2, "expected_acks": 2} for name in ("eu", "us")}
             assert all(len(agent.get("/cluster/keys")["keys"]) == held for agent in agents.values()), op
         assert waited(us, "b2")["acked"] == 4  # all members communicate with the new key
         us.agents["b1"].kill()
         wait_until(lambda: agents["a2"].get("/cluster/wan")["regions"] == {"us": None}, "us to be out of reach")
         told = agents["a2"].post("/cluster/keys", {"op": "install", "key": KEY})
-        assert (told["acknowledged"], told["of"]) == (2, 2) and "gateway" in told["errors"]["region us"]
+        assert (told["acknowledged"], told["expected_acks"]) == (2, 2) and "gateway" in told["errors"]["region us"]
         status, answer = agents["a2"].call("/cluster/keys", {"op": "use", "key": KEY}, "POST")
         assert status == 400 and b"would cut off region us" in answer
 
@@ -271,4 +271,4 @@ def test_duplicate_region_name_is_reported() -> None:
         wait_until(lambda: len(regions.wan_states(regions.eu, "a1")) == 2, "the gateways to find each other")
         for fleet, name, other in ((regions.eu, "a1", "b1"), (regions.us, "b1", "a1")):
             words = f"the gateway {other}.eu also claims region eu"
-            wait_until(lambda: words in fleet.agents[name].get("/cluster/health")["trouble"], words)  # noqa: B023
+            wait_until(lambda: words in fleet.agents[name].get("/cluster/health")["problem"], words)  # noqa: B023

@@ -33,7 +33,7 @@ def test_missed_purges_arrive_after_the_partition_heals() -> None:
                 30.0,
             )
         answer: dict[str, Any] = eu.agents["a2"].post("/cache/purge", {"url": "http://web/from-eu", "wait": "10s"})
-        assert (answer["acked"], answer["of"], answer["unreachable"]) == (2, 2, ["us"]), answer
+        assert (answer["acked"], answer["expected_acks"], answer["unreachable"]) == (2, 2, ["us"]), answer
         us.agents["b2"].post("/cache/purge", {"url": "http://web/from-us"})
         assert holds(us, "b2", "/from-eu") and holds(eu, "a2", "/from-us")
         run("nft", "delete", "table", "inet", "cut")

@@ -115,7 +115,7 @@ def test_every_agent_reports_global_status(realm: RegionGroups) -> None:
         found = realm.globally(name)
         schema = DOCUMENT["paths"]["/consensus/regions"]["get"]["responses"]["200"]["content"]["application/json"]["schema"]
         Draft202012Validator({**schema, **document}).validate(found)
-        assert (found["region"], found["acts"], found["state"], found["leader_region"]) == (region, name, "member", leading)
+        assert (found["region"], found["is_representative"], found["state"], found["leader_region"]) == (region, name, "member", leading)
         assert {row["region"]: row["connected"] for row in found["regions"]} == {"eu": True, "us": True, "ap": True}
         assert realm.status(name)["global"]["group_id"] == found["group_id"]
         assert realm.status(name)["group"] == f"main-{region}"
@@ -198,12 +198,12 @@ def test_group_survives_killed_region_leaders_and_regions(tmp_path: Path) -> Non
         realm.leading()
         with Load(realm.places, 3, clients=6, scope="global") as load:
             load.more(60)
-            first = realm.globally("a")["acts"]
+            first = realm.globally("a")["is_representative"]
             member = realm.globally("a")["member"]
             realm.kill(first)
             load.more(40)
             rest = [name for name in "abc" if name != first]
-            wait_until(lambda: realm.globally(rest[0])["acts"] in rest, "another to act for eu", BOUND_S)
+            wait_until(lambda: realm.globally(rest[0])["is_representative"] in rest, "another to act for eu", BOUND_S)
             assert realm.globally(rest[0])["member"] == member
             realm.start(first)
             leading = realm.leading(*rest, "d", "e")

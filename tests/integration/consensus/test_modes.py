@@ -30,7 +30,7 @@ def everybody_orders(group: Group, mode: str) -> None:
     """Leaving a Byzantine epoch needs a quorum's consent."""
     answers = [order(group, name, mode) for name in group.running]
     assert {status for status, _ in answers} == {200}, answers
-    assert answers[0][1]["consent"]["needed"] == 3, answers
+    assert answers[0][1]["approvals"]["needed"] == 3, answers
 
 
 def keys_are_known(group: Group) -> None:
@@ -104,9 +104,9 @@ def test_one_member_cannot_end_a_byzantine_epoch() -> None:
             assert [client.get(f"k-{name}") for name in "abcd"] == list("abcd")
         # One voter's operator wants it; the others' configuration does not.
         status, answer = order(group, "b", "fast")
-        assert (status, answer["consent"]["voters"], answer["consent"]["needed"]) == (200, 1, 3)
+        assert (status, answer["approvals"]["voters"], answer["approvals"]["needed"]) == (200, 1, 3)
         seen = group.agents["c"].get("/consensus/mode")
-        assert (seen["mode"], seen["consent"], seen["configured"]) == ("byzantine", None, "byzantine")
+        assert (seen["mode"], seen["approvals"], seen["configured"]) == ("byzantine", None, "byzantine")
         # Membership is fixed, and all members snapshot at the same positions.
         for path, body, why in (
             ("/consensus/remove", {"agent": "d"}, "membership is fixed"),
@@ -305,7 +305,7 @@ def test_model_choice_is_replicated_through_the_log(tmp_path: Path) -> None:
             return all(group.agents[name].get("/consensus/mode")["election_ms"] == 1200 for name in group.hosts)
 
         wait_until(all_have_it, "the election timeout in everybody's log")
-        assert "less time per command" in group.agents[leader].get("/consensus/mode")["why"]
+        assert "less time per command" in group.agents[leader].get("/consensus/mode")["reason"]
         assert group.agents[leader].metric("pilotfish_consensus_election_seconds") == 1.2
         assert Client(group, "a").put("k", "v") == 200
         code, said = cli_says(group, leader, "mode")

@@ -51,7 +51,7 @@ def test_keys_are_changed_without_a_pause() -> None:
 
         def change(op: str, key: str) -> None:
             found = agent.post("/cluster/keys", {"op": op, "key": key})
-            assert found["acknowledged"] == found["of"] == 3, found
+            assert found["acknowledged"] == found["expected_acks"] == 3, found
 
         change("install", second)
         change("use", second)

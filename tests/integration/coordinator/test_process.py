@@ -73,13 +73,13 @@ def test_replica_reports_no_leader_without_storage(etcd: Etcd, pilotfish: Run, m
     monkeypatch.setattr("agent.cli.coordinator_client.FAILOVER_WAIT_S", 0.0)
     section = {"store": {"kind": "etcd", "endpoints": etcd.urls, "prefix": "cut/", "timeout": "500ms"}}
     with CoordinatorProcess(section) as replica:
-        wait_until(lambda: ask(replica, "GET", "/healthz")[1]["leads"], "it to lead")
+        wait_until(lambda: ask(replica, "GET", "/healthz")[1]["is_leader"], "it to lead")
         term = ask(replica, "GET", "/v1/status")[1]["term"]
         etcd.signal(0, signal.SIGSTOP)
         try:
-            wait_until(lambda: not ask(replica, "GET", "/healthz")[1]["leads"], "it to lead no more")
+            wait_until(lambda: not ask(replica, "GET", "/healthz")[1]["is_leader"], "it to lead no more")
             status, told = ask(replica, "GET", "/v1/status")
-            assert status == 200 and not told["store"]["available"] and told["store"]["trouble"]
+            assert status == 200 and not told["store"]["available"] and told["store"]["problem"]
             assert ask(replica, "POST", "/v1/leader/resign", {})[0] == 503
             assert ask(replica, "GET", "/v1/audit")[1]["error"] == "store_unavailable"
             others = f"{replica.addresses['coordinator'][0]},127.0.0.1:1"  # an unreachable replica gives a less specific error

@@ -31,7 +31,7 @@ def test_one_leads_and_every_replica_answers(fleet: Coordinators) -> None:
     others = [name for name in NAMES if name != chief]
     for name in NAMES:
         status, told = ask(fleet.agents[name], "GET", "/v1/status")
-        assert status == 200 and told["leader"] == chief and told["leads"] == (name == chief)
+        assert status == 200 and told["leader"] == chief and told["is_leader"] == (name == chief)
         wait_until(lambda one=name: answering(fleet, one) == set(NAMES), "every replica to answer")
         assert ask(fleet.agents[name], "GET", "/v1/agents") == (200, [])  # live: the others ask the leader
         exported = fleet.agents[name].call("/metrics")[1].decode()
@@ -60,7 +60,7 @@ def test_killed_or_paused_leader_is_replaced(fleet: Coordinators) -> None:
         third = fleet.leader_name(*others)
     finally:
         fleet.agents[second].signal(signal.SIGCONT)
-    wait_until(lambda: not ask(fleet.agents[second], "GET", "/healthz")[1]["leads"], "the old leader to know")
+    wait_until(lambda: not ask(fleet.agents[second], "GET", "/healthz")[1]["is_leader"], "the old leader to know")
     assert fleet.leader_name() == third
     terms = [ask(fleet.agents[name], "GET", "/v1/status")[1]["term"] for name in NAMES]
     assert sorted(terms)[:2] == [0, 0]

@@ -72,13 +72,13 @@ def test_returning_agent_is_no_longer_buried() -> None:
 
         def bury() -> int:
             alone.do(fleet.poll)
-            return ask(alone.address(), "PUT", "/v1/shard-owners/web-1", {"buried": True}, **ADMIN)[0]
+            return ask(alone.address(), "PUT", "/v1/shard-owners/web-1", {"removed": True}, **ADMIN)[0]
 
         wait_until(lambda: bury() == 404, "the part to be ready, which knows no such agent")
         alone.do(lambda: fleet.on_message("web-1", Register(VERSION, 7), 10))
         wait_until(lambda: bury() == 200, "it to have been silent for long enough")
         alone.do(lambda: fleet.on_message("web-1", Register(VERSION, 7), 10))
-        wait_until(lambda: ask(alone.address(), "GET", "/v1/shards", **ADMIN)[1]["buried"] == [], "it to rise")
+        wait_until(lambda: ask(alone.address(), "GET", "/v1/shards", **ADMIN)[1]["removed"] == [], "it to rise")
         assert bury() == 409
 
 

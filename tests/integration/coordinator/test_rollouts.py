@@ -105,7 +105,7 @@ def stands(head: AgentProcess) -> Any:
 def test_healthy_version_is_promoted_step_by_step() -> None:
     with rolled(lambda _: response("new")) as (head, agent, old, new):
         found = wait_until(lambda: (row := stands(head))["phase"] == "done" and row, "the rollout to be done")
-        assert [(one["share"], one["what"]) for one in found["history"]] == [
+        assert [(one["share"], one["action"]) for one in found["history"]] == [
             (0.0, "begun"),
             (0.1, "step 1 of 3"),
             (0.5, "step 2 of 3"),
@@ -146,7 +146,7 @@ def test_failing_version_is_rolled_back_with_a_reason() -> None:
     with rolled(lambda _: answers[next(count) % 3 == 0]) as (head, agent, _, _):
         found = wait_until(lambda: (row := stands(head))["phase"] == "back" and row, "the rollout to be taken back")
         assert "fails more often" in found["now"] and found["share"] == 0.0
-        assert found["history"][-1]["who"] == "coordinator"
+        assert found["history"][-1]["actor"] == "coordinator"
         wait_until(lambda: not stands(head)["missing"], "every agent to have heard")
         with RawClient(agent.egress) as client:
             assert {client.get("/").body for _ in range(50)} == {b"old"}
@@ -204,7 +204,7 @@ def test_step_paused_for_low_traffic_restarts_on_resume() -> None:
         assert ask(head, "POST", "/v1/rollouts/web/resume")[1]["phase"] == "running"
         again = wait_until(lambda: (row := stands(head))["phase"] == "paused" and row, "it to wait again")
         resumed, paused = again["history"][-2:]
-        assert resumed["what"] == "resumed" and paused["at"] - resumed["at"] >= 3.0
+        assert resumed["action"] == "resumed" and paused["at"] - resumed["at"] >= 3.0
 
 
 @pytest.mark.slow
@@ -227,11 +227,11 @@ def test_agent_that_missed_a_rollback_is_named() -> None:
         os.kill(two.process.pid, signal.SIGSTOP)
         try:
             assert ask(head, "POST", "/v1/rollouts/web/back")[1]["phase"] == "back"
-            wait_until(lambda: (stands(head)["missing"], stands(head)["unreached"]) == ([], ["b"]), "it to be found silent")
+            wait_until(lambda: (stands(head)["missing"], stands(head)["unreachable"]) == ([], ["b"]), "it to be found silent")
             assert "may still use the previous traffic split: b" in command(head, "status", "web")
         finally:
             os.kill(two.process.pid, signal.SIGCONT)
-        wait_until(lambda: not stands(head)["unreached"] and not stands(head)["missing"], "it to follow")
+        wait_until(lambda: not stands(head)["unreachable"] and not stands(head)["missing"], "it to follow")
 
 
 def test_local_responses_count_for_neither_version() -> None:

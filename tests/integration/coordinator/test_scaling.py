@@ -237,7 +237,7 @@ def test_a_policy_is_put_together_from_the_command_line(stage: Stage) -> None:
 
 def test_unreadable_replicas_are_reported_and_unchanged(stage: Stage) -> None:
     assert ask(stage.head, "PUT", "/v1/scaling/lost", {"max_replicas": 3, "kubernetes": {"namespace": "shop", "name": "lost"}})[0] == 200
-    told = wait_until(lambda: ask(stage.head, "GET", "/v1/scaling/lost")[1]["trouble"], "the trouble to be told", WAIT_S)
+    told = wait_until(lambda: ask(stage.head, "GET", "/v1/scaling/lost")[1]["problem"], "the trouble to be told", WAIT_S)
     assert "404" in told and "deployments/lost/scale" in told
     assert "error: GET" in stage.command("show", "lost").stdout
     assert stage.command("remove", "lost").returncode == 0

@@ -58,9 +58,9 @@ def test_unchanged_decisions_stay_fresh_without_rewrites_and_failing_ones_expire
 
 @pytest.mark.parametrize(("at", "forecast", "holds"), [(60, 103, True), (60, 110, False), (60, None, False), (5, 110, True)])
 def test_forecast_is_rewritten_when_it_drifts(at, forecast, holds):
-    stored, status = stored_statuses.StoredStatuses(), ScalingStatus(at=0, current=1, replicas=1, load_ahead=100)
+    stored, status = stored_statuses.StoredStatuses(), ScalingStatus(at=0, current=1, replicas=1, predicted_load=100)
     stored.record("web", status)
-    assert stored.confirm("web", replace(status, at=at, load_ahead=forecast)) == holds
+    assert stored.confirm("web", replace(status, at=at, predicted_load=forecast)) == holds
 
 
 def test_warns_until_etcd_is_compacted(monkeypatch, capfd):

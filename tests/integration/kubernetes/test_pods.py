@@ -149,7 +149,7 @@ def test_chart_agent_connects_to_chart_coordinator(tmp_path: Path) -> None:
 
     with node(), Pod(template, objects) as pod:
         wait_until(pod.ready, "the coordinator to be ready")
-        wait_until(lambda: told("/v1/status")["leads"], "it to lead")
+        wait_until(lambda: told("/v1/status")["is_leader"], "it to lead")
         text = next(one["data"]["agent.yaml"] for one in objects if "agent.yaml" in one.get("data", ()))
         (tmp_path / "keyring.json").write_text(json.dumps([key]))
         config = yaml.safe_load(text.replace("/etc/pilotfish-secret", str(tmp_path)).replace("/var/lib/pilotfish", str(tmp_path)))

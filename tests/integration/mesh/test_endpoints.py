@@ -36,7 +36,7 @@ def test_unhealthy_application_is_withdrawn_until_it_recovers() -> None:
         os.kill(fleet.apps["a"].process.pid, signal.SIGSTOP)
         try:
             fleet.wait_for_endpoints("b")
-            assert fleet.agents["a"].get("/cluster/health")["withheld"] == [f"web at {fleet.apps['a'].address}"]
+            assert fleet.agents["a"].get("/cluster/health")["failing_announcements"] == [f"web at {fleet.apps['a'].address}"]
             admin = "{}:{}".format(*fleet.agents["a"].admin)
             assert (
                 f"not announced because the health check fails: web at {fleet.apps['a'].address}"

@@ -42,7 +42,7 @@ def gone_everywhere(fleet: Fleet, target: str) -> None:
 def test_purge_reaches_all_agents_and_lists_acknowledgements(fleet: Fleet, wish: dict[str, Any]) -> None:
     fill(fleet, "/k/x")
     answer = fleet.agents["b"].post("/cache/purge", {**wish, "wait": "10s"})
-    assert (answer["purged"], answer["acked"], answer["of"], answer["missing"]) == (1, 3, 3, [])
+    assert (answer["purged"], answer["acked"], answer["expected_acks"], answer["missing"]) == (1, 3, 3, [])
     assert not any(holds(fleet, name, "/k/x") for name in ALL)  # acknowledged is applied: nothing to wait for
     later = fleet.agents["c"].post("/cache/purge", {**wish, "wait": "10s", "after": answer["context"]})
     assert (later["acked"], later["early"]) == (3, [])
@@ -85,13 +85,13 @@ def test_unresponsive_member_is_reported_and_repaired_later(fleet: Fleet) -> Non
         answer = fleet.agents["a"].post("/cache/purge", {"url": "http://web/missed", "wait": "300ms"})
     finally:
         fleet.agents["c"].signal(signal.SIGCONT)
-    assert (answer["acked"], answer["of"], answer["missing"]) == (2, 3, ["c"])
+    assert (answer["acked"], answer["expected_acks"], answer["missing"]) == (2, 3, ["c"])
     gone_everywhere(fleet, "/missed")
     fleet.wait_for(list(ALL), a="alive", b="alive", c="alive")
 
 
 def test_an_application_reports_its_load_and_members_see_it(fleet: Fleet) -> None:
-    assert fleet.agents["a"].post("/load", {"ai": 0.9, "queue": 7, "ttl": "1m"}) == {"accepted": True, "taken": True, "ttl_s": 60.0}
+    assert fleet.agents["a"].post("/load", {"ai": 0.9, "queue": 7, "ttl": "1m"}) == {"accepted": True, "ttl_s": 60.0}
     wait_until(lambda: (fleet.row("b", "a")["load"] or {}).get("ai", 0.0) > 0.7, "b to see the load of a")
     for bad in ({"ai": 2}, {"queue": -1}, {}, {"ai": 0.5, "gpu": 1}, {"ai": 0.5, "ttl": "never"}):
         assert fleet.agents["a"].call("/load", bad, "POST")[0] == 400, bad
@@ -118,6 +118,6 @@ def test_departed_origin_is_pruned_and_its_contexts_stay_valid() -> None:
 
         wait_until(pruned, "c to leave the vectors")
         answer = fleet.agents["b"].post("/cache/purge", {**wish, "after": contexts[2]})
-        assert (answer["acked"], answer["of"], answer["early"]) == (2, 2, [])
+        assert (answer["acked"], answer["expected_acks"], answer["early"]) == (2, 2, [])
         assert pruned()
         assert all(fleet.agents[name].metric("pilotfish_mesh_stale_marks_total") <= 1 for name in ("a", "b"))  # from joining

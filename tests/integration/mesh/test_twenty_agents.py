@@ -29,12 +29,12 @@ def test_twenty_agents() -> None:
         fleet.wait_for(list(NAMES), **dict.fromkeys(NAMES, "alive"))
         with Traffic(fleet, *CLIENTS, pause_s=0.05) as traffic:
             answer = fleet.agents[NAMES[7]].post("/cache/purge", {"service": "web", "wait": "10s"})
-            assert (answer["acked"], answer["of"], answer["missing"]) == (20, 20, [])
+            assert (answer["acked"], answer["expected_acks"], answer["missing"]) == (20, 20, [])
             fleet.kill_pod(APPS[0])
             fleet.agents[APPS[1]].stop()
             fleet.wait_for_endpoints(*APPS[2:])
             fleet.wait_for(list(fleet.running), **{APPS[0]: "dead", APPS[1]: "left"})
             answer = fleet.agents[NAMES[7]].post("/cache/purge", {"all": True, "wait": "10s"})
-            assert (answer["acked"], answer["of"], answer["missing"]) == (18, 18, [])
+            assert (answer["acked"], answer["expected_acks"], answer["missing"]) == (18, 18, [])
             traffic.more(10)
         assert not traffic.failures

@@ -13,7 +13,6 @@ from agent.app.reference import sample_names
 from agent.cli import main as cli
 from agent.cli.commands.status import lines
 from agent.client import OCTETS, Sidecar
-from agent.core import former_names
 from agent.core.rediscluster.slots import SLOTS, key_slot
 from agent.features.objects.coherence_metrics import METRICS as COHERENCE
 from agent.features.objects.metrics import METRICS
@@ -148,7 +147,6 @@ def test_object_cache_is_visible_to_operators(agents: list[ObjectAgent]) -> None
     names = {
         line.split("{")[0].split(" ")[0].removesuffix("_created") for line in text.splitlines() if line.startswith("pilotfish_object_")
     }
-    names = {name for name in names if name.removesuffix("_total") not in former_names.METRICS.values()}
     known = {sample for name in METRICS.keys() - COHERENCE.keys() for sample in sample_names(name)}
     assert known <= names <= known | {sample for name in COHERENCE for sample in sample_names(name)}
     row = a.get("/status")["objects"]

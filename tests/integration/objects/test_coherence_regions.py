@@ -99,7 +99,7 @@ def test_partitioned_regions_keep_staleness_bounds(seed: int) -> None:
         # Only the agent that reads the stream for its region measures lag, and either agent may hold that role.
         expected = {sample for name in METRICS for sample in sample_names(name)}
         wait_until(lambda: any(expected <= metric_names(agent) for agent in agents[:2]), "the stream reader to export every metric")
-        assert agents[0].get("/status")["coherence"]["guards"]["l2"]["of"] >= 1
+        assert agents[0].get("/status")["coherence"]["tracking"]["l2"]["of"] >= 1
         wait_until(lambda: is_meaningful(load.history), "cache hits and writes")
     assert judged(load.history, bound) == []
 

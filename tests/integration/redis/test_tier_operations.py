@@ -47,7 +47,7 @@ def test_tier_health_appears_in_metrics_status_and_log(tmp_path: Path) -> None:
             snapshot = {"status": agent.get("/status"), "cache": agent.get("/cache"), "clusters": []}
             assert f"  l2: Redis (standalone), 0 of 1 nodes healthy, {server.address} gone" in lines(snapshot)
             server.restart()
-            wait_until(lambda: agent.get("/status")["tiers"][0]["nodes"][0]["why"] == "", "the tier to be back")
+            wait_until(lambda: agent.get("/status")["tiers"][0]["nodes"][0]["reason"] == "", "the tier to be back")
             wait_until(lambda: agent.event("tier breaker closed"), "the log to say so")
             assert agent.get("/status")["tiers"][0]["writable"]
             assert "s3cret-word" not in "".join(agent.stderr) and b"s3cret-word" not in agent.call("/config")[1]
@@ -57,7 +57,7 @@ def test_agent_starts_and_stops_with_redis_down() -> None:
     config = {"tiers": {"l2": {"nodes": ["127.0.0.1:1"]}, "l3": {"nodes": ["127.0.0.1:2", "no.such.host.invalid:1"], "mode": "cluster"}}}
     with AgentProcess(config) as agent:
         wait_until(lambda: not any(row["available"] for row in agent.get("/status")["tiers"]), "the breakers to open")
-        assert agent.get("/status")["tiers"][1]["trouble"].startswith("gone: ")
+        assert agent.get("/status")["tiers"][1]["problem"].startswith("gone: ")
         assert agent.call("/readyz")[0] == 200
 
 
@@ -72,7 +72,7 @@ def test_sentinel_discovery_failure_is_logged(tmp_path: Path) -> None:
             assert (event["tier"], event["level"]) == ("l2", "warning") and event["why"].startswith("refused: ")
             secret.write_text("s3cret-word")
             wait_until(lambda: agent.event("tier primary known"), "the log to say that it is over")
-            assert agent.get("/status")["tiers"][0]["trouble"] == ""
+            assert agent.get("/status")["tiers"][0]["problem"] == ""
             assert len([line for line in agent.stderr if "tier primary unknown" in line]) == 1
 
 

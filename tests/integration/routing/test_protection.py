@@ -443,7 +443,7 @@ def test_concurrent_requests_with_all_protections() -> None:
         with ThreadPoolExecutor(8) as pool:
             assert {status for found in pool.map(one, range(8)) for status in found} == {200}
         assert agent.get("/clusters")[0]["in_flight"] == 0
-        assert agent.get("/clusters")[0]["retries_under_way"] == 0
+        assert agent.get("/clusters")[0]["retries_in_flight"] == 0
         assert all(found["in_flight"] == 0 for found in agent.get("/clusters")[0]["endpoints"])
     for upstream in fleet:
         upstream.close()

@@ -203,7 +203,7 @@ def test_a_slow_read_is_hedged_and_a_write_is_not() -> None:
         wait_until(lambda: len(one.requests) >= before + 2, "requests that began at the hanging endpoint")
         hedges = agent.metric("pilotfish_hedges_total", service="web")
         assert hedges >= 2
-        wait_until(lambda: agent.get("/clusters")[0]["retries_under_way"] == 0, "the hedges to end")
+        wait_until(lambda: agent.get("/clusters")[0]["retries_in_flight"] == 0, "the hedges to end")
         threading.Timer(0.3, go.set).start()  # longer than the delay of a hedge
         for _ in range(4):
             assert send(client, "PUT", b"x") == 200

@@ -47,14 +47,14 @@ def test_any_agent_routes_a_key_to_its_owner() -> None:
         assert "quarantine_crashes: 5\nquarantine_window: 60.0" in command(
             head, "policy", SET, "quarantine_crashes=5", "quarantine_window=1m"
         )
-        assert "quarantine_crashes: 3\nquarantine_window: 60.0" in command(head, "policy", SET, "deadly_hosts=3")
-        assert ask(head, "GET", f"/v1/shards/{SET}")[1]["policy"]["deadly_window"] == 60
+        assert "quarantine_crashes: 3\nquarantine_window: 60.0" in command(head, "policy", SET, "quarantine_crashes=3")
         status, refusal = ask(head, "PUT", f"/v1/shards/{SET}/policy", {"quarantine_window": "soon"})
         assert status == 400 and "quarantine_window" in str(refusal)
-        status, refusal = ask(head, "PUT", f"/v1/shards/{SET}/policy", {"quarantine_crashes": 7, "deadly_hosts": 8})
-        assert status == 400 and "found 7, but its former name deadly_hosts is 8" in refusal["detail"]
-        only_plain = {"mode": "exclusive", "hold": 5, "quarantine_window": 60}
-        assert ask(head, "PUT", f"/v1/shards/{SET}/policy", only_plain)[1]["deadly_window"] == 60
+        status, refusal = ask(head, "PUT", f"/v1/shards/{SET}/policy", {"deadly_hosts": 8})
+        assert (status, refusal["detail"]) == (400, "deadly_hosts: this field is now called quarantine_crashes")
+        status, refusal = ask(head, "PUT", "/v1/shard-owners/web-1", {"buried": True})
+        assert (status, refusal["detail"]) == (400, "buried: this field is now called removed")
+        assert ask(head, "GET", f"/v1/shards/{SET}")[1]["policy"]["quarantine_crashes"] == 3
         # A client that contacts the wrong agent directly is given the owner.
         mine = next(f"/carts/{number}" for number in range(99) if fleet.get("front-1", f"/carts/{number}")["name"] == "web-1")
         host, port = fleet.agents["web-2"].addresses["ingress"][0].split(":")

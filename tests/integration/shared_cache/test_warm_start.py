@@ -66,14 +66,14 @@ def test_warm_start_loads_hot_entries_before_readiness() -> None:
                 mesh._peers = {"warm": warm}
                 ready(mesh.start(name))
             told = mesh.agents["warm"].get("/cluster/cache")["warm"]
-            assert (told["outcome"], told["things"] >= 41, "a" in told["peers"]) == ("done", True, True)
-            assert mesh.agents["warm"].metric("pilotfish_warm_entries") == told["things"]
+            assert (told["outcome"], told["entries"] >= 41, "a" in told["peers"]) == ("done", True, True)
+            assert mesh.agents["warm"].metric("pilotfish_warm_entries") == told["entries"]
             assert objects(mesh.agents["warm"], "GET", "plain/hot").header("Pilotfish-Cache") == "l1"
             assert hits(mesh.agents["warm"]) == len(TARGETS)
             assert len(upstream.requests) == before, "peers had it all"
             assert hits(mesh.agents["cold"]) == 0
             small = mesh.agents["small"].get("/cluster/cache")["warm"]
-            assert small["outcome"] == "full" and small["bytes"] <= 10 * 1024 and 0 < small["things"] < 41
+            assert small["outcome"] == "full" and small["bytes"] <= 10 * 1024 and 0 < small["entries"] < 41
         finally:
             mesh.__exit__(None, None, None)
 
@@ -155,7 +155,7 @@ def test_first_restarted_agent_warms_from_redis(cluster: dict[str, Any]) -> None
         with AgentProcess(config) as first:
             ready(first)
             told = wait_until(lambda: first.event("warm"), "the log event")
-            assert (told["outcome"], told["things"], told["peers"]) == ("done", len(TARGETS), ["l2"])
+            assert (told["outcome"], told["entries"], told["peers"]) == ("done", len(TARGETS), ["l2"])
             assert first.metric("pilotfish_warm_entries") == len(TARGETS)
             assert hits(first) == len(TARGETS)
         assert len(upstream.requests) == len(TARGETS) + 1

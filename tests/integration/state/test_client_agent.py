@@ -63,7 +63,7 @@ def test_without_a_majority_stale_reads_work_and_watches_say_so(group, sidecar):
     leader = group.leader(*VOTERS)
     survivor, other = (name for name in VOTERS if name != leader)
     group.wait_for_applied(group.status(leader)["commit"], survivor)
-    wait_until(lambda: group.status(survivor)["fresh_s"] is not None, "the follower to know its age", BOUND_S)
+    wait_until(lambda: group.status(survivor)["staleness_s"] is not None, "the follower to know its age", BOUND_S)
     with sidecar.kv.watch("later/", max_outage_s=0.1) as watch:
         group.pause(leader), group.pause(other)
         try:

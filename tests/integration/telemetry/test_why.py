@@ -31,7 +31,7 @@ def test_a_miss_and_then_a_hit_are_explained_in_place_of_the_response() -> None:
             assert "does not begin with /never" in steps(record, "route")[0]["why_not"]
             assert steps(record, "lookup") == [{**steps(record, "lookup")[0], "verdict": "nothing stored", "section": "RFC 9111 4"}]
             admission = steps(record, "admission")[0]
-            assert admission["retries_in_flight"] == admission["retries_under_way"] == 0
+            assert admission["retries_in_flight"] == 0
             assert (admission["breaker"], admission["in_flight"], admission["requests_max"]) == ("closed", 1, 1_048_576)
             tried = steps(record, "try")[0]
             assert tried["endpoint"] == upstream.address

@@ -77,7 +77,7 @@ def test_steady_load_converges(kind: str, first: list[Member], then: list[Member
         if not plan.moves and not plan.splits and not plan.merges:
             break
     else:
-        raise AssertionError(f"still moving after {PLANS_MAX} plans: {plan.why}")
+        raise AssertionError(f"still moving after {PLANS_MAX} plans: {plan.reason}")
     assert carried_out(planner(slices, then, load, Rules())) == slices
 
 
@@ -99,7 +99,7 @@ def test_imbalance_is_fixed_and_hot_slots_are_split_off() -> None:
     assert first.imbalance_before > 1.5 > 1.1 > first.imbalance_after
     assert first.splits
     assert first.keys_moved < 0.02  # the hot range is small
-    assert "web-" in first.why and all(move.why for move in first.moves)
+    assert "web-" in first.reason and all(move.reason for move in first.moves)
 
 
 def test_hot_slot_gains_owners_and_loses_them_on_cooling() -> None:
@@ -164,9 +164,9 @@ def test_random_imbalance_causes_no_moves(kind: str, each_s: float) -> None:
     for _ in range(10):
         plan = PLANNERS[kind](slices, there, counted(rng, slices, each_s, {}), Rules())
         slices = carried_out(plan)
-        assert plan.keys_moved < 0.002 and plan.imbalance_before < 1.15, plan.why
+        assert plan.keys_moved < 0.002 and plan.imbalance_before < 1.15, plan.reason
     plan = PLANNERS[kind](slices, there, counted(rng, slices, each_s, {"web-3": 40.0}), Rules())
-    assert plan.keys_moved > 0.005 and plan.imbalance_before > 1.25 > 1.12 > plan.imbalance_after, plan.why
+    assert plan.keys_moved > 0.005 and plan.imbalance_before > 1.25 > 1.12 > plan.imbalance_after, plan.reason
 
 
 def test_pinned_slots_stay_with_dead_owners() -> None:

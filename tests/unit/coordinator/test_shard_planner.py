@@ -80,7 +80,7 @@ def test_a_silent_owner_is_kept_until_somebody_buries_it() -> None:
     assert mine is not None and mine.keeps
     victim = owner_of(planner, 0)
     assert not look(planner, owners(planner, [victim]), 10.0)
-    assert look(planner, owners(planner, [victim]), 20.0, overrides=OperatorOverrides(buried={victim: 1.0}))
+    assert look(planner, owners(planner, [victim]), 20.0, overrides=OperatorOverrides(removed={victim: 1.0}))
     assert owner_of(planner, 0) not in ("", victim)
 
 
@@ -106,7 +106,7 @@ def test_flapping_owner_must_stabilize_before_regaining_shards(mode: Any) -> Non
 
 
 def test_a_rolling_update_quarantines_nothing():
-    planner = ShardPlanner("carts", ShardPolicy(mode="slices", deadly_hosts=1), None, PlacementHistory())
+    planner = ShardPlanner("carts", ShardPolicy(mode="slices", quarantine_crashes=1), None, PlacementHistory())
     look(planner, owners(planner), 0.0)
     look(planner, owners(planner), 1.0)
     stopping = Owner(Member("web-0", draining=True), "alive", up=False, knows=9)

@@ -98,7 +98,7 @@ class Fleet:
 def test_restart_proceeds_in_batches_by_zone() -> None:
     fleet = Fleet("b1", "a1", "a2", "b2")
     plan = RestartPlan(at_once=0.5, settle=2.0)
-    restart = Restart(plan=plan, of=chosen(plan, fleet.agents))
+    restart = Restart(plan=plan, instances=chosen(plan, fleet.agents))
     restart, told = fleet.advance(restart)
     assert told == ["a1", "a2"]
     restart, told = fleet.advance(restart)
@@ -118,7 +118,7 @@ def test_restart_proceeds_in_batches_by_zone() -> None:
 def test_agent_that_does_not_return_stops_the_restart() -> None:
     fleet = Fleet("a1", "a2", "a3")
     plan = RestartPlan(back_within=30.0)
-    restart, told = fleet.advance(Restart(plan=plan, of=chosen(plan, fleet.agents)))
+    restart, told = fleet.advance(Restart(plan=plan, instances=chosen(plan, fleet.agents)))
     assert told == ["a1"]
     restart, told = fleet.advance(restart, 40.0)
     assert (restart.phase, restart.lost, told) == ("failed", ("a1",), []) and "a1 did not come back" in restart.why
@@ -126,7 +126,7 @@ def test_agent_that_does_not_return_stops_the_restart() -> None:
 
 def test_restart_waits_for_missing_agents_but_not_departed_ones() -> None:
     fleet = Fleet("a1", "a2", "a3")
-    restart = Restart(plan=RestartPlan(), of=chosen(RestartPlan(), fleet.agents))
+    restart = Restart(plan=RestartPlan(), instances=chosen(RestartPlan(), fleet.agents))
     fleet.agents["a2"].state = "dead"
     restart, told = fleet.advance(restart)
     assert told == [] and "1 agent not ready" in restart.why
@@ -145,7 +145,7 @@ def test_plan_without_agents_is_rejected() -> None:
 
 def test_missed_restart_command_is_resent() -> None:
     fleet = Fleet("a", "b")
-    restart, told = fleet.advance(Restart(plan=RestartPlan(settle=0.0), of={"a": 1, "b": 1}))
+    restart, told = fleet.advance(Restart(plan=RestartPlan(settle=0.0), instances={"a": 1, "b": 1}))
     assert told == ["a"]
     fleet.agents["a"].state = "alive"  # the command was lost with the connection
     assert [fleet.advance(restart, passed_s)[1] for passed_s in (1.0, 1.0)] == [[], []]

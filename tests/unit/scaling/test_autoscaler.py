@@ -97,7 +97,7 @@ def test_loads_are_stored_by_the_hour_and_the_next_day_is_planned_from_them() ->
     assert len(hours) == 48 and len(hours[119]) == 60 and len(hours[120]) == 30
     autoscaler.stored()
     assert list(autoscaler.unstored()) == [120], "an hour is stored whole, so what it has so far is kept"
-    autoscaler.engine.carried = 10.0
+    autoscaler.engine.replica_capacity = 10.0
     plan = autoscaler.plan()
     assert len(plan) == 24 and plan[0].at == 5 * DAY * 60
     noon = plan[6]
@@ -154,7 +154,7 @@ def test_webhook_receives_only_changes() -> None:
     def told(before: int, replicas: int) -> bool:
         found = autoscaler.should_notify(Decision(before, replicas, replicas, (), None, None, ()), None)
         if found:
-            autoscaler.told = replicas
+            autoscaler.pending_replicas = replicas
         return found
 
     assert [told(2, 2), told(2, 5), told(2, 5), told(3, 5), told(5, 5)] == [False, True, False, False, False]

@@ -24,12 +24,12 @@ export function rollouts(view) {
       h("div", { class: "steps", role: "img", "aria-label": `step ${row.step} of ${row.steps}` }, steps.map((name) => h("span", { class: name }))),
       h("p", { class: "note" }, row.now || "–"),
       h("p", { class: "note" }, "Evidence of a regression (100 % fails the rollout):"),
-      h("p", { class: "note" }, "errors", evidence(row.evidence.errors, row.evidence.suffices), "latency", evidence(row.evidence.slow, row.evidence.suffices)),
+      h("p", { class: "note" }, "errors", evidence(row.evidence.errors, row.evidence.threshold), "latency", evidence(row.evidence.slow, row.evidence.threshold)),
       (going || row.share > 0) && h("div", { class: "actions" },
         going && (row.phase === "running" ? button("pause", "Pause") : button("resume", "Resume")), going && button("next", "Skip to next step"),
         button("back", "Roll back", "bad")),
       h("details", {}, h("summary", {}, "History"), h("ul", { class: "reasons" }, row.history.toReversed().map((one) =>
-        h("li", { key: `${one.at}` }, `${clock(one.at)} ${LABELS[one.what] ?? one.what} (${one.who}), ${percent(one.share)}${one.why ? `: ${one.why}` : ""}`)))));
+        h("li", { key: `${one.at}` }, `${clock(one.at)} ${LABELS[one.action] ?? one.action} (${one.actor}), ${percent(one.share)}${one.reason ? `: ${one.reason}` : ""}`)))));
   }))];
 }
 
@@ -41,7 +41,7 @@ export function scaling(view) {
         row.current === row.replicas ? badge(plural(row.current, "replica"), "good") : badge(`${row.current} → ${plural(row.replicas, "replica")}`, "warn"),
         !row.apply && badge("dry run", "gone"),
         row.price_hour !== null && h("span", { class: "dim right" }, `${row.price_hour.toFixed(2)} per hour`)),
-      row.load !== null && h("p", { class: "note" }, `load ${count(row.load)}${row.load_ahead !== null ? `, forecast ${count(row.load_ahead)}` : ""}`),
+      row.load !== null && h("p", { class: "note" }, `load ${count(row.load)}${row.predicted_load !== null ? `, forecast ${count(row.predicted_load)}` : ""}`),
       h("ul", { class: "reasons" }, row.reasons.map((text) => h("li", { key: text }, text))),
       row.history.length > 0 && h("details", {}, h("summary", {}, "Decisions"), h("ul", { class: "reasons" }, row.history.slice(-20).toReversed().map((one) =>
         h("li", { key: `${one.at}` }, `${clock(one.at)} ${one.before} → ${one.replicas}${one.applied ? "" : " (not applied)"}: ${one.error || one.reasons.join("; ")}`)))))))];
@@ -68,5 +68,5 @@ export function shards(view) {
           h("td", {}, row.up ? badge("up", "good") : badge(row.state, "bad")),
           h("td", {}, bar(row.keys, percent(row.keys))), number(percent(row.load)), number(count(row.requests_per_s))))),
       set.plans.length > 0 && h("details", {}, h("summary", {}, "Rebalancing history"), h("ul", { class: "reasons" }, set.plans.toReversed().map((one) =>
-        h("li", { key: `${one.version}` }, `${clock(one.at)} ${one.plan.why}: ${one.plan.moves.length} moves, imbalance ${percent(one.plan.imbalance_before)} → ${percent(one.plan.imbalance_after)}`)))))))];
+        h("li", { key: `${one.version}` }, `${clock(one.at)} ${one.plan.reason}: ${one.plan.moves.length} moves, imbalance ${percent(one.plan.imbalance_before)} → ${percent(one.plan.imbalance_after)}`)))))))];
 }

@@ -51,7 +51,7 @@ function tile(name, value, note, tone, line) {
 export function troubles(view) {
   const found = [];
   const note = (tone, word, text) => found.push(h("li", { key: `${word} ${text}` }, badge(word, tone), h("span", {}, text)));
-  if (!view.status.store.available) note("bad", "storage", view.status.store.trouble);
+  if (!view.status.store.available) note("bad", "storage", view.status.store.problem);
   const { components, missed_targets } = view.health;
   for (const one of components) for (const text of one.problems) note(TONES[one.state], one.title, text);
   for (const text of missed_targets) if (!components.some((one) => one.problems.includes(text))) note("warn", "target", text);

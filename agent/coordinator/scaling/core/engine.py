@@ -59,7 +59,7 @@ class Observation(Struct, frozen=True):
 class Decision(Struct, frozen=True):
     """A scaling decision.
 
-    `replicas` is the new desired count, `asked` the count before stabilization and bounds, and `load_ahead` the load provisioned for.
+    `replicas` is the new desired count, `asked` the count before stabilization and bounds, and `predicted_load` the load provisioned for.
     """
 
     before: int
@@ -67,7 +67,7 @@ class Decision(Struct, frozen=True):
     asked: int
     wants: tuple[MetricRecommendation, ...]
     load: float | None
-    load_ahead: float | None
+    predicted_load: float | None
     reasons: tuple[str, ...]
     mix: Mix | None = None
 
@@ -83,7 +83,7 @@ class Engine:
     def __init__(self, policy: Policy, forecaster: Forecaster | None = None) -> None:
         self.policy = policy
         self.forecaster = forecaster or Seasonal(horizon(policy), (policy.forecast.quantile,))
-        self.carried = 0.0
+        self.replica_capacity = 0.0
         """The learned load per replica at its targets, or 0 if unknown."""
         self._capacity_weight = CAPACITY_DECAY
         """Of the next sample. It falls from 1, so that the first samples count equally."""
@@ -149,7 +149,7 @@ class Engine:
         desired: int,
         recommended: int,
         wants: tuple[MetricRecommendation, ...],
-        load_ahead: float | None,
+        predicted_load: float | None,
         reasons: list[str],
     ) -> Decision:
         policy = self.policy
@@ -157,14 +157,14 @@ class Engine:
         if replicas != desired:
             reasons.append(f"limited to {replicas} by min_replicas and max_replicas")
         chosen = mix(replicas, policy.pools, policy.spot_share) if policy.pools else None
-        return Decision(seen.replicas, replicas, recommended, wants, seen.load, load_ahead, tuple(reasons), chosen)
+        return Decision(seen.replicas, replicas, recommended, wants, seen.load, predicted_load, tuple(reasons), chosen)
 
     def _at_zero(self, seen: Observation, wants: tuple[MetricRecommendation, ...]) -> Decision:
         if not seen.load and not seen.asked and not seen.least:
             none = mix(0, self.policy.pools, self.policy.spot_share) if self.policy.pools else None
             reason = f"no request for {seen.stalled_s:.0f} s" if seen.replicas else "no requests"
             return Decision(seen.replicas, 0, 0, wants, seen.load, None, (reason,), none)
-        recommended = max(round_up((seen.load or 0.0) / self.carried) if self.carried else 1, 1, seen.least)
+        recommended = max(round_up((seen.load or 0.0) / self.replica_capacity) if self.replica_capacity else 1, 1, seen.least)
         counted = seen.load and self.policy.forecast.metric == "requests"
         reason = f"{seen.load:.3g} requests per second" if counted else seen.because or "a waiting request or a wake-up call"
         return self._bounded(seen, recommended, recommended, wants, None, [f"woken: {reason} and no replica"])
@@ -179,8 +179,8 @@ class Engine:
         self._loads.append(load)
 
     def _learn_capacity(self, load_per_replica: float) -> None:
-        weight = self._capacity_weight if self.carried else 1.0
-        self.carried += (load_per_replica - self.carried) * weight
+        weight = self._capacity_weight if self.replica_capacity else 1.0
+        self.replica_capacity += (load_per_replica - self.replica_capacity) * weight
         self._capacity_weight = max(weight / (1 + weight), CAPACITY_DECAY)
 
     def _ahead(self, seen: Observation, wants: tuple[MetricRecommendation, ...], reasons: list[str]) -> tuple[int, float, float] | None:
@@ -192,15 +192,17 @@ class Engine:
         ready = seen.each * sum(reading.ready for reading in seen.readings)
         if IDLE * ready <= needed <= SATURATED * ready:
             self._learn_capacity(seen.load / needed)
-        if not self.carried:
+        if not self.replica_capacity:
             return None
         predicted = self.forecaster.ahead(self.policy.forecast.quantile)
-        load = max(predicted or 0.0, _without_noise(seen.load, needed * self.carried, seen.counted_s))
-        exact = min(load / self.carried, needed * self.policy.forecast.growth_max)
+        load = max(predicted or 0.0, _without_noise(seen.load, needed * self.replica_capacity, seen.counted_s))
+        exact = min(load / self.replica_capacity, needed * self.policy.forecast.growth_max)
         current = seen.replicas
         replicas = current if current and tolerated(exact / current, self.policy.behavior) else round_up(exact)
         forecast_text = "no forecast yet" if predicted is None else f"{predicted:.3g} in {horizon(self.policy)} minutes"
-        reasons.append(f"{self.policy.forecast.metric}: {seen.load:.3g} now, {forecast_text}, {self.carried:.3g} per replica: {exact:.1f}")
+        reasons.append(
+            f"{self.policy.forecast.metric}: {seen.load:.3g} now, {forecast_text}, {self.replica_capacity:.3g} per replica: {exact:.1f}"
+        )
         return replicas, load, exact
 
 

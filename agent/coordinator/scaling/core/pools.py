@@ -13,7 +13,7 @@ class Mix(Struct, frozen=True):
     """Replica counts by pool, with their total hourly price.
 
     `capacity` is in replicas of the first pool, and `short` is demand beyond the pools' limits. `spot` is the preemptible fraction, and
-    `lost_hour` the expected preemptions per hour.
+    `preemptions_per_hour` the expected preemptions per hour.
     """
 
     replicas: dict[str, int]
@@ -21,7 +21,7 @@ class Mix(Struct, frozen=True):
     capacity: float
     short: float
     spot: float
-    lost_hour: float
+    preemptions_per_hour: float
 
 
 def mix(need: int, pools: Sequence[Pool], spot_share: float) -> Mix:
@@ -65,5 +65,5 @@ def _summed(counts: dict[str, int], pools: Sequence[Pool], short: float) -> Mix:
         capacity=capacity,
         short=short,
         spot=spot / capacity if capacity else 0.0,
-        lost_hour=sum(counts[pool.name] * pool.interruptions_hour for pool in pools if pool.spot),
+        preemptions_per_hour=sum(counts[pool.name] * pool.interruptions_hour for pool in pools if pool.spot),
     )
