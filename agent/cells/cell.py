@@ -1,8 +1,7 @@
 """This owner's view of its cell: the store, the settings and the way to the other cells."""
 
 import asyncio
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from functools import partial
 from typing import Final, TypeVar
 
@@ -28,16 +27,6 @@ _CAME_BACK_EMPTY: Final = (
     "it has come back with an empty database; restore its backup, "
     "or give its data up with `pilotfish cells move --from {0} --to {0} --share 100% --accept-loss`"
 )
-
-
-@contextmanager
-def unless_too_old() -> Iterator[None]:
-    """Skip the rest of the block if an owner of 0.6 lacks an operation."""
-    try:
-        yield
-    except ApiError as error:
-        if error.code != "not_implemented":
-            raise
 
 
 class Cell:

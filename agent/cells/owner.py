@@ -85,7 +85,7 @@ class CellOwner:
         cell.service.change_listeners.insert(0, self._on_changes)
         work = [cell.spreading.run(), moves.resume_all(), recovery.run(), LogScrubber(cell).run(), self._keep_report()]
         work += [MetCells(cell).run(), births.run(), adopt_all(cell, private_names), revocations.run(), placements.run()]
-        work += [forgetting.follow_changes(), forgetting.sweep(), remove_abandoned_copies(cell), detached.run()]
+        work += [forgetting.follow_changes(), forgetting.sweep(), remove_abandoned_copies(cell)]
         work.append(shared.run() if cell.is_directory else mark_as_cell(cell))
         self._reloading = TaskSet()
         self._tasks = list(map(asyncio.create_task, work))

@@ -13,7 +13,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from agent.cells.cell import Cell, unless_too_old
+from agent.cells.cell import Cell
 from agent.cells.directory import records
 from agent.documents.interface.jobs import Phase, Replica
 from agent.documents.interface.owners import Operation
@@ -23,7 +23,7 @@ from agent.runtime.ticks import next_tick
 
 INTERVAL_S: Final = 1.0
 AGREEMENT_TICKS: Final = 10
-"""How long an agreement holds. The other cell may not know this one's birth after an upgrade from 0.7, or after a restore."""
+"""How long an agreement holds. The other cell may not know this one's birth after a restore."""
 CALL_S: Final = 2.0
 _PARTITION: Final = 0
 
@@ -87,9 +87,7 @@ class Births:
 
     async def _remembered_by(self, other: str, own: float) -> float:
         cell = self._cell
-        with unless_too_old():
-            return await cell.call(other, _PARTITION, _BIRTH, _Birth(cell.name, own), cell.now() + CALL_S)
-        return own
+        return await cell.call(other, _PARTITION, _BIRTH, _Birth(cell.name, own), cell.now() + CALL_S)
 
     async def _compare_with(self, other: str) -> None:
         own = await self._own_birth()

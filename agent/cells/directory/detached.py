@@ -7,30 +7,22 @@ detached chats: a move of the prefix sends their records first, and a restored c
 Once a prefix's copy has begun, neither cell gains a further one, since the move could overwrite or remove it.
 """
 
-from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from agent.cells.cell import Cell, unless_too_old
+from agent.cells.cell import Cell
 from agent.cells.directory import records
 from agent.cells.directory.census import PAGE_S, pages_in
 from agent.cells.directory.homes import Homes
 from agent.cells.directory.records import Home, Record, Stage
-from agent.cells.directory.started import started_cells
 from agent.cells.directory.tenancy import Role, Tenancy
 from agent.cells.names import key_of_chat, name_in
 from agent.documents.crdt.editor import EditError
 from agent.documents.interface.jobs import Need, Replica
 from agent.documents.interface.owners import Operation
 from agent.documents.replication.core.partitions import partition_of
-from agent.runtime.api.errors import ApiError
-from agent.runtime.ticks import next_tick
-
-CALL_S: Final = 2.0
-INTERVAL_S: Final = 10.0
 
 _DETACH: Final = Operation("cells.detached.add", str, bool)
-"""Fails with `not_implemented` while any cell has an owner of 0.6, which could not find the chat."""
 _HAS_ANY: Final = Operation("cells.detached.exist", str, bool)
 _LEARN: Final = Operation("cells.detached.learn", tuple[int, dict[str, Home]], bool)
 _CHECK_OWNERS: Final = Operation("cells.detached.check_owners", float, bool)
@@ -39,9 +31,7 @@ _CHECK_OWNER: Final = Operation("cells.detached.check_owner", list[int], bool)
 
 async def has_detached_chats(cell: Cell, home: str, prefix: str, deadline: float) -> bool:
     """Ask a prefix's home whether other cells may store some of its chats."""
-    with unless_too_old():
-        return await cell.call_nearest(home, partition_of(prefix), _HAS_ANY, prefix, deadline)
-    return False
+    return await cell.call_nearest(home, partition_of(prefix), _HAS_ANY, prefix, deadline)
 
 
 async def send_detached_chats(cell: Cell, prefix: str, target: str) -> None:
@@ -57,45 +47,28 @@ async def send_detached_chats(cell: Cell, prefix: str, target: str) -> None:
             return
 
 
+async def _confirm_support(query: object, peer: str) -> bool:
+    """An owner of 0.8.0 detaches a chat only once every cell and owner has answered this."""
+    return True
+
+
 class DetachedChats:
     """Handles the operations above."""
 
     def __init__(self, cell: Cell, homes: Homes) -> None:
         self._cell = cell
         self._homes = homes
-        self._upgraded: set[str] = set()
-        """The cells without an owner of 0.6."""
         cell.forwarder.handle(_DETACH, self._detach_here)
         cell.forwarder.handle(_HAS_ANY, self._has_any_here)
         cell.forwarder.handle(_LEARN, self._learn_here)
-        cell.forwarder.handle(_CHECK_OWNERS, self._check_owners)
-        cell.forwarder.handle(_CHECK_OWNER, self._check_owner)
+        cell.forwarder.handle(_CHECK_OWNERS, _confirm_support)
+        cell.forwarder.handle(_CHECK_OWNER, _confirm_support)
 
-    async def run(self) -> None:
-        """Check the other cells' releases while they respond. Runs until cancelled."""
-        while True:
-            await next_tick(INTERVAL_S)
-            for other in filter(self._cell.is_connected, self._cell.others):
-                with suppress(ApiError):
-                    await self._require_upgraded(other)
-
-    async def _require_upgraded(self, name: str) -> None:
-        try:
-            await self._cell.call(name, None, _CHECK_OWNERS, CALL_S, self._cell.now() + CALL_S)
-        except ApiError as error:
-            if error.code == "not_implemented":
-                self._upgraded.discard(name)
-            raise
-        self._upgraded.add(name)
-
-    async def request(self, chat: str, timeout_s: float) -> bool:
-        """Have the home region detach a chat. Returns False during an upgrade from 0.6."""
+    async def request(self, chat: str, timeout_s: float) -> None:
+        """Have the home region detach a chat."""
         cell = self._cell
-        with unless_too_old():
-            await cell.call(cell.name, partition_of(chat), _DETACH, chat, cell.now() + timeout_s)
-            await self._homes.await_record(chat, timeout_s)  # in a backup region
-            return True
-        return False
+        await cell.call(cell.name, partition_of(chat), _DETACH, chat, cell.now() + timeout_s)
+        await self._homes.await_record(chat, timeout_s)  # in a backup region
 
     async def _detach_here(self, chat: str, peer: str) -> bool:
         await self.detach(chat, Stage.SETTLED)
@@ -105,9 +78,6 @@ class DetachedChats:
         """Detach a chat whose prefix is in this stage. Only its move may pass another than SETTLED."""
         cell = self._cell
         cell.require_authority()
-        if not await records.load_has_detached(cell.service, name_in(chat)):
-            for one in sorted(await started_cells(cell) - self._upgraded):
-                await self._require_upgraded(one)
         await cell.commit(partition_of(chat), partial(self._detach, chat, stage))
 
     def _detach(self, chat: str, stage: Stage, replica: Replica) -> None:
@@ -144,13 +114,4 @@ class DetachedChats:
         needs = [Need(records.key_of(chat)) for chat in homes]
         for chat in await self._cell.commit(partition, store_missing, needs):
             await self._homes.return_strays(chat, homes[chat])
-        return True
-
-    async def _check_owners(self, timeout_s: float, peer: str) -> bool:
-        cell = self._cell
-        await cell.forwarder.scatter(cell.service.partitions, _CHECK_OWNER, list, cell.now() + timeout_s)
-        return True
-
-    async def _check_owner(self, partitions: list[int], peer: str) -> bool:
-        """An owner of 0.6 lacks this operation."""
         return True

@@ -18,7 +18,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from agent.cells import names
-from agent.cells.cell import Cell, unless_too_old
+from agent.cells.cell import Cell
 from agent.cells.directory import records
 from agent.cells.directory.census import homes_in
 from agent.cells.directory.homes import Homes
@@ -184,8 +184,7 @@ class Forgetting:
         """Have a user's home check her, since she may be about to lose her last private name."""
         cell = self._cell
         for one in await started_cells(cell):
-            with unless_too_old():
-                await cell.call(one, partition_of(user), _CHECK_LATER, user, cell.now() + CALL_S)
+            await cell.call(one, partition_of(user), _CHECK_LATER, user, cell.now() + CALL_S)
 
     async def _has_data(self, name: str) -> bool:
         for keys in in_steps(await self._cell.documents_of(name)):

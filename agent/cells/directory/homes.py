@@ -90,7 +90,7 @@ class Homes:
         """Learn a name's first home as soon as the directory has decided it. Runs until then, or until cancelled."""
         cell = self._cell
         while not cell.is_directory:
-            with suppress(ApiError):  # a directory of 0.6 cannot wait, and is polled instead
+            with suppress(ApiError):  # the search below polls a directory that has failed
                 deadline = cell.now() + wait_s + SEARCH_S
                 await cell.call(cell.config.directory, partition_of(name), _AWAIT, (name, wait_s), deadline)
             with suppress(ApiError, NotOwnerError):

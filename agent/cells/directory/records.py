@@ -83,7 +83,7 @@ class Record(Struct, frozen=True, array_like=True, order=True):
     restored_epoch: int = -1
     """After a restore: the earlier stay that this cell's copy comes from. -1 if it lacks no stay."""
     is_forgettable: bool = False
-    """At a first home. A record of 0.6 may stand for a placement, and a restored cell needs that of a move."""
+    """At a first home. A record without this flag may stand for a placement, and a restored cell needs that of a move."""
     precedes_owner: bool = False
     """At the source of a move: the chat left before its owner's first message, so that move carried none of her data."""
 
@@ -126,7 +126,7 @@ class Summary(Struct, frozen=True):
     uncounted: int = 0
     """How many residents take up no capacity."""
     has_adopted_authors: bool = False
-    """The earlier names have tenancies, and their owners have homes. Version 0.6 stored neither."""
+    """The earlier names have tenancies, and their owners have homes. See `migrations`."""
     searched: str = ""
     """In the directory: the store that has searched every cell for second homes."""
     births: list[tuple[str, float]] = []

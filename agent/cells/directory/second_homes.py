@@ -9,7 +9,7 @@ that was forgotten since. If that has a new owner, it stays hers. `late_writes` 
 from functools import partial
 from typing import Final
 
-from agent.cells.cell import Cell, unless_too_old
+from agent.cells.cell import Cell
 from agent.cells.directory import records
 from agent.cells.directory.census import PAGE_S, homes_in
 from agent.cells.directory.homes import Homes
@@ -27,9 +27,7 @@ OWNER_OF: Final = Operation("cells.private.user", str, str)
 
 async def owner_in(cell: Cell, other: str, name: str) -> str:
     """Return the owner of a cell's copy of a name. Empty unless that is private."""
-    with unless_too_old():
-        return await cell.call(other, partition_of(name), OWNER_OF, name, cell.now() + PAGE_S)
-    return ""
+    return await cell.call(other, partition_of(name), OWNER_OF, name, cell.now() + PAGE_S)
 
 
 class SecondHomes:
@@ -53,8 +51,7 @@ class SecondHomes:
                 if not (await records.load_tenancy(cell.service, name)).is_placed:  # the directory may be restored too
                     await self._homes.unlearn(name, home)
                 continue
-            with unless_too_old():
-                await cell.call(cell.config.directory, partition, _REGISTER, (name, home), cell.now() + PAGE_S)
+            await cell.call(cell.config.directory, partition, _REGISTER, (name, home), cell.now() + PAGE_S)
 
     async def _register_here(self, request: tuple[str, Home], peer: str) -> bool:
         name, home = request
@@ -101,9 +98,7 @@ class SecondHomes:
         return is_placed and not await self._is_placed(earlier_owner or name, claimed)
 
     async def _is_placed(self, name: str, home: Home) -> bool:
-        with unless_too_old():
-            return (await self._cell.call(home.cell, partition_of(name), DESCRIBE, name, self._cell.now() + PAGE_S)).is_placed
-        return False
+        return (await self._cell.call(home.cell, partition_of(name), DESCRIBE, name, self._cell.now() + PAGE_S)).is_placed
 
     async def _merge_here(self, request: tuple[str, Home, bool], peer: str) -> bool:
         name, home, is_duplicate = request

@@ -29,12 +29,8 @@ async def meet(cell: Cell, other: str) -> None:
     """Store that another cell may get data. Raises ApiError."""
     if other in cell.met or other == cell.name:
         return
-    try:
-        met = await cell.call_here(_PARTITION, _MEET, {other}, cell.now() + CALL_S)
-        cell.met |= met
-    except ApiError as error:
-        if error.code != "not_implemented":  # an owner of 0.6, whose successor counts every cell
-            raise
+    met = await cell.call_here(_PARTITION, _MEET, {other}, cell.now() + CALL_S)
+    cell.met |= met
 
 
 async def started_cells(cell: Cell) -> set[str]:

@@ -69,7 +69,7 @@ class Tenancy(Struct, frozen=True, array_like=True):
     is_shared: bool = False
     """No further author can become its owner."""
     is_inferred: bool = False
-    """Its first authors were read from the data of 0.6, which did not store who is placed."""
+    """Its first authors were inferred from its documents, which do not tell who is placed."""
     is_astray: bool = False
     """Its owner was erased or could not be recorded, so it may not be in her cell. It follows even one who is not placed."""
     group_chat: str = ""

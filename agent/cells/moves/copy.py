@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from agent.cells.cell import Cell, unless_too_old
+from agent.cells.cell import Cell
 from agent.cells.directory import records
 from agent.cells.directory.detached import send_detached_chats
 from agent.cells.moves import memory_ids, parcels, scene_keys, target
@@ -98,8 +98,7 @@ class Copy:
     async def begin(self) -> None:
         await self.tell(target.RESET)
         await send_detached_chats(self._cell, self._attempt.name, self._to)
-        with unless_too_old():
-            await self._rename_memories()
+        await self._rename_memories()
 
     async def _rename_memories(self) -> None:
         """Rename the memories that would replace other users' at the target."""

@@ -11,7 +11,7 @@ from msgspec import Struct
 from msgspec.msgpack import Decoder, encode
 from msgspec.structs import replace
 
-from agent.cells.cell import Cell, unless_too_old
+from agent.cells.cell import Cell
 from agent.cells.directory import records
 from agent.cells.directory.records import Record
 from agent.cells.directory.second_homes import owner_in
@@ -115,8 +115,7 @@ async def send_role(cell: Cell, name: str, record: Record) -> None:
     was_late = partial(records.has_stored_tenancy, record.late_writer, name)
     is_late = bool(record.late_writer) and await cell.service.on_replica(partition_of(name), was_late)
     request = name, role, cell.name if record.is_duplicate or is_late else ""
-    with unless_too_old():
-        await cell.call(record.target, partition_of(name), MERGE_ROLE, request, cell.now() + CALL_S)
+    await cell.call(record.target, partition_of(name), MERGE_ROLE, request, cell.now() + CALL_S)
 
 
 async def _send(cell: Cell, home: str, operation: Operation[_Late, bool], late: _Late) -> None:

@@ -69,7 +69,7 @@ class MissedErasures:
     async def learn_all(self, other: str, partitions: list[int]) -> None:
         """Apply another cell's erasures. The last partition gets each one last, and so shows what is done."""
         after = ""
-        while page := await self._page(other, after):
+        while page := await self._cell.call(other, _LISTING_PARTITION, _LIST, after, self._cell.now() + PAGE_S):
             since = time.time() - RECENT_S
             due = await self._service.on_replica(partitions[-1], partial(_lacking, page))
             for subject, extents in page.items():
@@ -88,15 +88,6 @@ class MissedErasures:
             return
         if erasures[name]:
             await self._replay(partition_of(name), erasures)
-
-    async def _page(self, other: str, after: str) -> _Erasures:
-        try:
-            return await self._cell.call(other, _LISTING_PARTITION, _LIST, after, self._cell.now() + PAGE_S)
-        except ApiError as error:
-            if error.code != "not_implemented":
-                raise
-        self._service.log.warning("cell_erasures_unknown", cell=other)  # it runs 0.6
-        return {}
 
     async def _replay(self, partition: int, erasures: _Erasures) -> None:
         lacking = await self._service.on_replica(partition, partial(_lacking, erasures))

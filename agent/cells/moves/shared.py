@@ -15,7 +15,7 @@ from msgspec.msgpack import encode
 from msgspec.structs import replace
 
 from agent.cells import names
-from agent.cells.cell import Cell, unless_too_old
+from agent.cells.cell import Cell
 from agent.cells.directory import records
 from agent.cells.moves import parcels
 from agent.cells.moves.parcels import Parcel
@@ -165,8 +165,7 @@ class SharedDocuments:
         position = (await cell.call(other, partition, _SUMMARY, partition, cell.now() + CALL_S)).shared
         known_store, revision = position
         if known_store not in ("", store):
-            with unless_too_old():
-                await self._take_back(other, partition)
+            await self._take_back(other, partition)
         end = self._service.state.positions[partition].revision
         if known_store != store or revision > end:  # revisions are local to a store
             revision = 0

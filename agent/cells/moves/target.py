@@ -39,7 +39,7 @@ class Attempt(Struct, frozen=True, array_like=True):
     is_merge: bool = False
     """The target is the name's home already, and the source was a second one."""
     copy_epoch: int = -1
-    """See `Record.copy_epoch`. -1 from version 0.6, which cannot merge its copy into an earlier one."""
+    """See `Record.copy_epoch`."""
 
     @property
     def partition(self) -> int:
@@ -99,8 +99,6 @@ def _check_erasures(shipment: Shipment, replica: Replica) -> None:
     erased_here = {subject: erasure_state(replica, subject).requested_at for subject in shipment.erasures}
     for parcel in shipment.parcels:
         for subject, stamp in parcel.oldest_stamps(shipment.attempt.name).items():
-            if subject not in erased_here:  # version 0.6 reports fewer subjects
-                continue
             is_missed = erased_here[subject] > shipment.erasures[subject] and physical_ms(stamp) / 1000 <= erased_here[subject]
             if is_missed or subject in replica.erasing:
                 raise EditError("conflict", "an erasure has yet to complete")

@@ -151,7 +151,8 @@ class Admission:
             return True
         try:
             if not is_namesake:
-                return not await self._detached.request(write.chat, timeout_s)
+                await self._detached.request(write.chat, timeout_s)
+                return False
             if owner.name in failures:
                 raise failures[owner.name]
             await self._follow(write, owner.cell, timeout_s)

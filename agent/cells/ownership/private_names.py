@@ -6,7 +6,7 @@ from typing import Final
 from msgspec import Struct
 
 from agent.cells import names
-from agent.cells.cell import Cell, unless_too_old
+from agent.cells.cell import Cell
 from agent.cells.directory import records
 from agent.cells.directory.detached import DetachedChats
 from agent.cells.directory.placements import Placements
@@ -115,7 +115,7 @@ class PrivateNames:
         return owner
 
     async def _user_here(self, name: str, peer: str) -> str:
-        """Return the recorded owner. Authors whom 0.6 or a backup region has admitted are recorded first."""
+        """Return the recorded owner. Unrecorded authors, such as those whom a backup region has admitted, are recorded first."""
         if names.has_prefix(name) and not await records.is_detached(self._cell.service, name):
             return ""
         stored = await records.load_tenancy(self._cell.service, name)
@@ -186,10 +186,9 @@ class PrivateNames:
             return False
         keys = list(filter(ids.conversation_name, await self._cell.documents_of(prefix)))
         kept: list[bool] = []
-        with unless_too_old():
-            for start in range(0, len(keys), STEP_CHATS):
-                for chat in await self._with_placed_guests(prefix, keys[start : start + STEP_CHATS]):
-                    kept.append(await self._keep_if_private(chat))
+        for start in range(0, len(keys), STEP_CHATS):
+            for chat in await self._with_placed_guests(prefix, keys[start : start + STEP_CHATS]):
+                kept.append(await self._keep_if_private(chat))
         return any(kept)
 
     async def _with_placed_guests(self, prefix: str, keys: list[DocumentKey]) -> list[str]:

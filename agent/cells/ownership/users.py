@@ -4,7 +4,7 @@ import asyncio
 from typing import Final
 
 from agent.cells import names
-from agent.cells.cell import Cell, unless_too_old
+from agent.cells.cell import Cell
 from agent.cells.directory import records
 from agent.cells.directory.placements import Placements
 from agent.cells.directory.second_homes import DESCRIBE
@@ -35,14 +35,12 @@ class Users:
         cell.forwarder.handle(_PLACE, self._place_here)
 
     async def describe(self, name: str, timeout_s: float) -> Author:
-        """Ask a name's home about it. A cell of 0.6 knows of no placement."""
+        """Ask a name's home about it."""
         deadline = self._cell.now() + timeout_s
         answer = await self._router.run(Routed(name, Use.READ, timeout_s, CONFIRM, needs_data=False))
         if answer.home is None:
             return Author(name)
-        with unless_too_old():
-            return await self._cell.call_nearest(answer.home.cell, partition_of(name), DESCRIBE, name, deadline)
-        return Author(name, answer.home.cell, has_data=True)
+        return await self._cell.call_nearest(answer.home.cell, partition_of(name), DESCRIBE, name, deadline)
 
     async def describe_candidates(
         self, name: str, tenancy: Tenancy, authors: set[str], timeout_s: float
@@ -76,9 +74,7 @@ class Users:
 
     async def place(self, user: str, home: str, deadline: float) -> bool:
         """Store that a backend has chosen the user's home. Returns False if she is leaving it."""
-        with unless_too_old():
-            return await self._cell.call_nearest(home, partition_of(user), _PLACE, user, deadline)
-        return True
+        return await self._cell.call_nearest(home, partition_of(user), _PLACE, user, deadline)
 
     async def register(self, owner: str, timeout_s: float) -> None:
         """Make an owner a user, who lives in this cell unless she has a home."""

@@ -14,7 +14,7 @@ from msgspec import Raw, Struct
 from msgspec.msgpack import encode
 from msgspec.structs import replace
 
-from agent.cells.cell import Cell, unless_too_old
+from agent.cells.cell import Cell
 from agent.cells.directory.census import Census
 from agent.cells.directory.detached import has_detached_chats
 from agent.cells.directory.homes import Homes
@@ -299,10 +299,8 @@ class Gathering:
         parts = await cell.forwarder.scatter(cell.service.partitions, operation, share_of, deadline)
         if request.operation == CHECK_ERASURE and not any(part.is_removing for part in parts):
             subject = query.subject
-            with unless_too_old():
-                if await cell.call_here(partition_of(subject), _JOINED_LATER, subject, deadline):
-                    # Its other partitions never get the erasure.
-                    parts = [replace(part, is_known=True, is_done=True, pending=[]) for part in parts]
+            if await self._has_joined_later(subject, deadline):  # its other partitions never get the erasure
+                parts = [replace(part, is_known=True, is_done=True, pending=[]) for part in parts]
         named = set(request.names)
 
         def note(name: str) -> bool:
@@ -324,6 +322,14 @@ class Gathering:
         has_detached = has_token and await has_detached_chats(cell, cell.name, name_in(query.user), deadline)
         has_lost = request.operation in _CHAT_LISTS and await self._census.has_recently_lost()
         return _Gathered(encoded, homes | departures, is_behind, set(departures.items()), has_detached, has_lost)
+
+    async def _has_joined_later(self, subject: str, deadline: float) -> bool:
+        try:
+            return await self._cell.call_here(partition_of(subject), _JOINED_LATER, subject, deadline)
+        except ApiError as error:
+            if error.code != "not_implemented":
+                raise
+        return False  # the owner does not have `cells` yet, so there is only this cell
 
     async def _joined_later_here(self, subject: str, peer: str) -> bool:
         return await self._cell.service.on_replica(partition_of(subject), partial(_has_joined_after_erasure, subject))

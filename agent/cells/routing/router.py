@@ -43,7 +43,7 @@ CONFIRM: Final = "confirm"
 class Use(IntEnum):
     READ = 0
     WATCH = 1
-    """Gives a new name a home without writing, as for a placement. Version 0.6 also sends it for a watch."""
+    """Gives a new name a home without writing, as for a placement."""
     WRITE = 2
     AT_HOME = 3
     """A read that must neither wait nor leave this cell."""

@@ -2,7 +2,6 @@
 
 import asyncio
 from contextlib import suppress
-from functools import partial
 from typing import Any, Final
 
 from msgspec import MsgspecError
@@ -116,13 +115,8 @@ class Recorder:
 
     async def _delete(self, reply: OpenReply) -> None:
         """Delete an empty reply, but not the version that a retry has added to it meanwhile."""
-        delete = partial(self._calls.call, "conversations.delete_message", conversation=self._conversation)
-        try:
-            await delete(id=reply.id, alternative=reply.alternative, or_message="true")
-        except ApiError as error:
-            if error.code != "conflict":
-                raise
-            await delete(id=reply.id)  # an owner before 0.7 ignores `or_message`
+        version = {"id": reply.id, "alternative": reply.alternative}
+        await self._calls.call("conversations.delete_message", conversation=self._conversation, or_message="true", **version)
 
     async def _is_only_version(self, reply: OpenReply) -> bool:
         latest = await self._calls.history(self._conversation, 1)

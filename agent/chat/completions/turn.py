@@ -74,7 +74,7 @@ class Turn:
         return bool(self.caller.conversation) and not self.caller.keeps_history and not self.request.has_earlier_turn
 
     def refuse_if_unstored(self) -> None:
-        """Raise ApiError (429) if a later attempt may store the turn. An overloaded owner of version 0.6 times out."""
+        """Raise ApiError (429) if a later attempt may store the turn."""
         if self.unstored_reason in _PASSING_FAILURES and self.caller.wants_storage is not False:
             raise ApiError(429, self.unstored_reason, "the message cannot be stored at the moment; send it again")
 
@@ -134,16 +134,13 @@ class Turn:
         return start
 
     async def _begin_at_owner(self, request: TurnRequest) -> TurnStart:
-        if len(self.request.fields["messages"]) <= FORWARDED_BYTES_MAX:
-            try:
-                async with asyncio.timeout(2 * PATIENCE_SHARE * self._calls.timeout_s):  # for its reads and its writes
-                    return await self._calls.query(TurnStart, "turns.begin", request, **self._calls.zone_parameter())
-            except TimeoutError:
-                return TurnStart(unstored_reason="timeout")
-            except ApiError as error:
-                if error.code != "not_implemented":  # the owner runs version 0.5
-                    raise
-        return await begin(self._calls, request)
+        if len(self.request.fields["messages"]) > FORWARDED_BYTES_MAX:
+            return await begin(self._calls, request)
+        try:
+            async with asyncio.timeout(2 * PATIENCE_SHARE * self._calls.timeout_s):  # for its reads and its writes
+                return await self._calls.query(TurnStart, "turns.begin", request, **self._calls.zone_parameter())
+        except TimeoutError:
+            return TurnStart(unstored_reason="timeout")
 
     def _quotes_of(self, context: Context) -> list[list[prompt.Quote]]:
         """A client that sends a system prompt has its own copy of the card, and adds that lore itself."""

@@ -67,10 +67,4 @@ class ErasureFence:
 
     async def _has_returned(self, user: str, erased_at: float) -> bool:
         query = partial(WrittenQuery, COLLECTION, user, erased_at)
-        try:
-            by_owner = await self._requests.scatter(HAS_WRITTEN, query, self._requests.deadline(self._call))
-            return any(by_owner)
-        except ApiError as error:
-            if error.code != "not_implemented":
-                raise
-        return True  # an owner runs version 0.4, and cannot tell
+        return any(await self._requests.scatter(HAS_WRITTEN, query, self._requests.deadline(self._call)))

@@ -1,7 +1,7 @@
 """Brings a reply's tokens to a live watch without a request for each.
 
 The reader's agent keeps one call open at the owner, which meanwhile sends it each page as a notification. Only a reply that is streaming
-and in memory has such a feed. Its end, a lost page, a slow reader or an older owner all end the feed, and the watch reads from its cursor.
+and in memory has such a feed. Its end, a lost page or a slow reader all end the feed, and the watch reads from its cursor.
 `token_source.py` is the owner's end.
 """
 

@@ -133,7 +133,7 @@ class ContextApi:
         persona = persona_name(call)
         if query.bytes:
             reach = query.remember or await self._reach_of(persona, query.user)
-            query = replace(query, remember=None if reach == "story" else reach)  # as version 0.5 expects
+            query = replace(query, remember=reach)
         return query
 
     async def _at_level(self, call: Call, user: str, read: Callable[[], Awaitable[T]]) -> T:

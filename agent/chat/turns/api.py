@@ -59,8 +59,6 @@ async def _unless_interrupted(work: Awaitable[T]) -> T | None:
 class _OwnerCalls(PersonaCalls):
     """Runs a turn's operations in the session of its request, and at its consistency level."""
 
-    is_remote = False
-
     def __init__(
         self, routes: RouteCaller, requests: ChatRequests, conversations: ConversationApi, replies: Replies, context: ContextApi, call: Call
     ) -> None:

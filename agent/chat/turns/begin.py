@@ -243,7 +243,7 @@ class _Beginning:
         """Return the prompt's chat, and a function that recalls its context."""
         request = self._request
         fingerprints = list(map(fingerprint, self._shown(prompt).likely_texts()[-TRANSCRIPT_MESSAGES_MAX:]))
-        query = request.context_query(prompt.query(), fingerprints, request.conversation, is_remote=self._calls.is_remote)
+        query = request.context_query(prompt.query(), fingerprints, request.conversation)
         if request.remember != "chat":
             search = await self._search(query)
             return await recognition.find(search.chats), partial(search.recall, query)

@@ -40,9 +40,6 @@ def read_message(raw: Raw | bytes) -> StoredMessage:
 class PersonaCalls:
     """`token` is the user token's parameter, or empty for a backend. Methods raise ApiError."""
 
-    is_remote = True
-    """The caller may be another agent than the owner."""
-
     def __init__(self, routes: RouteCaller, persona: str, token: bytes, timeout_s: float, request_key: str = "") -> None:
         self.persona = persona
         self._request_key = request_key or secrets.token_hex(16)

@@ -64,10 +64,8 @@ class TurnRequest(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults
     def own_story(self) -> str:
         return self.story or story_of(self.conversation)
 
-    def context_query(self, text: str, fingerprints: list[int], conversation: str, *, is_remote: bool = False) -> ContextQuery:
-        """Return the turn's query. A remote owner may run version 0.5, which refuses `remember`."""
-        remember = None if self.remember == "story" and is_remote else self.remember
-        return ContextQuery(self.user, text, self.bytes, fingerprints, conversation, self.own_story, remember)
+    def context_query(self, text: str, fingerprints: list[int], conversation: str) -> ContextQuery:
+        return ContextQuery(self.user, text, self.bytes, fingerprints, conversation, self.own_story, self.remember)
 
 
 class OpenReply(Struct, frozen=True):

@@ -28,8 +28,6 @@ from agent.runtime.task_set import TaskSet
 BODY_BYTES_MAX: Final = 16 * 1024
 FRAME_RECORDS_MAX: Final = 64
 """A frame is answered as a whole, so it must not take several commits."""
-OLD_OWNER_S: Final = 60.0
-"""For this long, an owner that does not know records gets none."""
 _PLAIN_PARAMETERS: Final = frozenset({"timeout", "session", TOKEN_PARAMETER})
 
 
@@ -77,7 +75,6 @@ class RecordSender:
         self._loop = asyncio.get_running_loop()
         self._filling: dict[_Destination, list[_Pending]] = {}
         self._tasks = TaskSet()
-        self._is_old_until: dict[str, float] = {}
 
     def take(self, endpoint: DocumentEndpoint, call: Call, partition: int) -> bool:
         """Send the request as a record. False if the request is not plain, or its owner cannot be reached."""
@@ -86,7 +83,7 @@ class RecordSender:
         if plan.sender.conditional or len(call.body) > BODY_BYTES_MAX or not _PLAIN_PARAMETERS.issuperset(parameters):
             return False
         owner = self._forwarder.reachable_owner(partition)
-        if owner is None or self._loop.time() < self._is_old_until.get(owner, 0.0):
+        if owner is None:
             return False
         key = plan.sender.idempotency or secrets.token_hex(12)
         session = parameters.get("session", b"")
@@ -123,8 +120,6 @@ class RecordSender:
         except ApiError as error:
             if error.applied == NO:
                 outcome = Declined.NOT_APPLIED
-            if error.code == "not_implemented":
-                self._is_old_until[owner] = self._loop.time() + OLD_OWNER_S
         except Exception:
             self._log.error("documents_request_failed", text=traceback.format_exc())
         return [outcome] * len(records)

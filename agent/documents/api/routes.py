@@ -213,7 +213,7 @@ class Routes:
         return await self._dispatch(endpoint, call)
 
     def _name_ignored(self, endpoint: DocumentEndpoint, plan: CallPlan) -> bytes:
-        """The header that names unknown query parameters. Refusing them would break clients of earlier releases."""
+        """The header that names unknown query parameters. They are not refused, because a client may be newer than this agent."""
         ignored = _unknown_parameters(endpoint, plan)
         if not ignored:
             return b""

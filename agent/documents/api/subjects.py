@@ -23,18 +23,16 @@ from agent.documents.erasure.intents import Intent
 from agent.documents.forwarding.forwarder import Operation
 from agent.documents.keys import check_name
 from agent.documents.replica import ERASURES, Replica
-from agent.documents.replication.core.messages import RESPECTS_USER_ONLY
 from agent.documents.replication.core.roster import KnownReplica
 from agent.documents.replication.replicator import HEARTBEAT_S
 from agent.documents.residency import CELL_UNAVAILABLE
 from agent.documents.scanner import Reader, Scanner
-from agent.documents.status import outdated_agents
 from agent.documents.store import FAILOVER, RESTORE, NotOwnerError
 from agent.documents.subjects.erased_users import serve_erasures
 from agent.documents.subjects.external import pending_stores
 from agent.documents.subjects.revocation import serve_checks
 from agent.runtime.api.call import Call
-from agent.runtime.api.errors import NO, ApiError
+from agent.runtime.api.errors import ApiError
 from agent.runtime.ticks import next_tick
 
 T = TypeVar("T")
@@ -223,9 +221,6 @@ class SubjectApi:
         subject = check_name("subject", path_name(call))
         removal_deadline = self._requests.loop.time() + call.plan.timeout_s / 2
         intent = Intent(subject, call.plan.sender.idempotency or secrets.token_urlsafe(12), time.time(), call.plan.flag("user_only"))
-        if intent.user_only and (older := outdated_agents(self._service, RESPECTS_USER_ONLY)):
-            detail = f"versions before 0.6 ignore user_only, and would also erase {NAMESAKE}"
-            raise ApiError(409, "conflict", f"{detail}; first upgrade {', '.join(older)}", NO)
         accepted = [intent]
         if repeat_after_s := call.plan.seconds("repeat_after", 0.0, REPEAT_AFTER_MAX_S):
             accepted.append(intent.repeated(repeat_after_s))
@@ -318,18 +313,9 @@ class SubjectApi:
         response["not_covered"] = [*NOT_COVERED, *copies, *([NAMESAKE] if user_only else [])]
         if destinations := sorted({name for part in parts for name in part.stale_destinations}):
             response |= {"complete": False, "stale_destinations": destinations}  # not pending, because waiting would not help
-        if not pending and await self._has_data(call, subject, user_only=user_only):
+        if not pending and any(await self._scatter(call, _HAS_DATA, subject, user_only=user_only)):
             response |= {"complete": False, "written_again": True}
         return response
-
-    async def _has_data(self, call: Call, subject: str, *, user_only: bool) -> bool:
-        try:
-            by_owner = await self._scatter(call, _HAS_DATA, subject, user_only=user_only)
-            return any(by_owner)
-        except ApiError as error:
-            if error.code != "not_implemented":
-                raise
-        return any(part.documents for part in await self._scatter(call, _EXPORT, subject))  # an owner runs version 0.4
 
     def _check_step(self, subject: str, others: list[KnownReplica], regions: set[str], replicas: list[Replica]) -> ErasurePart:
         """How far the subject's erasure has come in some partitions. It runs on the storage thread."""

@@ -2,11 +2,10 @@
 
 import asyncio
 from collections import Counter
-from contextlib import suppress
 from random import choice
 from typing import Final
 
-from msgspec import DecodeError, Struct
+from msgspec import Struct
 from msgspec.msgpack import Decoder, encode
 
 from agent.documents.forwarding.rpc import PeerLostError, Rpc
@@ -108,10 +107,9 @@ class Relay:
             return await self._call_directly(owner, operation, payload)
         relay = self._choose(owner)
         response = await self._call_directly(relay, OPERATION, encode(_Request(owner, operation, payload, subscribes)))
-        with suppress(DecodeError):  # an older agent does not know the operation
-            if (result := _decode_response(response).payload) is not None:
-                self._working[owner] = relay
-                return result
+        if (result := _decode_response(response).payload) is not None:
+            self._working[owner] = relay
+            return result
         self._working.pop(owner, None)
         raise PeerLostError
 

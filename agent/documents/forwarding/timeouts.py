@@ -32,4 +32,4 @@ async def _find_cause(forwarder: Forwarder, partition: int) -> str:
     except TimeoutError:
         return f"the owner of partition {partition} does not respond"
     except ApiError as error:
-        return error.detail if error.code == "storage_unavailable" else ""  # an older owner does not know the operation
+        return error.detail if error.code == "storage_unavailable" else ""

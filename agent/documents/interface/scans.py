@@ -37,7 +37,7 @@ _EACH_ENTRY: Final = "SELECT DISTINCT document || '' FROM $entries WHERE {scope}
 def documents_of_subject(reader: Reader, collection: str, subject: str, *, skipped: int = -1) -> set[str]:
     """The IDs of the documents that hold the subject's entries, outside the `skipped` partition.
 
-    The cost does not grow with the length of their logs, unless an earlier version created the store without the index for that.
+    The cost does not grow with the length of their logs, if the store has the index for that.
     """
     if reader.has_index("entries_subject_log"):
         rows = reader.query(_SKIP_SCAN[reader.engine], subject, subject, skipped, collection)

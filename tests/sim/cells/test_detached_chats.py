@@ -1,13 +1,14 @@
 """A placed user's private chat lives in her cell, also if its ID starts with another name."""
 
-from unittest.mock import patch
+from unittest.mock import AsyncMock, patch
 from urllib.parse import quote
 
 import pytest
 from msgspec import json
 
-from agent.cells.directory import census, detached, placements
+from agent.cells.directory import census, placements
 from agent.cells.moves import recovery
+from agent.cells.ownership.admission import Admission
 from tests.sim.cells.test_forgetting import pass_history
 from tests.sim.cells.test_ownership import counts, place, private_names, try_to_say
 from tests.sim.cells.world import about
@@ -182,8 +183,8 @@ def test_prefix_without_data_of_its_own_keeps_its_home(world, us):
     assert us.home_of("threads") == "us"
 
 
-def test_chat_from_before_the_upgrade_is_found_for_her_move(world, eu, us):
-    with eu.failing("cells.detached.check_owner", "not_implemented", 501):
+def test_chat_that_was_never_detached_is_found_for_her_move(world, us):
+    with patch.object(Admission, "_lead_to_owner", AsyncMock(return_value=True)):
         us.say("chats/1", "earlier")
     assert world.holders("earlier") == {"us"}
     assert us.request("GET", "users/ann/names", cell="us")["names"] == ["chats/1/@mira"]
@@ -239,18 +240,9 @@ def test_missed_note_survives_a_restart_and_is_sent_once(world, eu, us):
 @pytest.mark.parametrize("opener", ["mira", "narrator"])
 def test_her_first_word_does_not_need_a_third_cell(world, us, opener):
     us.say("chats/1", "Welcome", opener)
-    world.tick(detached)
     world.cut_off.add("eu")
     us.say("chats/1", "secret")
     assert world.holders("secret") == {"ap"}
-
-
-def test_cell_that_was_rolled_back_stops_a_prefixs_first_detachment(world, eu, us):
-    world.tick(detached)
-    with eu.failing("cells.detached.check_owner", "not_implemented", 501):
-        world.tick(detached)
-        us.say("chats/1", "hello")
-    assert world.holders("hello") == {"us"}
 
 
 def test_retried_move_of_the_prefix_leaves_a_placed_users_earlier_chat(world, eu, us):

@@ -54,7 +54,7 @@ def test_an_operator_can_give_the_data_up(world, ap, name):
 
 
 def test_a_cell_repeats_its_birth_to_those_that_lack_it(world, eu, ap):
-    """As after they were upgraded from 0.7, or restored from an older backup."""
+    """As after they were restored from an older backup."""
     eu.request("PUT", "users/ann/cell", {"cell": "us"})
     eu.say("ann/1", "her story")
     world.tick(births)

@@ -25,7 +25,7 @@ from msgspec.msgpack import encode
 from msgspec.structs import replace
 
 from agent.cells.config import CellConfig, CellsConfig
-from agent.cells.directory import adoption, births, detached, forgetting, placements, records, started
+from agent.cells.directory import adoption, births, forgetting, placements, records, started
 from agent.cells.moves import abandoned, recovery, removal, revocations, shared, source
 from agent.documents.config import DocumentsConfig
 from agent.documents.erasure.records import erasure_state, repeat_erasure
@@ -351,7 +351,6 @@ class World(ExitStack):
             abandoned,
             adoption,
             births,
-            detached,
             forgetting,
             placements,
             recovery,

@@ -260,7 +260,7 @@ async def test_a_revoked_token_is_refused_during_an_overload(token, issued_at):
         (replace(started(), shed="recall"), "recall", False),
         (TurnStart(unstored_reason="background"), None, False),
         (TURNED_AWAY, "storage", True),
-        ({"unstored_reason": "timeout"}, None, True),  # from an owner of version 0.6
+        ({"unstored_reason": "timeout"}, None, True),
         (HANG, None, True),
         (OUTAGE, None, True),
     ],

@@ -244,12 +244,10 @@ async def test_a_revoked_key_or_a_bug_ends_the_request(headers, error, status):
     assert (response.status, endpoint.model.bodies, b"secret" in response.body) == (status, [], False)
 
 
-@pytest.mark.parametrize(("size", "is_old", "is_local"), [(2**20, False, False), (2**20 + 1, False, True), (100, True, True)])
+@pytest.mark.parametrize(("size", "is_local"), [(2**20, False), (2**20 + 1, True)])
 @in_virtual_time
-async def test_the_turn_begins_here_if_it_is_too_large_to_forward_or_the_owner_is_old(size, is_old, is_local):
+async def test_the_turn_begins_here_if_it_is_too_large_to_forward(size, is_local):
     endpoint = Endpoint()
-    if is_old:
-        endpoint.results["turns.begin"] = ApiError(501, "not_implemented", "")
     await endpoint.send(messages=[{"role": "system", "image": "x" * (size - len('[{"role": "system", "image": ""}]'))}])
     assert bool(endpoint.calls["context.gather"]) is is_local
 

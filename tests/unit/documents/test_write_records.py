@@ -9,7 +9,6 @@ from agent.core.http.head import parse_request_head
 from agent.documents.api.records import FRAME_RECORDS_MAX, Declined, RecordSender
 from agent.documents.forwarding.rpc import PeerLostError
 from agent.runtime.api.call import BufferedCall
-from agent.runtime.api.errors import NO, ApiError
 from agent.runtime.api.plan import CallPlan, Route, Sender
 
 ADD_MESSAGE = next(endpoint for endpoint in API.endpoints if endpoint.has_records)
@@ -108,21 +107,5 @@ def test_lost_or_late_frame_may_have_run(hangs):
         await rig.settle()
         assert rig.handed_over == [(call, Declined.MAY_HAVE_RUN)]
         assert call.plan.timeout_s < 0.02
-
-    asyncio.run(run())
-
-
-def test_older_owner_gets_no_further_records():
-    async def unknown(record):
-        raise ApiError(501, "not_implemented", "", NO)
-
-    async def run():
-        rig = Rig(unknown)
-        call = rig.offer(0)
-        await rig.settle()
-        assert rig.handed_over == [(call, Declined.NOT_APPLIED)]
-        assert not rig.offer(0)
-        assert rig.offer(1)
-        await rig.settle()
 
     asyncio.run(run())

@@ -172,14 +172,11 @@ def test_only_a_retry_spares_what_was_written_since(serve, old_node):
         put(old_node, OWN, text="again")
 
 
-def test_new_data_at_one_owner_is_reported_even_by_version_0_4(agent, node):
+def test_new_data_at_one_owner_is_reported(agent, node):
     agent.owners.count = 2
     agent.erase()
-    agent.owners.errors = {"subject.has_data": ApiError(501, "not_implemented", "upgrade it")}
     assert agent.erasure_status() == COMPLETE
     put(node, OWN, text="again")
-    assert agent.erasure_status()["written_again"]
-    agent.owners.errors = None
     assert agent.erasure_status()["written_again"]
 
 
