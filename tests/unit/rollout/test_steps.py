@@ -121,7 +121,7 @@ def test_agent_that_does_not_return_stops_the_restart() -> None:
     restart, told = fleet.advance(Restart(plan=plan, instances=chosen(plan, fleet.agents)))
     assert told == ["a1"]
     restart, told = fleet.advance(restart, 40.0)
-    assert (restart.phase, restart.lost, told) == ("failed", ("a1",), []) and "a1 did not come back" in restart.why
+    assert (restart.phase, restart.lost, told) == ("failed", ("a1",), []) and "a1 did not come back" in restart.reason
 
 
 def test_restart_waits_for_missing_agents_but_not_departed_ones() -> None:
@@ -129,10 +129,10 @@ def test_restart_waits_for_missing_agents_but_not_departed_ones() -> None:
     restart = Restart(plan=RestartPlan(), instances=chosen(RestartPlan(), fleet.agents))
     fleet.agents["a2"].state = "dead"
     restart, told = fleet.advance(restart)
-    assert told == [] and "1 agent not ready" in restart.why
+    assert told == [] and "1 agent not ready" in restart.reason
     fleet.agents["a2"].state = "left"
     restart, told = fleet.advance(restart)
-    assert told == ["a1"] and "a2" not in restart.of
+    assert told == ["a1"] and "a2" not in restart.instances
 
 
 def test_plan_without_agents_is_rejected() -> None:
