@@ -108,9 +108,6 @@ def _dispatch(cluster: Cluster, args: Namespace) -> int:
             operations.recover(cluster)
             operations.update_addresses(cluster)
             print("updated the shards' addresses")
-        case "finish-upgrade":
-            operations.finish_upgrade(cluster)
-            print("the shards no longer support routers of releases 0.2 and 0.3")
         case _:
             _move(cluster, args)
     return 0
@@ -254,8 +251,8 @@ def _status_notes(cluster: Cluster, status: DatabaseStatus) -> Iterator[str]:
         yield f"an operation is running or was interrupted (step: {status.step or 'none'})"
     if cluster.map.importing:
         yield "an import has not finished"
-    if not cluster.map.schema.guarded:
-        yield "once no router of release 0.2 or 0.3 runs, run `pilotfish database finish-upgrade`"
+    if not cluster.map.schema.is_current:
+        yield "the shards have the layout of an earlier release; `pilotfish database resume` migrates them"
 
 
 def _explain(cluster: Cluster, text: str, parameters: list[str]) -> None:

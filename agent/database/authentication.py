@@ -1,11 +1,12 @@
 """Obtains a client's password, and has a shard check it. The router logs in to every shard as the client."""
 
+import asyncio
 from ipaddress import ip_address
 from time import monotonic
 from typing import Final, NamedTuple
 
 from agent.database.addresses import configured_password, configured_url, shard_address
-from agent.database.backends import Account, Backends
+from agent.database.backends import Account, Backends, Lease, OutdatedShards
 from agent.database.client import ClientConnection
 from agent.database.postgres import wire
 from agent.database.postgres.connect import connect
@@ -15,6 +16,8 @@ from agent.database.sql.errors import CANNOT_CONNECT, INVALID_PASSWORD, SqlError
 LOGIN_BYTES_MAX: Final = 10_000
 _VERIFIED_FOR_S: Final = 10.0
 """How long the shards' verdict on a password is used for further logins."""
+_MIGRATION_WAIT_S: Final = 20.0
+_MIGRATION_POLL_S: Final = 0.2
 
 
 class _Verdict(NamedTuple):
@@ -109,14 +112,25 @@ class Authenticator:
 
     async def verify(self, account: Account, settings: bytes) -> dict[bytes, bytes]:
         """Have a shard check the credentials and settings, and return its ParameterStatus values. This never waits for the pool."""
-        backends = self._backends
         async with account.login_lock:
             await self._check_password(account)
             if settings not in account.parameters:
-                lease = await backends.on_any_shard(account, lambda shard: backends.acquire(account, shard, settings, urgent=True))
+                lease = await self._first_lease(account, settings)
                 account.parameters[settings] = dict(lease.server.parameters)
                 lease.release()
             return account.parameters[settings]
+
+    async def _first_lease(self, account: Account, settings: bytes) -> Lease:
+        """Waits for a migration of the shards, which the supervisor begins when it starts."""
+        backends = self._backends
+        deadline = monotonic() + _MIGRATION_WAIT_S
+        while True:
+            try:
+                return await backends.on_any_shard(account, lambda shard: backends.acquire(account, shard, settings, urgent=True))
+            except OutdatedShards:
+                if monotonic() > deadline:
+                    raise
+                await asyncio.sleep(_MIGRATION_POLL_S)
 
     async def _check_password(self, account: Account) -> None:
         """The caller holds the account's login lock."""

@@ -29,6 +29,12 @@ T = TypeVar("T")
 
 
 @dataclass(eq=False)
+class OutdatedShards(SqlError):
+    def __init__(self) -> None:
+        hint = "The coordinator migrates them by itself. Without one, run `pilotfish database resume`."
+        super().__init__(NOT_READY, "the shards still have the layout of an earlier release", hint)
+
+
 class Account:
     """The pools that clients with the same credentials share."""
 
@@ -85,10 +91,12 @@ class Backends:
         return (pool for account in self.accounts.values() for pool in account.all_pools())
 
     def adopt(self, document: bytes | None) -> None:
-        """Switch to a map if it is newer."""
+        """Switch to a map if it is newer. Raises OutdatedShards."""
         table = self.table
         if document is None or (shard_map := decode_map(document)).version <= table.map.version:
             return
+        if not shard_map.schema.is_current:
+            raise OutdatedShards
         self.plans.use(shard_map)
         self.update_addresses()
         for pool in self.pools():

@@ -105,12 +105,10 @@ class Commit:
         """Prepare the other shards, then commit the deciding one."""
         lock_holders = [server.shard for server in self._servers if server.has_written]
         self._decision = two_phase.new_decision(self._map, lock_holders)
-        decide_sql = f"SELECT pilotfish.decide({literal(self._decision)})"
-        if self._map.schema.has_receipts:
-            writers = [server.shard for server in (decider, *others)]
-            receipt = two_phase.receipt_call(self._decision, writers, time.time())
-            decide_sql += f", {receipt}"
-            self._receipt_sql = f"SELECT {receipt};"
+        writers = [server.shard for server in (decider, *others)]
+        receipt = two_phase.receipt_call(self._decision, writers, time.time())
+        decide_sql = f"SELECT pilotfish.decide({literal(self._decision)}), {receipt}"
+        self._receipt_sql = f"SELECT {receipt};"
 
         commit_sent = False
         try:

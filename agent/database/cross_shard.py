@@ -190,8 +190,6 @@ class CrossShard:
         return finals
 
     def _spilled_rows_sql(self, token: str) -> bytes:
-        if self._plans.table.map.schema.revision < 2:
-            return b"pilotfish.spilled_rows('%s')" % token.encode()
         return b"pilotfish.spilled_rows('%s', %d)" % (token.encode(), self._spilled_parts[token])
 
     async def _collect(self, source: Source, targets: list[ServerConnection], local: bool, inline: bool) -> bytes | str:
@@ -221,7 +219,6 @@ class CrossShard:
     async def _spill(self, token: str, targets: list[ServerConnection], array: bytes) -> str:
         """Uses connections outside the transaction, which may be read-only."""
         transaction = self._transaction
-        self._plans.table.map.schema.require_current()
         if transaction.has_snapshot:
             raise SqlError(LIMIT_EXCEEDED, "a dump cannot merge this many rows from several shards", "Dump with COPY in text format.")
         if not token:

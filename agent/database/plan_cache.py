@@ -108,4 +108,4 @@ class PlanCache:
 
 
 def _planning_inputs(shard_map: ShardMap) -> tuple[object, ...]:
-    return shard_map.schema.version, shard_map.schema.revision, shard_map.distributing, shard_map.adding
+    return shard_map.schema.version, shard_map.distributing, shard_map.adding

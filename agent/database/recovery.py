@@ -21,7 +21,7 @@ async def recover_transactions(backends: Backends, log: Logger) -> None:
     while await backends.in_use.wait():
         await asyncio.sleep(_INTERVAL_S)
         shard_map = backends.table.map
-        if not shard_map.schema.revision or len(shard_map.shards) == 1:
+        if len(shard_map.shards) <= 1:
             continue
         checks = [
             _check(backends, account, pool, log)

@@ -58,7 +58,7 @@ async def _lock_first(transaction: Transaction, sql: bytes) -> Callable[[Call], 
     """Lock the distributed tables that a statement names. Returns the way to run it on the home shard that locks the rest."""
     schema = transaction.plans.table.map.schema
     shards = transaction.backends.shard_names()
-    if not schema.distributed or len(shards) == 1 or schema.revision < 3 or schema.foreign_tables:  # foreign tables must be locked first
+    if not schema.distributed or len(shards) == 1:
         return run_once
     node = parse(sql).stmts[0].stmt
     locks = table_locks.lock_statements(node, schema)
@@ -131,7 +131,6 @@ async def _exclude_operations(transaction: Transaction) -> None:
     backends.adopt(await home.execute(b"SELECT document FROM pilotfish.map WHERE version > %d" % backends.table.map.version))
     if backends.table.map.step or backends.table.map.distributing:
         raise busy
-    backends.table.map.schema.require_current()
 
 
 def _on_each(shards: list[str], sql: bytes, tolerant: bool = False) -> Procedure[None]:
@@ -154,7 +153,7 @@ def _once_per_server(shards: list[str], sql: bytes) -> Procedure[None]:
 async def lock_tables(transaction: Transaction, sql: bytes) -> None:
     if transaction.client.status != wire.IDLE:
         await _lock_first(transaction, sql)
-    await transaction.run(_on_each(transaction.backends.shard_names(), sql, tolerant=bool(transaction.plans.table.map.schema.revision)))
+    await transaction.run(_on_each(transaction.backends.shard_names(), sql, tolerant=True))
 
 
 async def maintain(transaction: Transaction, sql: bytes) -> bytes:

@@ -28,7 +28,6 @@ _FLOORS: Final = b"""SELECT coalesce(pg_catalog.json_object_agg(s, pilotfish.las
 
 async def take_snapshots(transaction: Transaction) -> None:
     """Commits on several shards wait meanwhile, for about one round trip. Nothing else does."""
-    transaction.plans.table.map.schema.require_current()
     servers = await transaction.join_all(transaction.backends.shard_names())
     deadline = monotonic() + _WAIT_S
     while not await _while_no_commit_is_partial(transaction):

@@ -286,7 +286,7 @@ class Transaction:
 
     async def _take_tickets(self) -> None:
         """Order the SERIALIZABLE writers of reference tables alike on all shards. See `agent.database.reference_reads`."""
-        if not self.writes_references or len(self._leases) == 1 or self.backends.table.map.schema.revision < 3:
+        if not self.writes_references or len(self._leases) == 1:
             return
         if await self.isolation(self.servers[0]) == b"serializable":
             for server in await self.join_all(self.backends.shard_names()):
@@ -394,8 +394,6 @@ class Transaction:
             await action()
         if steps:
             await self._record_schema(steps)
-        if not shard_map.schema.revision and len(await writers_among(self.servers)) > 1:
-            shard_map.schema.require_current()
         commit = Commit(self.servers, shard_map, resets_role=len(self._leases) > 1 and self._changes_role())
         await commit.run(self._choose_decider(), replayable=not self.writes_rows_elsewhere)
         for warning in commit.warnings:
@@ -430,7 +428,7 @@ class Transaction:
         servers = await self.join_all(self.backends.shard_names())
         for server in servers:
             server.has_written = True
-            if server is not servers[0] and not tables and self.backends.table.map.schema.revision >= 3:
+            if server is not servers[0] and not tables:
                 origins = await servers[0].execute(ORIGINS_QUERY) or b""
                 await server.execute(f"SELECT pg_catalog.set_config('pilotfish.origins', {literal(origins.decode())}, true)".encode())
             version = await server.execute(f"SELECT pilotfish.record_schema({log}, {version.decode()}{only_tables})".encode()) or b"NULL"

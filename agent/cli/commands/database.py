@@ -49,7 +49,6 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     action("resume", "finish an interrupted move or migration")
     action("abort", "cancel the running and pending moves")
     action("relink", "store the shards' changed addresses for agents that do not list them")
-    action("finish-upgrade", "once no router of release 0.2 or 0.3 runs, drop what only those need and guard the tables")
     action("import", "copy an unsharded database into empty shards").add_argument("source", help="its postgresql:// URL")
 
 

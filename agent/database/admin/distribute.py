@@ -19,8 +19,6 @@ def distribute(cluster: Cluster, names: Sequence[str]) -> list[str]:
     keys = _undistributed(cluster, names)
     if not keys:
         return ["nothing to distribute"]
-    if cluster.map.schema.foreign_tables:
-        raise AdminError("routers of release 0.2 would not wait for the copy; upgrade them, then run `pilotfish database finish-upgrade`")
     cluster.publish(distributing=tuple(keys))
     refresh_routers(cluster)
     change = SchemaChange(cluster.map, listed)

@@ -1,12 +1,11 @@
 """Installs Pilotfish's own tables and functions on a shard."""
 
 import secrets
-from functools import partial
 from importlib.resources import files
 from typing import Final
 
-from agent.database.admin.cluster import Cluster, Server, with_short_locks
-from agent.database.sql.shard_map import REVISION, ShardMap
+from agent.database.admin.cluster import Server
+from agent.database.sql.shard_map import ShardMap
 
 _REPEATABLE: Final = (
     "schema",
@@ -17,7 +16,6 @@ _REPEATABLE: Final = (
     "receipts",
     "guards",
     "introspection",
-    "foreign_tables",
     "schema_copy",
     "catalog_facts",
     "key_checks",
@@ -30,7 +28,7 @@ def read_sql(name: str) -> str:
     return files(__package__).joinpath("sql", f"{name}.sql").read_text()
 
 
-def _install_functions(server: Server) -> None:
+def install_functions(server: Server) -> None:
     server.run("SET LOCAL check_function_bodies = off")
     for name in _REPEATABLE:
         server.run(read_sql(name))
@@ -40,19 +38,9 @@ def _install_functions(server: Server) -> None:
 def install(server: Server, shard_map: ShardMap) -> None:
     """On an empty database, in the caller's transaction."""
     server.run(read_sql("catalog"))
-    _install_functions(server)
+    install_functions(server)
     server.store_map(shard_map)
-    if shard_map.schema.guarded:
-        server.run(ENABLE_GUARDS)
-
-
-def update_functions(cluster: Cluster) -> None:
-    """Install this release's functions. That removes nothing, so agents of earlier releases keep working."""
-    if cluster.map.schema.revision >= REVISION:
-        return
-    for server in reversed(cluster.servers()):  # routers take the revision from the home shard, so it comes last
-        if server.name in cluster.stored:
-            with_short_locks([server], partial(_install_functions, server))
+    server.run(ENABLE_GUARDS)
 
 
 def share_secret(home: Server, servers: list[Server]) -> None:

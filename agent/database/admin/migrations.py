@@ -10,7 +10,6 @@ from hashlib import sha256
 import msgspec
 from msgspec.structs import replace
 
-from agent.database.admin import foreign_tables
 from agent.database.admin.cluster import AdminError, Cluster, Server, with_short_locks
 from agent.database.admin.fence import refresh_routers
 from agent.database.admin.inspection import check_new_shard
@@ -107,7 +106,6 @@ def record(cluster: Cluster, change: SchemaChange, digest: str = "", **changes: 
         log_entry(server, schema.version, digest, msgspec.json.encode(change.steps).decode())
         server.store_map(updated, notify=server.name == updated.home)  # the others may have to prepare
         server.run(UPDATE_GUARDS)
-        foreign_tables.follow_map(cluster, server, updated)
     return updated
 
 

@@ -20,7 +20,6 @@ from agent.database.admin.fence import refresh_routers, run_fenced, wait_briefly
 from agent.database.admin.inspection import check_rows_are_valid
 from agent.database.postgres.url import ServerUrl
 from agent.database.sql.quoting import identifier, literal
-from agent.database.sql.schema_change import UPDATE_FOREIGN_TABLES
 from agent.database.sql.shard_map import DATA_SCHEMA, Move, ShardMap, Table, partition_name
 
 Progress = Callable[[Move, str], None]
@@ -242,8 +241,6 @@ class Mover:
             layout.continue_sequences(self._source, self._target)
             for server in cluster.servers():
                 server.store_map(switched)
-                if switched.schema.foreign_tables:
-                    server.run(UPDATE_FOREIGN_TABLES)
             # The target may miss the commit, so this cannot be part of it. It comes last, because no attempt may follow it.
             with transactions([target], lock_timeout_s=wait_s):
                 target.run(_RELEASE_PARTITIONS)

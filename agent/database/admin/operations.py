@@ -7,30 +7,30 @@ from time import time
 
 from msgspec.structs import replace
 
-from agent.database.admin import foreign_tables, installation, layout, migrations, new_shard, prepared, replay
+from agent.database.admin import installation, layout, migrations, new_shard, prepared, replay
 from agent.database.admin.cluster import FAILURES, AdminError, Cluster, Server, with_short_locks
 from agent.database.admin.fence import refresh_routers
 from agent.database.admin.inspection import USER_RELATIONS, check_new_shard, check_rows_are_valid
 from agent.database.admin.moves import Mover, Progress, clean_up, preflight
 from agent.database.config import DatabaseConfig
+from agent.database.migrations import migrate_functions, migrate_schema
 from agent.database.sql.placement import assign, moves_to
 from agent.database.sql.quoting import identifier
-from agent.database.sql.schema_change import SETTLE, SchemaChange
 from agent.database.sql.shard_map import INTERNAL_SCHEMAS, Move, Shard, ShardMap
 
 
 def recover(cluster: Cluster) -> None:
-    """Finish interrupted commits, and remove the remains of an interrupted move."""
+    """Finish interrupted commits, migrate outdated shards, and remove the remains of an interrupted move."""
     cluster.require_initialized()
     prepared.finish_all(cluster)
-    installation.update_functions(cluster)
+    migrate_functions(cluster)
     for server in cluster.servers():
         stored = server.stored_map()
         if stored is not None:
             cluster.stored[server.name] = stored
     for server in cluster.servers():
         replay.catch_up(cluster, server)
-    replay.upgrade(cluster)
+    migrate_schema(cluster)
     installation.share_secret(cluster[cluster.map.home], cluster.servers())
     if cluster.map.distributing or cluster.map.adding:
         cluster.publish(distributing=(), adding=False)
@@ -120,7 +120,6 @@ def _change_members(cluster: Cluster, shard_map: ShardMap) -> None:
     def apply() -> None:
         for server in servers:
             server.store_map(shard_map)
-            foreign_tables.follow_map(cluster, server, shard_map)
 
     with_short_locks(servers, apply)
     cluster.map = shard_map
@@ -198,26 +197,6 @@ def update_addresses(cluster: Cluster) -> None:
     """Store the configured addresses in the map."""
     shards = {name: replace(shard, url=cluster[name].url.without_credentials()) for name, shard in cluster.map.shards.items()}
     _change_members(cluster, cluster.next_map(shards=shards))
-
-
-def finish_upgrade(cluster: Cluster) -> None:
-    """Drop what only routers of release 0.2 need, and turn on the guards, which those of release 0.3 do not hide from pg_dump."""
-    cluster.require_initialized()
-    foreign_tables.drop_all(cluster)
-    recover(cluster)
-    if cluster.map.schema.guarded and not cluster.map.schema.foreign_tables:
-        return
-
-    def apply() -> ShardMap:
-        change = SchemaChange(cluster.map, {})
-        for statement in (installation.ENABLE_GUARDS, SETTLE):
-            for server in cluster.servers():
-                server.run(statement)
-            change.log(statement)
-        cluster.run(change.inspect())
-        return migrations.record(cluster, change)
-
-    cluster.map = with_short_locks(cluster.servers(), apply)
 
 
 def abort(cluster: Cluster) -> None:

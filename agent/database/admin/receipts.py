@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 from agent.database.admin import prepared
 from agent.database.admin.cluster import Cluster, Server
 from agent.database.messages import PartialTransaction
+from agent.database.migrations import has_receipts
 from agent.database.sql import two_phase
 
 _KEPT_FOR: Final = "5 minutes"
@@ -28,7 +29,7 @@ class _Receipt(NamedTuple):
 
 def check(cluster: Cluster, always: bool = False) -> None:
     """Compare the receipts if a server has restarted, and delete old ones. Does nothing unless every shard is up."""
-    if not cluster.map.schema.has_receipts or not cluster.map.shards.keys() <= cluster.stored.keys():
+    if not has_receipts(cluster.map.schema) or not cluster.map.shards.keys() <= cluster.stored.keys():
         return
     servers = cluster.servers()
     if always or any(server.value(_RESTARTED) for server in servers):
@@ -68,7 +69,7 @@ def _lost(cluster: Cluster, server: Server, absent: dict[str, _Receipt]) -> list
 
 def findings(cluster: Cluster) -> tuple[int, list[PartialTransaction]]:
     """The number of half-applied transactions that nobody has dismissed, and the earliest of them."""
-    if not cluster.map.schema.has_receipts or cluster.map.home not in cluster.stored:
+    if not has_receipts(cluster.map.schema) or cluster.map.home not in cluster.stored:
         return 0, []
     home = cluster[cluster.map.home]
     open_findings = "pilotfish.partial_transactions WHERE NOT dismissed"

@@ -15,7 +15,7 @@ from agent.database.admin.cluster import FAILURES, LOCK_HOLDERS, OPERATOR_LOCK, 
 from agent.database.admin.status import read_status
 from agent.database.config import DatabaseConfig
 from agent.database.messages import DatabaseStatus
-from agent.database.sql.shard_map import REVISION, Move
+from agent.database.sql.shard_map import Move
 from agent.runtime.log import Logger
 
 _INTERVAL_S: Final = 5.0
@@ -70,8 +70,8 @@ class Supervisor:
     def _read(self) -> tuple[DatabaseStatus, bool]:
         with Cluster(self.config, exclusive=False) as cluster:
             status = read_status(cluster)
-            outdated = cluster.map.schema.revision < REVISION
-            if cluster.map.schema.revision:
+            outdated = not cluster.map.schema.is_current
+            if not outdated:
                 prepared.finish_all(cluster, _IN_DOUBT_S)
                 prepared.forget_finished(cluster)
             has_work = outdated or status.unfinished or self._may_rebalance(cluster, status)

@@ -410,8 +410,6 @@ class Analysis:
         scope = None
         if node is self._root:
             self._top = list(filter(None, target.aliases.values()))
-        if isinstance(node, pg.UpdateStmt):
-            self._check_assignments(self.uses[-1].table, node.target_list, upsert=False)
         if not isinstance(node, pg.MergeStmt):
             scope = self._from(node.from_clause if isinstance(node, pg.UpdateStmt) else node.using_clause, target, ctes)
             self._filter(scope, node.where_clause, scope)
@@ -422,7 +420,6 @@ class Analysis:
         ctes = self._with(node.with_clause, ctes)
         target = self._table(node.relation, written=True)
         use, source = self.uses[-1], node.select_stmt.select_stmt
-        self._check_assignments(use.table, node.on_conflict_clause.target_list, upsert=True)
         scope = self._select(source, None, ctes)
         self._visit_all(children(node, ("with_clause", "relation", "select_stmt")), None, ctes)
         columns = [column.res_target.name for column in node.cols] or list(use.table.columns)
@@ -450,14 +447,6 @@ class Analysis:
         for key in use.keys or ():
             key.length = length
             key.is_inserted = True
-
-    def _check_assignments(self, table: Table, assignments: Iterable[pg.Node], upsert: bool) -> None:
-        """Once the shards are upgraded, a trigger refuses only the assignments that change the key."""
-        for node in assignments if not self._schema.revision else ():
-            if node.res_target.name == table.key and not (
-                upsert and names(node.res_target.val.column_ref.fields) == ["excluded", table.key]
-            ):
-                self._schema.require_current()
 
     def _bind(self) -> bool:
         """Bind more uses, and return whether there were any."""

@@ -99,9 +99,6 @@ def apply_usage(plan: StatementPlan, usage: Usage, schema: Schema, subject: str,
         raise unsupported(f'{subject} mentions "{hidden[0]}", but would see only one shard', hint)
     is_dynamic = "dynamic" in usage.traits
     if is_dynamic and runs and schema.sharded_among(schema.tables):
-        if not schema.guarded:
-            hint = "Run `pilotfish database finish-upgrade`, after which the shards can check it."
-            raise unsupported(f"{subject} runs generated SQL, which would see only one shard", hint)
         plan.runs_generated_sql = plan.kind != kinds.SCHEMA_CHANGE
     unsharded = schema.unsharded_among(usage.relations)
     plan.needs_home |= bool(unsharded or usage.traits & {"dynamic", "session", "home", "notifies"})
@@ -331,9 +328,8 @@ def _redirect(plan: StatementPlan, call: pg.FuncCall, schema: Schema) -> bool:
     name = names(call.funcname)[-1]
     if name == "setval":
         plan.writes = plan.needs_home = plan.draws = True
-        if schema.revision and not schema.sequences:
+        if not schema.sequences:
             return False
-        schema.require_current()
         plan.sets_sequences = plan.needs_session = True
     else:
         plan.may_unpin = plan.prefers_home = True

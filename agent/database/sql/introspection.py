@@ -89,12 +89,8 @@ _OVERRIDES: Final = {
         "seqincrement": "CASE WHEN seqincrement = 64 AND seqrelid IN (SELECT pilotfish.interleaved()) THEN 1 ELSE seqincrement END"
     },
 }
-_FUNCTIONS: Final = {
-    **dict.fromkeys(("pg_get_constraintdef", "pg_get_indexdef", "pg_get_sequence_data"), 0),
-    "pg_get_functiondef": 2,
-    "pg_get_function_sqlbody": 3,
-}
-"""The functions that the shards replace, each since a revision."""
+_FUNCTIONS: Final = ("pg_get_constraintdef", "pg_get_indexdef", "pg_get_sequence_data", "pg_get_functiondef", "pg_get_function_sqlbody")
+"""The functions that the shards replace."""
 _SYSTEM_COLUMNS: Final = {"tableoid", "xmin", "ctid"}
 
 
@@ -138,10 +134,9 @@ def hide_internals(sql: bytes, schema: Schema) -> bytes:
         if reads_sequence and use.node.relname in schema.sequences:
             name = identifier(*filter(None, (use.node.schemaname, use.node.relname)))
             queries[use.node.location] = f"SELECT * FROM pilotfish.pg_get_sequence_data({literal(name)})"
-    functions = [name for name, revision in _FUNCTIONS.items() if revision <= schema.revision]
     calls = []
     if schema.distributed:
-        calls = [call for call in analysis.calls if names(call.funcname)[-1] in functions]
+        calls = [call for call in analysis.calls if names(call.funcname)[-1] in _FUNCTIONS]
     if analysis.locks_rows or not (calls or any(queries.values())):
         return b""
     for call in calls:

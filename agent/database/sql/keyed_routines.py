@@ -55,7 +55,7 @@ class _Candidate(NamedTuple):
 def find_keyed_routines(schema: Schema, home: str) -> Procedure[dict[str, KeyedRoutine]]:
     """Of the routines that mention sharded tables, those that stay within one key."""
     mentioning = [name for name, usage in schema.routines.items() if schema.sharded_among(usage.relations)]
-    if not (schema.guarded and mentioning):
+    if not mentioning:
         return {}
     document = yield Call(home, f"SELECT pilotfish.routine_sources({literal(msgspec.json.encode(mentioning).decode())})")
     return prove_routines(document, schema)

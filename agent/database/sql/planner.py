@@ -175,7 +175,7 @@ def plan_with_introspection(sql: bytes, shard_map: ShardMap, literals: Literals 
     """Like `plan_statement`, but a query of the catalogs sees the user's schema only."""
     plan = plan_statement(sql, shard_map, literals)
     may_see_internals = plan.prefers_home or not shard_map.schema.sequences.isdisjoint(plan.tables)
-    if plan.kind <= kinds.DECLARE and shard_map.schema.revision and may_see_internals:
+    if plan.kind <= kinds.DECLARE and may_see_internals:
         plan.replacement = hide_internals(plan.replacement or sql, shard_map.schema) or plan.replacement
     return plan
 
@@ -210,13 +210,12 @@ def _plan_use(plan: StatementPlan, use: TableUse, node: pg.Node, schema: Schema)
     name = use.node.relname
     plan.unknown |= name not in schema.tables and name not in schema.relations
     if use.written and not (node.HasField("update_stmt") or node.HasField("delete_stmt")):
-        plan.draws |= use.table.has_sequence or not use.table.columns or not schema.revision
+        plan.draws |= use.table.has_sequence or not use.table.columns
         plan.drawn_for.append(name)
     apply_definition(plan, use, schema)
     if not use.table.key:
         plan.needs_home |= use.written or not use.table.reference
         if use.table.reference and use.written:
-            schema.require_current()
             plan.writes_references = True
         if use.written or not use.table.reference:
             apply_usage(plan, schema.usage(relations=[name]), schema, f'"{name}"', runs=use.written)

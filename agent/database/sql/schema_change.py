@@ -30,9 +30,7 @@ from agent.database.sql.shard_map import KeyedRoutine, Schema, ShardMap, Table, 
 from agent.database.sql.syntax import kind_of, parse
 
 SETTLE: Final = "SELECT pilotfish.settle()"
-UPDATE_FOREIGN_TABLES: Final = "SELECT pilotfish.update_foreign_tables()"
 UPDATE_GUARDS: Final = "SELECT pilotfish.update_guards()"
-_CHANGES_COLUMNS: Final = ("alter_table_stmt", "rename_stmt", "drop_stmt", "do_stmt")
 _ADDS_ROWS: Final = ("insert", "merge", "copy")
 _CONTEXT: Final = "SELECT pg_catalog.json_build_array(current_user, pg_catalog.current_setting('search_path'))"
 _REFERENCED: Final = """WITH RECURSIVE links AS (
@@ -98,9 +96,6 @@ class SchemaChange:
         ddl = adapt(sql, before)
         words = words_of(code_of(node.do_stmt) or sql.decode())
         yield from self.begin_statement()
-        if before.foreign_tables and kind in _CHANGES_COLUMNS:
-            tables = ", ".join(map(literal, words_of(sql.decode()) & before.tables.keys()))
-            yield from self._unlogged(f"SELECT pilotfish.lock_foreign_tables(ARRAY[{tables}]::pg_catalog.text[])")
         yield from self._guard_unused_copies(guarded=False)
         if is_block and before.keyed_routines:  # their cached plans would not meet the guards again
             yield from self._unlogged("DISCARD PLANS")
@@ -121,8 +116,6 @@ class SchemaChange:
             yield from self._everywhere(SETTLE)
         yield from self._guard_unused_copies(guarded=True)
         yield from self.inspect()
-        if before.foreign_tables:
-            yield from self._unlogged(UPDATE_FOREIGN_TABLES)
         self._announce_widened_keys(before)
         if is_block or kind == "alter_table_stmt":
             yield from self._synchronize_altered(ddl.mentioned, before, is_block)
@@ -144,7 +137,7 @@ class SchemaChange:
         """Reading the whole schema costs far more than most DDL. Returns the statement's own tables, if it was enough to read those."""
         schema = self.map.schema
         names = isolated_tables(node, words, schema)
-        if not names or schema.revision < 3 or schema.foreign_tables or not words.isdisjoint(self._listed):
+        if not names or not words.isdisjoint(self._listed):
             return set()
         created = sorted(names - schema.tables.keys())
         document = yield Call(self._home, f"SELECT pilotfish.changed_tables({text_array(sorted(names))}, {text_array(created)})")
@@ -157,7 +150,7 @@ class SchemaChange:
 
     def _guard_unused_copies(self, *, guarded: bool) -> Procedure[None]:
         """DO blocks and event triggers also run on the shards whose unsharded tables are empty."""
-        if self.map.schema.guarded and (self._listed or self.map.schema.distributed):
+        if self._listed or self.map.schema.distributed:
             for shard in self._others:
                 yield Call(shard, f"SELECT pg_catalog.set_config('pilotfish.unguarded', '{'' if guarded else 'unused'}', true)")
 

@@ -54,8 +54,7 @@ _FROM_ROWS: Final = "Use DDL that does not depend on rows."
 def check_schema(schema: Schema, home: str) -> Procedure[None]:
     if schema.distributed:
         found = yield Call(home, _CATALOG_PROBLEMS)
-        if schema.guarded:
-            schema = with_policy_usage(schema, (yield from tables_with_policies_beyond_key(schema, home)))
+        schema = with_policy_usage(schema, (yield from tables_with_policies_beyond_key(schema, home)))
         if problems := [*msgspec.json.decode(found or b"[]", type=list[str]), *usage_problems(schema)]:
             raise unsupported("\n".join(problems), _STAY_VALID)
 
@@ -107,11 +106,9 @@ def usage_problems(schema: Schema) -> Iterator[str]:
 
 def _relation_problems(name: str, schema: Schema) -> Iterator[str]:
     """Each problem names the function or the definition that has it."""
-    if name in schema.views and schema.foreign_tables:
-        yield f"routers of release 0.2 would read view {name} on one shard; upgrade them, then run `pilotfish database finish-upgrade`"
     direct = schema.relations[name]
     is_sharded = bool(schema.sharded_among([name]))
-    key = schema.tables[name].key if is_sharded and schema.guarded else ""
+    key = schema.tables[name].key if is_sharded else ""
     for routine in sorted(direct.routines):
         advice = f"in a row trigger, restrict each sharded table to the key NEW.{key}" if key else "move that part to the application"
         if problem := _problem_on_one_shard(schema.usage(routines=[routine]), schema, is_sharded, advice):
@@ -133,8 +130,6 @@ def _problem_on_one_shard(usage: Usage, schema: Schema, on_any_shard: bool, advi
     """Why code with this usage cannot run on the home shard, or with `on_any_shard` on the others. `advice` is for sharded tables."""
     if hidden := schema.sharded_among(usage.relations):
         return f"mentions {hidden[0]}, but would see only one shard; {advice}"
-    if "dynamic" in usage.traits and not schema.guarded:
-        return "runs generated SQL, which would see only one shard; run `pilotfish database finish-upgrade`"
     if not on_any_shard:
         return ""
     if "dynamic" in usage.traits:

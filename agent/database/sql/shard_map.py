@@ -13,9 +13,9 @@ from agent.database.sql.hashing import KEY_TYPES
 
 DATA_SCHEMA: Final = "pilotfish_data"
 """Holds a shard's own partitions."""
-INTERNAL_SCHEMAS: Final = ("pilotfish", DATA_SCHEMA, "pilotfish_retired", "pilotfish_query")
+INTERNAL_SCHEMAS: Final = ("pilotfish", DATA_SCHEMA, "pilotfish_retired")
 REVISION: Final = 3
-"""Of the SQL functions that this release installs on the shards. Releases 0.2, 0.3 and 0.4 left 0, 1 and 2."""
+"""Of the SQL functions that this release installs on the shards."""
 
 
 class Table(Struct, frozen=True):
@@ -101,8 +101,8 @@ class Schema(Struct, frozen=True):
     aggregates: frozenset[str] = frozenset()
     volatile: frozenset[str] = frozenset()
     """Volatile and set-returning functions, which a rewrite must not move."""
-    unstable: frozenset[str] | None = None
-    """The volatile functions alone. Shards of release 0.3 do not list them."""
+    unstable: frozenset[str] = frozenset()
+    """The volatile functions alone."""
     custom_types: bool = False
     relations: dict[str, Usage] = {}
     routines: dict[str, Usage] = {}
@@ -122,8 +122,11 @@ class Schema(Struct, frozen=True):
     """The home shard's OID and column numbers of each distributed table and view."""
     server_version: int = 0
     """PostgreSQL's major version."""
-    foreign_tables: bool = False
-    """The shards keep the postgres_fdw tables that routers of release 0.2 need."""
+
+    @property
+    def is_current(self) -> bool:
+        """Whether routers can serve these shards. Otherwise `agent.database.migrations` has work to do."""
+        return self.revision >= REVISION and self.guarded
 
     @property
     def distributed(self) -> list[str]:
@@ -173,23 +176,11 @@ class Schema(Struct, frozen=True):
 
     def is_unstable(self, function: str) -> bool:
         """Whether each call may give another result."""
-        if self.unstable is None:
-            return function in self.volatile and function not in ("unnest", "generate_series")
         return function in self.unstable
 
     def may_prevent_prepare(self) -> bool:
         """Whether a function or table on the home shard can do something after which PREPARE TRANSACTION fails."""
         return any(usage.traits & {"notifies", "foreign"} for usage in (*self.routines.values(), *self.relations.values()))
-
-    @property
-    def has_receipts(self) -> bool:
-        """Whether the shards can record their parts of two-phase commits."""
-        return self.revision >= 2
-
-    def require_current(self) -> None:
-        """Refuse a statement that needs functions which release 0.2 did not install."""
-        if not self.revision:
-            raise SqlError(NOT_READY, "the shards need an upgrade for this statement", "Run `pilotfish database resume`.")
 
 
 class Shard(Struct, frozen=True):

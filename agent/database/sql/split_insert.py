@@ -30,7 +30,6 @@ class SplitInsert:
 
 def split_insert(sql: bytes, shard_map: ShardMap, parameters: int, source_width: int) -> SplitInsert:
     """`source_width` is the number of columns that the statement's SELECT returns, if it lists none itself."""
-    shard_map.schema.require_current()
     tree = parse(sql)
     insert = tree.stmts[0].stmt.insert_stmt
     table = shard_map.schema.tables[insert.relation.relname]

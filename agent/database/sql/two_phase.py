@@ -38,7 +38,7 @@ def new_decision(shard_map: ShardMap, lock_holders: Iterable[str]) -> str:
 
 
 def may_have_used(name: str, shards: Iterable[str], shard_map: ShardMap) -> bool:
-    """Whether a prepared transaction may have held locks on one of these shards. The names of release 0.3 do not record that."""
+    """Whether a prepared transaction may have held locks on one of these shards. True if its name does not record that."""
     _, _, recorded = parse_name(name).decision.partition("-")
     try:
         return bool(int(recorded, 16) & _shard_bits(shard_map, shards))

@@ -8,7 +8,7 @@ import pytest
 from agent.database.commit import Commit, together
 from agent.database.postgres import wire
 from agent.database.sql.errors import CONNECTION_FAILURE, UNSUPPORTED, SqlError
-from agent.database.sql.shard_map import Schema, Shard, ShardMap
+from agent.database.sql.shard_map import Shard, ShardMap
 
 SERIALIZATION_FAILURE = "40001"
 STEPS = {
@@ -55,11 +55,11 @@ class Connection:
 class Transaction:
     """A transaction that joined its shards in alphabetical order. Shards are named by single letters."""
 
-    def __init__(self, writers, readers="", revision=2, resets_role=False):
+    def __init__(self, writers, readers="", resets_role=False):
         self.history = []
         self.shards = {name: Connection(name, self.history, name in writers) for name in sorted(writers + readers)}
         shards = {name: Shard(number, "") for number, name in enumerate("abcd")}
-        shard_map = ShardMap(id="db", shards=shards, schema=Schema(revision=revision))
+        shard_map = ShardMap(id="db", shards=shards)
         self.commit = Commit(list(self.shards.values()), shard_map, resets_role)
 
     def fail(self, step, shard, sqlstate=SERIALIZATION_FAILURE):
@@ -173,13 +173,12 @@ def test_decision_records_every_shard_that_may_hold_locks():
     assert transaction.decision.endswith(f"-{0b0111:x}")
 
 
-@pytest.mark.parametrize(("revision", "has_receipts"), [(1, False), (2, True)])
-def test_writers_record_receipts_if_the_schema_has_them(revision, has_receipts):
-    transaction = Transaction("ab", readers="c", revision=revision)
+def test_writers_record_receipts():
+    transaction = Transaction("ab", readers="c")
     transaction.run()
     receipt = f"record_receipt(E'{transaction.decision}', ARRAY[E'a', E'b']"
-    assert (receipt in transaction.shards["a"].statements["decide"]) == has_receipts
-    assert (receipt in transaction.shards["b"].statements["prepare"]) == has_receipts
+    assert receipt in transaction.shards["a"].statements["decide"]
+    assert receipt in transaction.shards["b"].statements["prepare"]
 
 
 @pytest.mark.parametrize(

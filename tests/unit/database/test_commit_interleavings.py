@@ -15,9 +15,9 @@ import pytest
 from agent.database import commit, commit_order
 from agent.database.postgres import wire
 from agent.database.sql import two_phase
-from agent.database.sql.shard_map import Schema, Shard, ShardMap
+from agent.database.sql.shard_map import Shard, ShardMap
 
-MAP = ShardMap(id="db", shards={name: Shard(number, "") for number, name in enumerate("abc", 1)}, schema=Schema(revision=1))
+MAP = ShardMap(id="db", shards={name: Shard(number, "") for number, name in enumerate("abc", 1)})
 
 
 @dataclass

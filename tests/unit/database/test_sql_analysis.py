@@ -21,7 +21,7 @@ TABLES = {
     "r": Table({**COLUMNS, "note": "text", "id": "uuid"}, reference=True),
     "plain": Table(COLUMNS),
 }
-SCHEMA = Schema(revision=1, tables=TABLES, aggregates=frozenset({"count"}))
+SCHEMA = Schema(tables=TABLES, aggregates=frozenset({"count"}))
 
 
 def analyse(sql, extracted=None, **schema):
@@ -252,20 +252,9 @@ def test_a_users_table_is_no_catalog(table, is_catalog):
     assert bool(analyse(f"TABLE {table}", relations={"pg_own": Usage()}).catalogs) == is_catalog
 
 
-@pytest.mark.parametrize(
-    ("statement", "allowed", "refused"),
-    [
-        ("UPDATE t SET", "n = 1, f = 1", "k = excluded.k"),
-        ("WITH w AS (TABLE r) UPDATE t SET", "n = 1", "k = 1"),
-        ("INSERT INTO t VALUES (1, 1) ON CONFLICT (k) DO UPDATE SET", "k = excluded.k", "k = excluded.n"),
-        ("INSERT INTO t VALUES (1, 1) ON CONFLICT (k) DO UPDATE SET", "n = 1", "k = 1"),
-    ],
-)
-def test_only_upgraded_shards_may_get_an_assignment_to_the_key(statement, allowed, refused):
-    assert analyse(f"{statement} {allowed}", revision=0).writes
-    assert analyse(f"{statement} {refused}").writes
-    with pytest.raises(SqlError, match="need an upgrade"):
-        analyse(f"{statement} {refused}", revision=0)
+@pytest.mark.parametrize("statement", ["UPDATE t SET k = 1", "INSERT INTO t VALUES (1, 1) ON CONFLICT (k) DO UPDATE SET k = excluded.n"])
+def test_an_assignment_to_the_key_is_left_to_the_shards_trigger(statement):
+    assert analyse(statement).writes
 
 
 @pytest.mark.parametrize(

@@ -23,7 +23,13 @@ TABLES = {
     "jobs": Table(COLUMNS, "k", primary_key=("n", "k"), widened=True),
     "generated": Table(COLUMNS, "k", key_default="random()"),
 }
-SCHEMA = Schema(revision=1, tables=TABLES, functions=AGGREGATES | VOLATILE | {"abs"}, aggregates=AGGREGATES, volatile=VOLATILE)
+SCHEMA = Schema(
+    tables=TABLES,
+    functions=AGGREGATES | VOLATILE | {"abs"},
+    aggregates=AGGREGATES,
+    volatile=VOLATILE,
+    unstable=VOLATILE - {"unnest", "generate_series"},
+)
 MAP = ShardMap(home="a", owners=("a", "b"), schema=SCHEMA)
 FLAGS = (
     *("writes", "inserts", "draws", "scatters", "copies", "infers_types", "unknown"),
@@ -431,16 +437,15 @@ def test_an_upsert_can_return_xmax_from_postgresql_18_on(version, is_rewritten):
 
 
 @pytest.mark.parametrize(
-    ("sql", "revision", "is_rewritten"),
+    ("sql", "is_rewritten"),
     [
-        (b"TABLE pg_class", 1, True),
-        (b"DECLARE c CURSOR FOR TABLE pg_class", 1, True),
-        (b"TABLE pg_class", 0, False),
-        (b"TABLE t", 1, False),
+        (b"TABLE pg_class", True),
+        (b"DECLARE c CURSOR FOR TABLE pg_class", True),
+        (b"TABLE t", False),
     ],
 )
-def test_upgraded_shards_hide_their_partitions_from_catalog_queries(sql, revision, is_rewritten):
-    shard_map = with_schema(revision=revision, catalog_columns={"pg_class": ("oid", "relname")})
+def test_shards_hide_their_partitions_from_catalog_queries(sql, is_rewritten):
+    shard_map = with_schema(catalog_columns={"pg_class": ("oid", "relname")})
     assert bool(plan_with_introspection(sql, shard_map).replacement) == is_rewritten
 
 

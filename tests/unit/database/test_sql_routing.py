@@ -23,7 +23,7 @@ from tests.harness.budget import examples
 COLUMNS = {"n": "int4", "k": "int8"}
 AGGREGATES = frozenset({"count", "sum", "avg", "array_agg"})
 TABLES = {"t": Table(COLUMNS, "k"), "u": Table(COLUMNS, "k"), "r": Table(COLUMNS, reference=True)}
-MAP = ShardMap(home="a", owners=("a", "b"), schema=Schema(revision=1, tables=TABLES, functions=AGGREGATES, aggregates=AGGREGATES))
+MAP = ShardMap(home="a", owners=("a", "b"), schema=Schema(tables=TABLES, functions=AGGREGATES, aggregates=AGGREGATES))
 
 
 @pytest.mark.parametrize(

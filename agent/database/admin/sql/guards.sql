@@ -5,7 +5,7 @@
 -- which looks at the call stack. A statement trigger covers INSERT and TRUNCATE.
 -- Away from the home shard, the unused copies of unsharded tables have guards too, and reference tables have one for TRUNCATE.
 
--- Has a row once the guards are on. pg_dump through a router of release 0.3 cannot read a schema that has them.
+-- Has a row once the guards are on.
 CREATE TABLE IF NOT EXISTS pilotfish.guards_enabled (enabled boolean PRIMARY KEY DEFAULT true);
 
 -- The routines that a router has proven to stay within one shard key. `argument` counts from 0, and is NULL for a trigger.

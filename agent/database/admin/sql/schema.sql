@@ -213,7 +213,6 @@ STABLE LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET j
         'keyed_routines', (SELECT json_object_agg(name, json_build_object('family', family, 'argument', argument, 'parameter', parameter))
             FROM pilotfish.keyed_routines),
         'server_version', current_setting('server_version_num')::int / 10000,
-        'foreign_tables', to_regnamespace('pilotfish_query') IS NOT NULL,
         'functions', json_agg(DISTINCT proname),
         'aggregates', json_agg(DISTINCT proname) FILTER (WHERE prokind = 'a'),
         'volatile', json_agg(DISTINCT proname) FILTER (WHERE provolatile = 'v' OR proretset),

@@ -21,7 +21,7 @@ CREATE OR REPLACE FUNCTION pilotfish.sequences_of(oid) RETURNS SETOF regclass ST
     JOIN pg_sequence ON seqrelid = refobjid WHERE adrelid = $1 AND pilotfish.sequence_owner(refobjid) IS NULL
 $$;
 
--- Release 0.2 also interleaved every ownerless sequence.
+-- An ownerless sequence is interleaved too if a log entry without a role created it.
 CREATE OR REPLACE FUNCTION pilotfish.interleaved() RETURNS SETOF regclass
 STABLE LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT s FROM pilotfish.distributed(), pilotfish.sequences_of(relid) s WHERE key <> ''

@@ -237,7 +237,7 @@ BEGIN
                 'EXECUTE FUNCTION pilotfish.capture_change(); ALTER TABLE %3$s ENABLE ALWAYS TRIGGER %1$I', trigger, events, relid::regclass, side)
             FROM distributed, (VALUES ('new', 'INSERT'), ('old', 'UPDATE OR DELETE')) kinds (side, events), concat('!pilotfish ', side) trigger
             WHERE key = '' AND NOT EXISTS (SELECT FROM pg_trigger WHERE (tgrelid, tgname, tgenabled) = (relid, trigger::name, 'A'))
-            AND EXISTS (TABLE pilotfish.guards_enabled)  -- a router of release 0.3 would not hide them from pg_dump
+            AND EXISTS (TABLE pilotfish.guards_enabled)
         -- A reference table's triggers run on the home shard, and the others receive the result.
         UNION ALL SELECT format('ALTER TABLE %s DISABLE TRIGGER %I', relid::regclass, tgname)
             FROM distributed JOIN pg_trigger ON tgrelid = relid
