@@ -8,7 +8,7 @@ from agent.core.swim.messages import Place
 from agent.runtime.log import Logger
 
 CLAIMED_S: Final = 60.0
-"""How long a name conflict is reported. An ongoing conflict recurs much sooner."""
+"""How long a name conflict or a refused member is reported. An ongoing one recurs much sooner."""
 
 NAMES_MAX: Final = 3
 SPLIT_GRACE_S: Final = 10
@@ -24,10 +24,20 @@ class Diagnostics:
         self._claimed: Place = ("", 0)
         self._claimed_at = -inf
         self._split_for = 0
+        self._refusal = ""
+        self._refused_at = -inf
 
     def on_claim(self, place: Place, now: float) -> None:
         """Another member has our name."""
         self._claimed, self._claimed_at = place, now
+
+    def on_refusal(self, reason: str, now: float) -> None:
+        """This agent has refused a member of an unsupported release."""
+        self._refusal, self._refused_at = reason, now
+
+    def refusal(self, now: float) -> str:
+        """The reason for the latest refusal, while it is recent."""
+        return self._refusal if now - self._refused_at < CLAIMED_S else ""
 
     def poll(self, cluster: ClusterState, now: float) -> None:
         """Update `trouble`. Call it once a second."""
@@ -40,6 +50,8 @@ class Diagnostics:
         self._split_for = self._split_for + 1 if apart else 0
         if cluster.keys.last_error:
             return f"cluster.keyring_file cannot be used, so the keys are unchanged: {cluster.keys.last_error}"
+        if refusal := self.refusal(now):
+            return refusal
         if now - self._claimed_at < CLAIMED_S:
             return f"another agent is called {cluster.name} too, at {_text(self._claimed)}: the cluster sees only one of them (agent.id)"
         if self._split_for >= SPLIT_GRACE_S:

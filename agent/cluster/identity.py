@@ -9,6 +9,7 @@ from typing import Final
 from msgspec import Struct
 
 from agent import __version__
+from agent.core import releases
 from agent.core.host_port import host_of, port_of
 from agent.core.swim.errors import WireError
 from agent.core.swim.messages import Place
@@ -65,6 +66,12 @@ def decode_profile(meta: bytes) -> Profile:
     roles = tuple(role for role in tags.pop("role", "").split(",") if role)
     known = {name: tags.pop(name, "") for name in ("region", "zone", "admin", "version")}
     return Profile(roles=roles, gossip=tags.pop("pilotfish", ""), tags=tags, **known)
+
+
+def version_objection(name: str, meta: bytes) -> str:
+    """Why this member's release cannot run beside ours, or an empty string."""
+    profile = decode_profile(meta)
+    return releases.refusal(name, profile.version) if profile.gossip and not releases.is_supported(profile.version) else ""
 
 
 def address_bytes(host: str) -> bytes:

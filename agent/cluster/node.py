@@ -15,7 +15,7 @@ from agent.cluster.diagnostics import Diagnostics
 from agent.cluster.events import Event, Events
 from agent.cluster.frame import ANSWER, ASK, GOSSIP
 from agent.cluster.gossiper import Gossiper
-from agent.cluster.identity import address_bytes, advertised, decode_profile, encode_profile, own_profile, place_to_bind
+from agent.cluster.identity import address_bytes, advertised, decode_profile, encode_profile, own_profile, place_to_bind, version_objection
 from agent.cluster.key_rotation import KeyRotation
 from agent.cluster.keys import Keys
 from agent.cluster.local_health import MemoryTrimmer
@@ -147,7 +147,7 @@ class ClusterNode(ClusterState):
         now = time.monotonic()
         core = GossipCore(self.name, int(time.time() * 1000), GossipConfig(), rng, now)
         self.gossiper = Gossiper(core, self._on_gossip_effect, log)
-        self.swim = Swim(swim_config, own, rng.random, now, encoded_size, lambda join: self._push_pull_state())
+        self.swim = Swim(swim_config, own, rng.random, now, encoded_size, lambda join: self._push_pull_state(), version_objection)
         self.driver = Driver(self.swim, self.throttle, self.envelope, self._on_member_effect, log)
         self.rpc = MemberRpc(self.name, self._send_rpc, self._act)
         self.key_rotation = KeyRotation(self, self.regions)
@@ -422,6 +422,9 @@ class ClusterNode(ClusterState):
 
     def _on_event(self, event: swim.MemberEvent) -> None:
         name, kind = event.member.name, event.kind
+        if kind == "refuse":
+            self.diagnostics.on_refusal(event.detail, time.monotonic())
+            return
         if kind in MOVES:
             self.since[name] = time.monotonic()
         if name == self.name:

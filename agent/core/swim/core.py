@@ -55,6 +55,11 @@ from agent.core.swim.sizes import PACKED_BYTES, size_of
 ROUNDING_S: Final = 1e-6
 
 
+def no_objection(_name: str, _meta: bytes) -> str:
+    """The default admission rule, which admits every member."""
+    return ""
+
+
 def no_state(_join: bool) -> bytes:
     """The default application state for a push/pull, which is empty."""
     return b""
@@ -64,7 +69,7 @@ class Swim:
     """The membership protocol for the local member `own`, starting at its incarnation.
 
     `uniform` returns a random number in [0, 1). `sizer` returns a message's encoded length and is called once per broadcast.
-    `app_state(join)` returns the application's part of a push/pull.
+    `app_state(join)` returns the application's part of a push/pull. `objection(name, meta)` returns the reason to refuse a member, if any.
     """
 
     def __init__(
@@ -75,6 +80,7 @@ class Swim:
         now: float,
         sizer: Callable[[Message], int] = size_of,
         app_state: Callable[[bool], bytes] = no_state,
+        objection: Callable[[str, bytes], str] = no_objection,
     ) -> None:
         self._config = config
         self._paused_s = 0.0
@@ -82,7 +88,7 @@ class Swim:
         self._left = False
         context = SwimContext(config, own, uniform, now, sizer)
         self._context = context
-        self._rules = Rules(context)
+        self._rules = Rules(context, objection)
         self._prober = Prober(context, self._rules)
         self._exchange = Exchange(context, self._rules, app_state)
         self._gossip = Gossip(context, self._exchange)

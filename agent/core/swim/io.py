@@ -113,7 +113,7 @@ class StreamReply(Struct, frozen=True, gc=False):
 
 
 class MemberEvent(Struct, frozen=True, gc=False):
-    """A member list change. `kind` is join, update, suspect, refute, fail, leave, reap or conflict.
+    """A member list change. `kind` is join, update, suspect, refute, fail, leave, reap, conflict or refuse.
 
     Events about this member itself are refute (it refuted an accusation), leave (it has left) and conflict (another claims its name).
     """

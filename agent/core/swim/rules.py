@@ -3,6 +3,7 @@
 A higher incarnation wins; of the same incarnation, dead beats suspect beats alive. Only a member itself raises its incarnation.
 """
 
+from collections.abc import Callable
 from typing import Final
 
 from msgspec import structs
@@ -26,8 +27,9 @@ def overlaps(ours: tuple[int, ...], theirs: tuple[int, ...]) -> bool:
 
 
 class Rules:
-    def __init__(self, context: SwimContext) -> None:
+    def __init__(self, context: SwimContext, objection: Callable[[str, bytes], str]) -> None:
         self._context = context
+        self._objection = objection
 
     def announce(self) -> None:
         """Gossip this member's current state."""
@@ -90,12 +92,19 @@ class Rules:
         context.emit("join", node)
 
     def _is_acceptable(self, alive: Alive) -> bool:
-        return (
+        is_valid = (
             alive.incarnation <= INCARNATION_MAX
             and len(alive.address) in (4, 16)
             and len(alive.meta) <= self._context.config.meta_bytes_max
             and overlaps(self._context.own.node.versions, alive.versions)
         )
+        if not is_valid:
+            return False
+        objection = self._objection(alive.node, alive.meta)
+        if objection:
+            refused = NodeState(alive.node, alive.address, alive.port, alive.incarnation, ALIVE, alive.meta, alive.versions)
+            self._context.emit("refuse", refused, objection)
+        return not objection
 
     def _on_alive_of_self(self, alive: Alive) -> None:
         """Handle an `Alive` with our name: an echo, a message from before a restart, or a name conflict."""

@@ -1,5 +1,7 @@
 """Runs the cluster node and connects it to the proxy."""
 
+import time
+
 from agent.cluster.node import ClusterNode
 from agent.core.gossip.facts import CacheUse
 from agent.core.routing.endpoint import EndpointSpec
@@ -56,6 +58,9 @@ class ClusterFeature(Feature):
         return self._awaits_first_peer
 
     def not_ready(self) -> str:
+        refusal = self.node.diagnostics.refusal(time.monotonic())
+        if refusal and self.node.swim.live_count == 1:  # stops a rolling upgrade at its first agent
+            return refusal
         return "waiting to join another member of the cluster" if self._awaits_first_peer else ""
 
     def collect(self, families: Families) -> None:
