@@ -77,7 +77,7 @@ USER 0:0
 # hadolint ignore=DL3008
 RUN apt-get update && apt-get install --yes --no-install-recommends postgresql-client && rm -rf /var/lib/apt/lists/*
 USER 15001:15001
-ENTRYPOINT ["python", "-m", "agent.app.demo_app"]
+ENTRYPOINT ["python", "-m", "agent.tools.demo.upstream"]
 HEALTHCHECK NONE
 
 # The default target.

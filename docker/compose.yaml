@@ -318,7 +318,7 @@ services:
 
   traffic:
     <<: *application
-    entrypoint: [python, -m, agent.app.laptop.traffic]
+    entrypoint: [python, -m, agent.tools.demo.traffic]
     command: ["eu-1:15001", "eu-2:15001", "us-1:15001", "us-2:15001", "ap-1:15001", "ap-2:15001"]
     depends_on: [eu-1-agent, eu-2-agent, us-1-agent, us-2-agent, ap-1-agent, ap-2-agent]
 

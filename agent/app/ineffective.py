@@ -1,6 +1,6 @@
 """Finds settings that are well-formed but can match no request, so that they silently do nothing.
 
-They fail `pilotfish check`. Earlier releases accepted them, so an agent only reports them.
+They fail `pilotfish check`. An agent only reports them, and starts.
 """
 
 import difflib

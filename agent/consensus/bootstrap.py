@@ -10,8 +10,7 @@ still no agent is in two groups.
 
 Revisions, leases, sessions and fencing tokens must start above those of any earlier group of the same name that lost its state.
 Otherwise fenced resources would reject everyone and old session ids would be reused. The wall clock gives that bound, provided no
-group averages over 10,000 ids a second. The ballot carries the highest bound of all founders. It goes into the initial state, not the
-log, so older builds can load it. If any founder runs a build that sends no bound, numbering starts at 1.
+group averages over 10,000 ids a second. The ballot carries the highest bound of all founders. It goes into the initial state.
 """
 
 import hashlib
@@ -87,8 +86,7 @@ class Bootstrap:
         if not voters:
             self.ballot = 0
             return "wait"
-        floors = [self.own_floor, *(others[name].floor for name, _ in voters if name != self._name)]
-        floor = max(floors) if all(floors) else 0
+        floor = max([self.own_floor, *(others[name].floor for name, _ in voters if name != self._name)])
         ballot = ballot_of(self._cluster, self._group, voters, floor)
         if ballot != self.ballot:
             self.voters, self.floor, self.ballot, self._since = voters, floor, ballot, now

@@ -167,7 +167,7 @@ class Lifecycle:
         groups = {group: names for group, names in groups_of(seen).items() if group != self.ballot or not self.promised}
         members = {name: seen[name] for names in groups.values() for name in names}
         conflict = self._foreign_group(members)
-        # Version 0.2 let such agents join, so an older group may hold their data.
+        # A group without a recorded founder may already hold this agent's data.
         self.refusal = conflict if any(member.info.founder for member in members.values()) else ""
         if self.refusal:
             if self.why != self.refusal:
@@ -177,7 +177,7 @@ class Lifecycle:
         if groups and not self.promised:
             await self._join(groups)
             if conflict and self.member is not None:
-                self._log.warning("consensus_group_shared", text=f"joined a group that an earlier version created: {conflict}")
+                self._log.warning("consensus_group_shared", text=f"joined a group that has no recorded founder: {conflict}")
             return
         config = self.config
         if not config.bootstrap and not config.bootstrap_expect:

@@ -1,7 +1,7 @@
 """Persists this agent's membership, so it never bootstraps a second group or votes twice.
 
     consensus/main/standing.json    this
-    consensus/main/founded          the ID of a group that this agent founded, in a file that version 0.2 neither writes nor reads
+    consensus/main/founded          the ID of a group that this agent founded
     consensus/main/wal/             the log and the snapshots
 
 If this file refers to a log that is missing, the agent takes a new id and joins as a learner.
@@ -71,10 +71,7 @@ def read(folder: Path) -> MemberState | None:
 
 def write(folder: Path, state: MemberState) -> None:
     """Write the state durably. Raises OSError."""
-    fields = msgspec.structs.asdict(state)
-    if not state.floor:  # older builds reject the field; members have no floor, so they can downgrade
-        del fields["floor"]
-    atomic_file.write(folder / FILE, msgspec.json.format(msgspec.json.encode(fields), indent=2) + b"\n")
+    atomic_file.write(folder / FILE, msgspec.json.format(msgspec.json.encode(state), indent=2) + b"\n")
 
 
 def read_founded(folder: Path) -> int:

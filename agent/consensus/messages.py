@@ -34,7 +34,7 @@ class CommandResult(Struct, frozen=True, array_like=True, gc=False):
 class Query(Struct, frozen=True, array_like=True, gc=False):
     """A state machine query, encoded by `state`. `lease` is as in `io.Read`. An empty `question` cancels the ticket's query.
 
-    With `max_staleness_s`, the read is stale. Version 0.7 ignores that field and `timeout_s`.
+    With `max_staleness_s`, the read is stale.
     """
 
     ticket: Number

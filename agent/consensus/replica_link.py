@@ -103,8 +103,6 @@ class ReplicaLink:
                 resend()
 
     def _rank_of(self, name: str, result: CommandResult) -> Rank:
-        if result.reason == "invalid":  # version 0.7 rejects a probe, but only after its leader has confirmed a read
-            return Rank.LEADING if name == self._advertised_leader else Rank.FOLLOWING
         if result.reason in ("off", "stopped"):
             return Rank.SILENT
         if not result.leader:

@@ -1,4 +1,4 @@
-"""Messages between gateways. A new field goes last and has a default, because earlier releases ignore and omit it."""
+"""Messages between gateways. A new field goes last and has a default, because the last release ignores and omits it."""
 
 from typing import Annotated, Final
 

@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from agent.client import (
+from agent.consensus.machine.config import Limits
+from pilotfish import (
     AsyncSidecar,
     Compacted,
     CompareFailed,
@@ -16,7 +17,6 @@ from agent.client import (
     TooLarge,
     Written,
 )
-from agent.consensus.machine.config import Limits
 from tests.harness.state.sidecar import LossyRelay, StateThread, client, run
 from tests.harness.wait import BOUND_S, until
 

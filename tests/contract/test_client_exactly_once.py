@@ -5,14 +5,14 @@ from pathlib import Path
 
 import pytest
 
-from agent.client import (
+from agent.consensus.machine.config import Limits
+from pilotfish import (
     AgentUnreachable,
     AsyncSidecar,
+    Full,
     OutcomeUnknown,
     Unavailable,
 )
-from agent.consensus.machine.config import Limits
-from pilotfish import Full
 from tests.harness.state.sidecar import LossyRelay, StateThread, client, run
 from tests.harness.wait import until
 

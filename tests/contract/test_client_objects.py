@@ -7,7 +7,9 @@ from typing import Any
 
 import pytest
 
-from agent.client import (
+from agent.core.objects.config import NamespaceConfig
+from agent.runtime.redis.interfaces import Key
+from pilotfish import (
     MSGPACK,
     OCTETS,
     TEXT,
@@ -19,8 +21,6 @@ from agent.client import (
     Sidecar,
     TooLarge,
 )
-from agent.core.objects.config import NamespaceConfig
-from agent.runtime.redis.interfaces import Key
 from tests.harness.objects.api import ObjectsThread
 from tests.harness.redis.memory_tier import MemoryTier
 from tests.harness.state.sidecar import LossyRelay, StateThread, run

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from agent.client import (
+from pilotfish import (
     AsyncSidecar,
     LeaseLost,
     Locked,

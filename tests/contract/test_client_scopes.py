@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from agent.client import AsyncSidecar, Sidecar
+from pilotfish import AsyncSidecar, Sidecar
 from tests.harness.state.sidecar import StateThread
 
 

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from agent.client import (
+from pilotfish import (
     AsyncSidecar,
     LockLost,
     Sidecar,
@@ -26,7 +26,7 @@ from tests.harness.wait import BOUND_S, wait_until
 
 FORKS = """
 import os, sys
-from agent.client import Sidecar
+from pilotfish import Sidecar
 with Sidecar(sys.argv[1]) as sidecar:
     held = sidecar.lock("job").acquire()
     child = os.fork()

@@ -49,7 +49,7 @@ def test_installed_agent_proxies(source, repository, tmp_path, monkeypatch):
         (requirement,) = tmp_path.glob("*.whl")
     build = install(tmp_path, requirement)
     assert __version__ in build.run(tmp_path / "venv/bin/pilotfish", "version")
-    assert build.run("-c", "import agent.client, pilotfish; print(pilotfish.__file__)").startswith(str(tmp_path))
+    assert build.run("-c", "import agent, pilotfish; print(pilotfish.__file__)").startswith(str(tmp_path))
 
     (site,) = tmp_path.glob("venv/lib/*/site-packages")
     tracked = subprocess.check_output(["git", "ls-files", "agent", "sdk/pilotfish", EXAMPLE], cwd=repository, text=True).splitlines()
@@ -57,7 +57,7 @@ def test_installed_agent_proxies(source, repository, tmp_path, monkeypatch):
         name for name in tracked if not (site / re.sub("^sdk", "pilotfish_bundled", name).removeprefix("examples/roleplay/")).exists()
     ] == []
     on_pythonpath = Build(build.python, tmp_path, str(site))  # -S: no .pth file is read, as after `pip install --prefix`
-    assert on_pythonpath.run("-S", "-c", "import agent.client, pilotfish.update; print(pilotfish.__file__)").startswith(str(site))
+    assert on_pythonpath.run("-S", "-c", "import agent, pilotfish.update; print(pilotfish.__file__)").startswith(str(site))
     assert "role-play app" in build.run("-m", "agent.tools.demo.roleplay", "--help")
 
     with Upstream(lambda request: response(f"hello {request.target}")) as upstream:
@@ -81,9 +81,8 @@ def test_distributions_and_an_application_coexist(repository, tmp_path, monkeypa
 
     pip("install", "--no-deps", "--target", tmp_path / "target", repository)
     program = "import sys; sys.path[:] = [p for p in sys.path if 'bundled' not in p]; "
-    for statement in ("from pilotfish import Sidecar", "from agent.client import Sidecar"):
-        origin = program + statement + "; import pilotfish.update; print(sys.modules[Sidecar.__module__].__file__)"
-        assert Build(build.python, tmp_path / "target", str(tmp_path / "target")).run("-c", origin).startswith(str(tmp_path / "target"))
+    origin = program + "from pilotfish import Sidecar; import pilotfish.update; print(sys.modules[Sidecar.__module__].__file__)"
+    assert Build(build.python, tmp_path / "target", str(tmp_path / "target")).run("-c", origin).startswith(str(tmp_path / "target"))
 
     for removed in ("pilotfish-sdk", "pilotfish"):
         pip("install", "--no-deps", repository / "sdk")

@@ -1,32 +1,14 @@
-"""The `pilotfish` package and its `agent.client` alias."""
+"""The `pilotfish` package."""
 
-import importlib
 import json
-import pickle
 import sys
 import tomllib
 
 import yaml
 
-import agent.client
-import pilotfish
+import agent
 from tests.compat.builds import CURRENT, Build
 from tests.harness.agent import ROOT
-
-
-def test_old_import_paths_give_the_same_objects():
-    assert all(getattr(agent.client, name) is getattr(pilotfish, name) for name in pilotfish.__all__)
-    stubs = list((ROOT / "agent/client").glob("*.pyi"))
-    assert len(stubs) == 20
-    for stub in stubs:
-        declared = stub.read_text().split()[1]
-        assert importlib.import_module(f"agent.client.{stub.stem}") is importlib.import_module(declared)
-
-
-def test_pickles_keep_the_released_class_path():
-    written = agent.client.Written(7, 1)
-    assert b"agent.client.types" in pickle.dumps(written)
-    assert pickle.loads(pickle.dumps(written)) == written
 
 
 def test_application_may_have_its_own_agent_module(tmp_path):

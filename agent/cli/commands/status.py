@@ -110,8 +110,8 @@ def _warnings(snapshot: dict[str, Any]) -> list[str]:
 
 
 def _latency_ms(row: dict[str, Any]) -> str:
-    """A dash until the endpoint has responded. Older agents do not report `measured`."""
-    return f"{row['ewma_ms']:.1f}" if row.get("measured", True) else "-"
+    """A dash until the endpoint has responded."""
+    return f"{row['ewma_ms']:.1f}" if row["measured"] else "-"
 
 
 def condition(row: dict[str, Any]) -> str:

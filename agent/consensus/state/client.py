@@ -19,11 +19,11 @@ from agent.consensus.state.context import StateContext
 from agent.consensus.state.errors import of_outcome, of_reason
 from agent.consensus.state.kv import PAGE_BYTES
 from agent.consensus.state.outcomes import value_of
-from agent.consensus.state.polled_queries import bytes_in
 from agent.consensus.state.queries import ReadResponse
 from agent.consensus.state.watch_hub import Watch
 from agent.consensus.state.watches import check_room
 from agent.runtime.api.errors import ApiError
+from agent.runtime.api.json_bytes import from_base64
 
 T = TypeVar("T")
 PAGE_KEYS: Final = 1000
@@ -78,7 +78,7 @@ class StateClient:
             if error.code != "too_large" or limit == 1:
                 raise
             return await self.page(start, end, deadline, max(limit // 8, 1))
-        items = [Item(bytes_in(item, "key"), bytes_in(item, "value"), item["mod_revision"], item["lease"]) for item in page["items"]]
+        items = [Item(_bytes_in(item, "key"), _bytes_in(item, "value"), item["mod_revision"], item["lease"]) for item in page["items"]]
         return Page(items, page["revision"], page["more"])
 
     async def scan(self, prefix: bytes, deadline: float) -> AsyncIterator[Item]:
@@ -153,3 +153,8 @@ class StateClient:
         if reason or result is None:
             raise of_reason(reason, command=is_command)
         return result
+
+
+def _bytes_in(fields: dict[str, Any], name: str) -> bytes:
+    text: str | None = fields.get(name)
+    return text.encode() if text is not None else from_base64(fields.get(f"{name}_base64", "")) or b""

@@ -53,7 +53,7 @@ class Update(Struct, frozen=True, array_like=True):
 
 
 class ReadRequest(Struct, frozen=True, array_like=True):
-    """A request for one of the API's read handlers. Version 0.7 ignores `hold`, and runs the handler at once."""
+    """A request for one of the API's read handlers. With `hold`, the replica holds that query instead, and ignores the other fields."""
 
     operation: str
     name: bytes

@@ -7,11 +7,10 @@ from typing import Final
 
 import msgspec
 
-from agent.consensus.state import polled_queries
 from agent.consensus.state.conditions import Condition
 from agent.consensus.state.declaration import is_remote_read
 from agent.consensus.state.errors import of_reason
-from agent.consensus.state.queries import LATEST, UPDATE, Hold, KeyChange, ReadRequest, ReadResponse, Update
+from agent.consensus.state.queries import LATEST, Hold, KeyChange, ReadRequest, ReadResponse, Update
 from agent.consensus.state.service import Consistency, Service
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError
@@ -109,26 +108,26 @@ class Subscription:
         self.is_open, self.not_before = True, not_before
         hold = Hold(until, not_before, HOLD_S)
         if self._must_pause:
-            self._send_later(hold, EVENTS_MAX)
+            self._send_later(hold)
         else:
-            self._send(hold, EVENTS_MAX)
+            self._send(hold)
 
     def cancel(self) -> None:
         self.is_open = False
         self._cancel_step()
 
-    def _send_later(self, hold: Hold, events_max: int) -> None:
-        self._cancel_step = self._loop.call_later(PAUSE_S, self._send, hold, events_max).cancel
+    def _send_later(self, hold: Hold) -> None:
+        self._cancel_step = self._loop.call_later(PAUSE_S, self._send, hold).cancel
 
-    def _send(self, hold: Hold, events_max: int) -> None:
+    def _send(self, hold: Hold) -> None:
         def on_response(reason: str, response: ReadResponse | None) -> None:
             if response is None:
-                self._send_later(hold, 1 if reason == "too_large" else events_max)
+                self._send_later(hold)
                 return
-            update = _update_decoder.decode(response.body) if response.kind == UPDATE else polled_queries.update_of(hold.until, response)
+            update = _update_decoder.decode(response.body)
             self.is_open = False
             self._must_pause = not (update.was_held or update.has_news)
             self._on_update(update)
 
         consistency: Consistency = "linearizable" if hold.not_before == LATEST else "stale"
-        self._cancel_step = self._remote.send(polled_queries.request_of(hold, events_max), on_response, TIMEOUT_S, consistency)
+        self._cancel_step = self._remote.send(ReadRequest("", b"", {}, json=False, hold=hold), on_response, TIMEOUT_S, consistency)

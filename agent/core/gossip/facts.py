@@ -56,7 +56,7 @@ class Load(Struct, frozen=True, array_like=True):
     ai: Share = 0.0
     latency: Annotated[dict[Short, Latency], Meta(max_length=32)] = {}
     network: Share = 0.0
-    """The share of its bandwidth that the application reports using. Older agents ignore this trailing field."""
+    """The share of its bandwidth that the application reports using."""
 
 
 BREAKER_CLOSED: Final = 0
@@ -179,9 +179,9 @@ class MemberInfo(Struct, frozen=True, array_like=True):
     - `expect`, `ballot`, `promised`: bootstrap state.
     - `tags`: a digest of the commands that its build supports.
     - `key`: its public key for Byzantine epochs. An agent without one does not support epochs.
-    - `floor`: a group that it bootstraps starts its sequence numbers above this. 0 from builds that start at 1.
-    - `founder`: it bootstrapped the group, and with a later version than 0.2.
-    - `health`: set by a leader of a later version than 0.7.
+    - `floor`: a group that it bootstraps starts its sequence numbers above this.
+    - `founder`: it bootstrapped the group.
+    - `health`: set by the leader.
     """
 
     group_id: Id = 0

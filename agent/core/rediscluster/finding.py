@@ -62,7 +62,3 @@ class Thresholds(Struct, frozen=True):
     """A fraction of the cluster's operations."""
     imbalance: float = 0.2
     """How far a primary's load is over the mean."""
-
-
-# Aliases for names that earlier releases exported.
-Bounds = Thresholds

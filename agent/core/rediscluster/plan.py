@@ -291,11 +291,3 @@ class _Planner:
         if any(room is not None for room in self.room.values()):
             return "no slot is small enough, or the less loaded nodes lack free memory (maxmemory)"
         return "every candidate slot is pinned or would overload its target"
-
-
-# Aliases for names that earlier releases exported.
-LOOK = CANDIDATES
-
-
-Plan = SlotMovePlan
-"""Its name in 0.2."""

@@ -34,7 +34,3 @@ def of_cluster(
         names = {member.id: member.address for member in topology.serving()}
         found.extend(of_load(topology.owners, loads, names, chosen, measures))
     return ordered(found)
-
-
-# Aliases for names that earlier releases exported.
-in_the_way = blocking

@@ -151,7 +151,3 @@ def _number(value: str | None, default: float) -> float:
         return float(value) if value else default
     except ValueError:
         return default
-
-
-# Aliases for names that earlier releases exported.
-moves_whole = supports_atomic_migration

@@ -237,7 +237,3 @@ class Topology:
         """Address of a node, or its id where it is not known."""
         member = self.members.get(id_)
         return member.address if member is not None and member.host else id_[:8]
-
-
-# Aliases for names that earlier releases exported.
-Open = OpenSlot

@@ -13,10 +13,10 @@ On a lossy link, a busy stream moves to a connection of its own, which closes wi
    client when it gets that.
 4. Neither end reads the new connection before the other's MOVED has arrived, so the bytes stay in order.
 
-The server's greeting is `STREAMS_MAX HOST:PORT NUMBER` and a newline; release 0.3 sends no number. Stream ids increase, the client waits
+The server's greeting is `STREAMS_MAX HOST:PORT NUMBER` and a newline. Stream ids increase, the client waits
 for ACCEPT under `timeouts.connect`, and frames of unknown types are ignored.
 
-The client offers the ALPN protocols `pilotfish-mux/1` and `pilotfish-mtls`; an older server selects the second, and gets a connection of
+The client offers the ALPN protocols `pilotfish-mux/1` and `pilotfish-mtls`; a server that does not multiplex selects the second, and gets a connection of
 its own. So do HTTP/2, relayed TCP, CONNECT and TLS inside mTLS. The framing is not HTTP/2, because libnghttp2 would split each body into 16
 KiB frames, which costs further copies.
 

@@ -103,7 +103,7 @@ class MuxPool:
         return None
 
     async def _dial(self, protocol: Any, key: Key, dial: Dial) -> ClientMux | None:
-        """None if the peer is of an older release, in which case the protocol has the whole connection."""
+        """None if the peer does not multiplex, in which case the protocol has the whole connection."""
         done = self._dialling[key] = asyncio.get_running_loop().create_future()
         negotiation = _Negotiation(protocol, partial(self._start, key))
         failure: OSError | None = None

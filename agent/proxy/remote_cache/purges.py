@@ -59,7 +59,7 @@ class ResponsePurges:
         if not nearest.has_read and (failure := await nearest.catch_up()) is not None:  # or a late purge could fall between the two
             raise TierError(failure.reason, failure.detail, failure.why)
         found = await tier.last_purges(PREFIX + service, [name.decode("latin-1") for name in purge_names(copy.entry)])
-        has_history = version.stamp(response_tiers.GENERATION) in (0, found.generation)  # responses of 0.1 have no generation
+        has_history = version.stamp(response_tiers.GENERATION) in (0, found.generation)  # a stored response may lack one
         return max(found.stamps) >= version.newest or not has_history or self._copies.is_invalidated(copy)
 
     async def flush(self) -> list[str]:

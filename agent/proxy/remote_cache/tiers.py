@@ -37,7 +37,7 @@ WRITES_MAX: Final = 1_024
 """Maximum pending tier writes. Further writes are dropped."""
 GENERATION: Final = "\0purges"
 """Entry of a response's version vector that holds the tier's purge generation. It is below every real stamp, so it does not affect the
-rank, and 0.1 agents ignore it."""
+rank."""
 
 PurgeCheck = Callable[[Tier, Copy, Version], Awaitable[bool]]
 """Returns whether a response from the tier may have been purged. Raises TierError."""

@@ -5,8 +5,6 @@ A renewal loses and reorders no frames. It uses markers, which are records witho
 1. The dialler sends a marker on the old connection to announce the renewal. Once the peer has replied with one, it opens the new one.
 2. Once the new one is open, each side sends a marker as its last record on the old one.
 3. Each side holds back the new connection's records until it has read that last marker. It then closes the old connection.
-
-Versions before 0.6 ignore markers. The dialler then stops waiting for the reply, and both sides close the old connection at step 2.
 """
 
 import asyncio

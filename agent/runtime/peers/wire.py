@@ -31,7 +31,7 @@ REPLICA: Final = 0
 SERVICE: Final = 1
 """For the agent: forwarded proposals and reads, and their responses."""
 DETOUR: Final = 3
-"""For an agent that passes consensus frames on between two others. Older agents ignore it."""
+"""For an agent that passes consensus frames on between two others."""
 
 
 class PeerError(Exception):

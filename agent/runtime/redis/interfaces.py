@@ -133,10 +133,6 @@ class PurgePage(NamedTuple):
     """No trimmed entry has a higher stamp."""
     relayed: int = 0
     """The position up to which this log holds the entries of the next tier's."""
-    unlogged_ms: int = 0
-    """The time of the last purge of objects by an agent of 0.7 or earlier, which the log does not list."""
-    marked_ms: int = 0
-    """The time of the last purge of objects by any agent. This is the only sign of one by an agent of 0.1."""
 
 
 class LastPurges(NamedTuple):

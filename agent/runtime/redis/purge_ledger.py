@@ -13,8 +13,6 @@
 | `head`, `length` | The position of the log's last entry, and its number of entries |
 | `start`, `trimmed` | The position of the last entry trimmed from the log, and the newest time among those trimmed |
 | `relayed` | The position up to which the log of the next tier has been copied to this one |
-
-Releases up to 0.7 use only the index, and trim only positive scores. They mark each purge of objects by also purging the tag `ANY`.
 """
 
 from hashlib import blake2b
@@ -28,8 +26,6 @@ LOG_BASE: Final = 1 << 52
 PAGE_ENTRIES_MAX: Final = 1_024
 FLOOR: Final = b"floor"
 GENERATION: Final = b"generation"
-ANY: Final = ","
-"""The pseudo-tag that agents up to 0.7 poll. The tags of objects cannot contain commas."""
 
 _COMMON: Final = f"""
 local key, base = KEYS[1], {LOG_BASE}
@@ -111,16 +107,15 @@ READ: Final = Script(
     + """
 local position, count = tonumber(ARGV[1]), tonumber(ARGV[2])
 local named = named_values()
-local unlogged = tonumber(redis.call('ZSCORE', key, ARGV[3]) or 0)
 local entries = {}
 if position >= 0 and position ~= named.head then
   entries = redis.call('ZRANGEBYSCORE', key, text(position - base), text(-base / 2), 'WITHSCORES', 'LIMIT', 0, count)
   for at = 2, #entries, 2 do entries[at] = tonumber(entries[at]) + base end
 end
-return {{named.head, named.start, named.trimmed, named.relayed, unlogged}, entries}
+return {{named.head, named.start, named.trimmed, named.relayed}, entries}
 """
 )
-"""Arguments: a position or -1, a count, and the member of `ANY`. Returns the named values, and entries with positions from that one on."""
+"""Arguments: a position or -1, and a count. Returns the named values, and entries with positions from that one on."""
 
 LOOK_UP: Final = Script("""
 local found = redis.pcall('ZMSCORE', KEYS[1], unpack(ARGV))
@@ -132,7 +127,7 @@ for at, member in ipairs(ARGV) do
 end
 return values
 """)
-"""Returns the value of each member, or 0. The rights that releases up to 0.7 asked for do not include ZMSCORE."""
+"""Returns the value of each member, or 0. The Redis user may lack the right to call ZMSCORE."""
 
 OPEN: Final = Script("""
 redis.call('ZADD', KEYS[1], 'NX', -tonumber(ARGV[1]), 'generation')

@@ -11,7 +11,6 @@ from collections.abc import Callable
 from itertools import islice
 from typing import Final, Protocol
 
-from agent.core.clocks.hybrid import physical_ms
 from agent.runtime.redis.interfaces import FAILOVER_WINDOW_S, LOG_END, Continuity, Purge, Tier, TierError
 
 BATCH_MAX: Final = 256
@@ -161,11 +160,6 @@ class PurgeFollower:
         self._nearer = nearer
         self._position = LOG_END
         self._relayed = 0
-        self._unlogged_ms = 0
-        self._marked_ms = 0
-        """From the previous read, so that the log has the entry of that purge by now, if it ever gets one."""
-        self._handled_ms = 0
-        """The time of the newest purge that was delivered or covered by a gap."""
         self._reading: asyncio.Task[TierError | None] | None = None
 
     @property
@@ -203,13 +197,9 @@ class PurgeFollower:
                 self._subscriber.on_loss()
             for purge in page.purges:
                 self._subscriber.on_purge(purge)
-                self._handled_ms = max(self._handled_ms, physical_ms(purge.stamp))
-            has_unlisted_purge = page.unlogged_ms != self._unlogged_ms or (page.is_last and self._marked_ms > self._handled_ms)
-            if page.continuity is not Continuity.COMPLETE or has_unlisted_purge:
+            if page.continuity is not Continuity.COMPLETE:
                 await self._subscriber.on_gap()
-                self._handled_ms = max(self._handled_ms, self._marked_ms, page.marked_ms)
-            self._marked_ms = page.marked_ms
-            self._position, self._relayed, self._unlogged_ms = page.position, page.relayed, page.unlogged_ms
+            self._position, self._relayed = page.position, page.relayed
             if page.is_last:
                 break
         self.read_at = sent_at

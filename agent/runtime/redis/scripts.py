@@ -120,7 +120,7 @@ if value and #value == 8 then
   if there_high > high or (there_high == high and there_low >= low) then return 0 end
 end
 -- A full server refuses a new stamp, for which the ledger stands in. It replaces one after a DEL, as it does a record.
-if value or ARGV[3] == '1' then redis.call('DEL', KEYS[1]) end
+if value then redis.call('DEL', KEYS[1]) end
 local expiry = tonumber(ARGV[2]) > 0 and {'PX', ARGV[2]} or {}
 local reply = redis.pcall('SET', KEYS[1], ARGV[1], unpack(expiry))
 if reply.err and not string.find(reply.err, 'OOM') then return reply end

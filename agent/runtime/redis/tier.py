@@ -10,7 +10,6 @@ from typing import Final, TypeVar
 from hiredis import ReplyError
 
 from agent.core.clocks.hybrid import physical_ms
-from agent.core.objects.policy import RESERVED
 from agent.core.objects.version import Version, encode
 from agent.runtime.redis import layout, purge_ledger
 from agent.runtime.redis.batch import AT_ONCE_MAX, Call, call_each, get_each
@@ -163,23 +162,18 @@ class RedisTier:
         timely = [purge for purge, latest_ms in zip(purges, latest, strict=True) if latest_ms == physical_ms(purge.stamp)]
         for at in range(0, len(timely), AT_ONCE_MAX):
             await _all([self._raise_stamp(namespace, purge, ttl_ms) for purge in timely[at : at + AT_ONCE_MAX]])
-        if timely and not namespace.startswith(RESERVED):
-            await self._raise_stamp(namespace, Purge(purge_ledger.ANY, max(purge.stamp for purge in timely)), ttl_ms)
         self.stats.count("tag", "done")
 
     async def _raise_stamp(self, namespace: str, purge: Purge, ttl_ms: int) -> None:
-        """Write the tag's own key, which has the exact stamp, survives the ledger's loss, and is what agents up to 0.7 read first."""
+        """Write the tag's own key, which has the exact stamp and survives the ledger's loss."""
         name = self.names.tag(namespace, purge.tag)
-        args = (_stamp(purge.stamp), ttl_ms, int(purge.tag == purge_ledger.ANY))
+        args = (_stamp(purge.stamp), ttl_ms)
         await self._timed("tag", self.run_script(RISE, name, args, write=not self._is_full(name)))
 
     async def read_purges(self, namespace: str, position: int) -> PurgePage:
-        args = (position, purge_ledger.PAGE_ENTRIES_MAX, purge_ledger.member(purge_ledger.ANY))
-        (named, flat), marked_ms = await asyncio.gather(
-            self._timed("tag", self.run_script(purge_ledger.READ, self.names.purge_ledger(namespace), args, write=False)),
-            self._last_marked_ms(namespace),
-        )
-        head, start, trimmed_ms, relayed, unlogged_ms = named
+        ledger, args = self.names.purge_ledger(namespace), (position, purge_ledger.PAGE_ENTRIES_MAX)
+        named, flat = await self._timed("tag", self.run_script(purge_ledger.READ, ledger, args, write=False))
+        head, start, trimmed_ms, relayed = named
         entries, positions = flat[::2], flat[1::2]
         if position in (head, start) or positions[:1] == [position]:
             continuity = Continuity.COMPLETE
@@ -190,16 +184,7 @@ class RedisTier:
         purges = [_purge(entry) for entry, at in zip(entries, positions, strict=True) if at != position]
         reached = positions[-1] if positions else head
         trimmed_stamp = _last_stamp(trimmed_ms) if trimmed_ms else 0
-        return PurgePage(purges, reached, continuity, reached >= head, trimmed_stamp, relayed, unlogged_ms, marked_ms)
-
-    async def _last_marked_ms(self, namespace: str) -> int:
-        """Return the time in the key that every purge of objects raises, or 0 if it is absent or unreadable."""
-        if namespace.startswith(RESERVED):
-            return 0
-        [value] = await get_each(self.client, [self.names.tag(namespace, purge_ledger.ANY)], remember=False)
-        if isinstance(value, bytes) and len(value) == layout.STAMP_BYTES:
-            return physical_ms(int.from_bytes(value, "big"))
-        return 0
+        return PurgePage(purges, reached, continuity, reached >= head, trimmed_stamp, relayed)
 
     async def last_purges(self, namespace: str, tags: Sequence[str]) -> LastPurges:
         members = (purge_ledger.GENERATION, purge_ledger.FLOOR, *map(purge_ledger.member, tags))

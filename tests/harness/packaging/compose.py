@@ -16,7 +16,7 @@ from tests.harness.agent import ROOT
 from tests.harness.net.namespace import run
 from tests.harness.programs import require_program
 
-ENTRYPOINTS = {"pilotfish:local": ["pilotfish"], "pilotfish-demo:local": ["python", "-m", "agent.app.demo_app"]}
+ENTRYPOINTS = {"pilotfish:local": ["pilotfish"], "pilotfish-demo:local": ["python", "-m", "agent.tools.demo.upstream"]}
 """Entry points of the images that docker/Dockerfile builds."""
 PROGRAMS = {"pilotfish": [sys.executable, "-m", "agent"], "python": [sys.executable], "docker-entrypoint.sh": []}
 """What runs in place of the images' programs."""

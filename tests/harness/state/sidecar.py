@@ -5,11 +5,11 @@ import threading
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
-from agent.client import AsyncSidecar
 from agent.consensus.machine.config import Limits
 from agent.consensus.state.api import StateApi
 from agent.runtime.api.config import ApiConfig
 from agent.runtime.api.server import ApiServer
+from pilotfish import AsyncSidecar
 from tests.harness.state.single_node import SingleNodeService
 
 T = TypeVar("T")

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from agent import client
+import pilotfish
 from agent.core.objects.config import ObjectsConfig
 from agent.objects import endpoints
 from agent.objects.api import ObjectsApi
@@ -45,7 +45,7 @@ def test_an_example_runs(number: int, environment: dict[str, str]) -> None:
 
 
 def test_every_error_is_documented() -> None:
-    for name in client.__all__:
-        kind = getattr(client, name)
+    for name in pilotfish.__all__:
+        kind = getattr(pilotfish, name)
         if isinstance(kind, type) and issubclass(kind, Exception):
             assert f"`{name}`" in PAGE, name

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from agent.client import AsyncSidecar, LockLost, Sidecar, SidecarError
+from pilotfish import AsyncSidecar, LockLost, Sidecar, SidecarError
 from tests.harness.consensus.group import Group
 
 pytestmark = pytest.mark.xdist_group("consensus")

@@ -7,7 +7,7 @@ import subprocess
 
 import pytest
 
-from agent.client import AsyncSidecar
+from pilotfish import AsyncSidecar
 from tests.harness.consensus.group import BOUND_S, Group
 from tests.harness.wait import wait_until
 

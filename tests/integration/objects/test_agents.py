@@ -12,7 +12,7 @@ import pytest
 from agent.app.reference import sample_names
 from agent.cli import main as cli
 from agent.cli.commands.status import lines
-from agent.client import OCTETS, Sidecar
+from pilotfish import OCTETS, Sidecar
 from agent.core.rediscluster.slots import SLOTS, key_slot
 from agent.features.objects.coherence_metrics import METRICS as COHERENCE
 from agent.features.objects.metrics import METRICS

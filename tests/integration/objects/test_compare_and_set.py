@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
-from agent.client import Sidecar
-from agent.client.errors import CompareFailed
+from pilotfish import Sidecar
+from pilotfish.errors import CompareFailed
 from tests.harness.agent import AgentProcess
 from tests.harness.consensus.group import Group
 

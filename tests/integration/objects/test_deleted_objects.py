@@ -5,12 +5,12 @@ import time
 
 import pytest
 
-from agent.client import Sidecar
 from agent.core.clocks.hybrid import make
 from agent.runtime.redis import purge_ledger
 from agent.runtime.redis.config import TierConfig
 from agent.runtime.redis.interfaces import Purge
 from agent.runtime.redis.tier import RedisTier
+from pilotfish import Sidecar
 from tests.harness.agent import AgentProcess
 from tests.harness.redis.servers import RedisServer
 from tests.harness.shared_cache.agents import with_tiers

@@ -7,8 +7,8 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[3]
 CACHE = ROOT / ".cache" / "mypy-application"
 PROGRAM = """
-from agent.client.aio import AsyncSidecar
-from agent.client import Sidecar
+from pilotfish.aio import AsyncSidecar
+from pilotfish import Sidecar
 
 def wait(sidecar: Sidecar) -> bytes:
     item = sidecar.kv.get("a")

@@ -25,8 +25,7 @@ SNAPSHOT_EVERY: Final = 4096
 global state should stay small: configuration, shard maps and leases.
 """
 LOG_BYTES: Final = 4 << 20
-"""Applied bytes that also trigger an image, or the previous image's size if that is larger. Version 0.1 lacks this rule, which is safe:
-applied entries are never replaced, so no outcome depends on when a replica drops them."""
+"""Applied bytes that also trigger an image, or the previous image's size if that is larger."""
 IMAGE_ROW_BYTES: Final = 256 << 10
 SNAPSHOT_BYTES_MAX: Final = 64 << 20
 FENCE: Final = 1_000

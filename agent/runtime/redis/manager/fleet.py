@@ -112,7 +112,3 @@ class Fleet:
 
 async def _all(asked: Iterable[Awaitable[T]]) -> list[T]:
     return list(await asyncio.gather(*asked))
-
-
-# Aliases for names that earlier releases exported.
-NotReached = Unreachable

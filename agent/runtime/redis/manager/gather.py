@@ -185,7 +185,3 @@ def _operations(
 def _text(value: object) -> str:
     text = value.decode("utf-8", "backslashreplace") if isinstance(value, bytes) else str(value)
     return re.sub(r"[^\x20-\x7e\u00a0-\uffff]", ".", text)
-
-
-# Aliases for names that earlier releases exported.
-Effort = SamplingOptions

@@ -252,9 +252,3 @@ def _classify(error: ReplyError) -> Exception:
     ):
         return TopologyChanged(str(error))
     return error
-
-
-# Aliases for names that earlier releases exported.
-Figures = MigrationStats
-Changed = TopologyChanged
-Full = TargetFull

@@ -143,9 +143,3 @@ class Node:
     async def close(self) -> None:
         """Close the connection, if it is open."""
         await self._connection.disconnect(nowait=True)
-
-
-# Aliases for names that earlier releases exported.
-Access = ConnectionOptions
-Refused = ReplyError
-Word = Argument

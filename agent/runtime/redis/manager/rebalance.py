@@ -183,9 +183,3 @@ class Rebalance:
         except (NodeError, ReplyError, Unreachable) as error:
             return str(error)
         return ""
-
-
-# Aliases for names that earlier releases exported.
-PATIENCE_S = FAILOVER_TIMEOUT_S
-ALONE_EVERY_S = LOCK_CHECK_INTERVAL_S
-LOOK_EVERY_S = REFRESH_INTERVAL_S

@@ -165,7 +165,3 @@ async def _count_hidden_keys(node: Node, slot: int, source: str) -> int:
         if isinstance(reply, ReplyError):
             raise reply
     return int(replies[1])
-
-
-# Aliases for names that earlier releases exported.
-LOOK_S = POLL_S

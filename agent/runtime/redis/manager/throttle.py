@@ -77,7 +77,3 @@ class Throttle:
             self.pauses += 1
             self.paused_s += pause
             await self._sleep(pause)
-
-
-# Aliases for names that earlier releases exported.
-Pace = RateLimits

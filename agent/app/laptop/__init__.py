@@ -1,1 +1,0 @@
-"""Compatibility package for `python -m agent.app.laptop.traffic`; see `agent.tools.demo`."""

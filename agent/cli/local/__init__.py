@@ -1,1 +1,0 @@
-"""Compatibility package for Compose files that run these modules; see `agent.tools.demo`."""

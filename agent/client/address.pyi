@@ -1,1 +1,0 @@
-from pilotfish.address import *  # noqa: F403

@@ -1,1 +1,0 @@
-from pilotfish.aio import *  # noqa: F403

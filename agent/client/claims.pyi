@@ -1,1 +1,0 @@
-from pilotfish.ownership import *  # noqa: F403

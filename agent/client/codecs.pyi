@@ -1,1 +1,0 @@
-from pilotfish.codecs import *  # noqa: F403

@@ -1,1 +1,0 @@
-from pilotfish.counters import *  # noqa: F403

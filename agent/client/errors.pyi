@@ -1,1 +1,0 @@
-from pilotfish.errors import *  # noqa: F403

@@ -1,1 +1,0 @@
-from pilotfish.kv import *  # noqa: F403

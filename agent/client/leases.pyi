@@ -1,1 +1,0 @@
-from pilotfish.leases import *  # noqa: F403

@@ -1,1 +1,0 @@
-from pilotfish.admin import *  # noqa: F403

@@ -1,1 +1,0 @@
-from pilotfish.objects import *  # noqa: F403

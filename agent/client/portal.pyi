@@ -1,1 +1,0 @@
-from pilotfish.portal import *  # noqa: F403

@@ -1,1 +1,0 @@
-from pilotfish.locks import *  # noqa: F403

@@ -1,1 +1,0 @@
-from pilotfish.versions import *  # noqa: F403

@@ -1,1 +1,0 @@
-from pilotfish.session import *  # noqa: F403

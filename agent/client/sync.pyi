@@ -1,1 +1,0 @@
-from pilotfish.sync import *  # noqa: F403

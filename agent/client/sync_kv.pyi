@@ -1,1 +1,0 @@
-from pilotfish.sync_kv import *  # noqa: F403

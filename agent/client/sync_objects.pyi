@@ -1,1 +1,0 @@
-from pilotfish.sync_objects import *  # noqa: F403

@@ -1,1 +1,0 @@
-from pilotfish.transport import *  # noqa: F403

@@ -1,1 +1,0 @@
-from pilotfish.types import *  # noqa: F403

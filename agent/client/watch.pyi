@@ -1,1 +1,0 @@
-from pilotfish.watch import *  # noqa: F403
