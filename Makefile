@@ -10,6 +10,10 @@ LOCKED := --constraint constraints.txt --build-constraint constraints.txt
 PIN_PIP := $(PIP) install --quiet --constraint constraints.txt pip
 SOURCES := pyproject.toml constraints.txt setup.py pilotfish_command.py sdk/bundled_loader.py $(shell find agent examples plugins sdk/pilotfish -name '*.py' -o -name '*.json' -o -name '*.[ch]')
 
+# The last release, 0.8.0, from which rolling upgrades start. tests/compat/interface.txt records the names that its manual shows.
+RELEASE := 3465d078
+RELEASE_DIR := .cache/release-$(RELEASE)
+
 # More workers than cores, because many tests wait for the processes that they start.
 WORKERS ?= 4
 PYTEST = $(BIN)/python -m pytest -n $(WORKERS) --dist loadgroup
@@ -46,7 +50,7 @@ test-wheel: test-tools-slow ## like test-all, with agents from the wheel that `m
 	PILOTFISH_TEST_SUITE=full PILOTFISH_TEST_BUILD=installed $(PYTEST) $(ARGS) $(TESTS)
 
 release-check: $(VENV)/bin/python ## run the checks before a release (needs root); ARGS=--list, or ARGS="test-wheel --last-failed"
-	$(BIN)/python -m tests.release --since $(lastword $(RELEASES)) $(ARGS)
+	$(BIN)/python -m tests.release --since $(RELEASE) $(ARGS)
 
 mutation: test-tools .cache/mutation/.installed ## plant bugs in the code that guards data, and print the survivors; SEED=1 ARGS="--area raft"
 	.cache/mutation/bin/python -m tests.mutation --seed $(SEED) $(ARGS)
@@ -56,7 +60,7 @@ mutation: test-tools .cache/mutation/.installed ## plant bugs in the code that g
 	$(@D)/bin/pip install --disable-pip-version-check --quiet --requirement $<
 	touch $@
 
-test-kubernetes: $(VENV)/.dev .cache/conda.stamp .cache/kubernetes/bin .cache/release-48ef6099/.installed ## test linked clusters and NetworkPolicies on a stand-in kubelet (needs root)
+test-kubernetes: $(VENV)/.dev .cache/conda.stamp .cache/kubernetes/bin last-release ## test linked clusters and NetworkPolicies on a stand-in kubelet (needs root)
 	$(BIN)/python -m pytest $(or $(TESTS),tests/kubernetes) --strict-skips --timeout 900 -rP $(ARGS)
 
 NODE_STATE ?= $(CURDIR)/.cache/node
@@ -77,31 +81,19 @@ $(NODE_STATE)/fetched: tests/containers/node/fetch.sh constraints.txt | $(VENV)/
 	micromamba create --yes --quiet --prefix "$(CURDIR)/$(@D)" --override-channels --channel conda-forge \
 	  kubernetes-server=1.34 kubernetes-client=1.34 kubernetes-helm=4 etcd
 
-# The supported releases: 0.1.0 to 0.7.0. tests/compat/interfaces records their public interfaces.
-RELEASES := f26d23a 8a582d2c 48ef6099 f5518d06 6312b054 35b31fd9 64f66355
-# COMPAT=ends installs and checks only the oldest and the newest, as .ci/run does.
-ifeq ($(COMPAT),ends)
-RELEASES := $(firstword $(RELEASES)) $(lastword $(RELEASES))
-endif
-RELEASE_DIRS := $(RELEASES:%=.cache/release-%)
 # These tests share no servers, so any idle worker may take the next one.
-compat: $(VENV)/.dev .cache/conda.stamp $(TYPESCRIPT)/node_modules/.package-lock.json releases ## check public names, stored data, rolling upgrades and the SDK against each release
-	COMPAT_RELEASES="$(RELEASE_DIRS)" $(PYTEST) --dist worksteal $(ARGS) $(or $(TESTS),tests/compat)
+compat: $(VENV)/.dev .cache/conda.stamp $(TYPESCRIPT)/node_modules/.package-lock.json last-release ## check every release's stored data, and names, rolling upgrades and the SDK against the last release
+	COMPAT_RELEASE=$(RELEASE_DIR) $(PYTEST) --dist worksteal $(ARGS) $(or $(TESTS),tests/compat)
 
-RELEASE ?= $(lastword $(RELEASES))
-compare-released: $(VENV)/.dev .cache/release-$(lastword $(RELEASE))/.installed ## list how the last release's examples behave differently with this agent; RELEASE=35b31fd9
-	$(BIN)/python -m tests.compat.behaviour .cache/release-$(lastword $(RELEASE)) $(ARGS)
+compare-released: $(VENV)/.dev last-release ## list how the last release's examples behave differently with this agent
+	$(BIN)/python -m tests.compat.behaviour $(RELEASE_DIR) $(ARGS)
 
-test-released: test-tools $(RELEASE:%=.cache/release-%/.installed) ## run the last release's API and SDK tests against this agent; RELEASE="6312b054 35b31fd9"
-	status=0; for release in $(RELEASE); do \
-	  $(BIN)/python -m tests.compat.released_suite .cache/release-$$release -n $(WORKERS) --dist loadgroup $(ARGS) || status=1; \
-	done; exit $$status
+test-released: test-tools last-release ## run the last release's API and SDK tests against this agent
+	$(BIN)/python -m tests.compat.released_suite $(RELEASE_DIR) -n $(WORKERS) --dist loadgroup $(ARGS)
 
-# One at a time, even under --jobs, because the first may have to fetch the history.
-releases: ## install the supported releases into .cache
-	@for release in $(RELEASE_DIRS); do $(MAKE) --silent $$release/.installed || exit; done
+last-release: $(RELEASE_DIR)/.installed ## install the last release into .cache
 
-# The releases come from the history, which a shallow clone lacks.
+# A release comes from the history, which a shallow clone lacks.
 .cache/release-%/.installed:
 	git cat-file -e '$*^{commit}' || git fetch --quiet --unshallow
 	rm -rf $(@D) && mkdir -p $(@D)

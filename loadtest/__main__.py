@@ -138,7 +138,7 @@ def _build(parser: argparse.ArgumentParser) -> None:
 def _measuring(parser: argparse.ArgumentParser, seconds: int, rounds: int) -> None:
     parser.add_argument("--scenario", default=",".join(scenarios.NAMES), help=f"of {', '.join(scenarios.NAMES)} (all)")
     parser.add_argument(
-        "--peers", default=",".join(proxies.NAMES), help=f"of {', '.join(proxies.NAMES)} (all), and releases such as agent-0.6.0"
+        "--peers", default=",".join(proxies.NAMES), help=f"of {', '.join(proxies.NAMES)} (all), and {proxies.RELEASED}, the last release"
     )
     parser.add_argument("--seconds", type=int, default=seconds, help=f"a round's length ({seconds})")
     parser.add_argument("--rounds", type=int, default=rounds, help=f"rounds of each proxy in each scenario, interleaved ({rounds})")
@@ -148,7 +148,7 @@ def _measuring(parser: argparse.ArgumentParser, seconds: int, rounds: int) -> No
 def measure(options: argparse.Namespace) -> Results:
     """Run the selected benchmarks. Raises SystemExit for an unknown name."""
     names, wanted = options.peers.split(","), options.scenario.split(",")
-    peers = (*proxies.NAMES, *proxies.RELEASED)
+    peers = (*proxies.NAMES, proxies.RELEASED)
     unknown = [name for name in names if name not in peers] + [name for name in wanted if name not in scenarios.NAMES]
     if unknown:
         sys.exit(f"unknown: {', '.join(unknown)}; peers are {', '.join(peers)}; scenarios are {', '.join(scenarios.NAMES)}")

@@ -90,7 +90,7 @@ def main() -> int:
     variants.add_argument("--docs", action="store_true", help=f"also update {ALL_RESULTS.relative_to(ROOT)} and {PAGE.relative_to(ROOT)}")
     options = parser.parse_args()
     if options.beside_release:
-        os.environ["COMPAT_RELEASES"] = str(installed_release(RELEASE))
+        os.environ["COMPAT_RELEASE"] = str(installed_release())
     cells = [cell for cell in chosen_cells(options) if re.search(options.cells, cell.name)]
     with tempfile.TemporaryDirectory(prefix="pilotfish-faults-") as temporary, ThreadPoolExecutor(options.parallel) as pool:
         folder = (options.logs or Path(temporary)).resolve()

@@ -1,4 +1,4 @@
-# Runs the slow suites whole, and against every supported release. `.ci/run` and `make release-check` run only parts of them.
+# Runs the slow suites whole. `.ci/run` and `make release-check` run only parts of them.
 name: nightly
 
 on:
@@ -23,13 +23,13 @@ jobs:
           - dist test-wheel ARGS=--strict-skips
           - compat test-kubernetes ARGS=--strict-skips
           - test-containers COMPILE=1 ARGS=--strict-skips
-          - test-released RELEASE="6312b054 35b31fd9 64f66355"
+          - compare-released test-released
     runs-on: ubuntu-24.04
     timeout-minutes: 240
     steps:
       - uses: actions/checkout@v6
         with:
-          fetch-depth: 0 # the upgrade tests install earlier releases
+          fetch-depth: 0 # the upgrade tests install the last release
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:

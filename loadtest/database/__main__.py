@@ -1,4 +1,4 @@
-"""`python -m loadtest.database`: the shard router beside PgBouncer, one server and release 0.2.0.
+"""`python -m loadtest.database`: the shard router beside PgBouncer, one server and the last release.
 
 See docs/benchmarks/performance.md#the-sql-router.
 """
@@ -43,7 +43,7 @@ KEYLESS = {
     "count over a subquery": "SELECT count(*) FROM (SELECT user_id FROM messages GROUP BY user_id HAVING sum(tokens) > 10) busy",
     "latest row per key": "SELECT DISTINCT ON (user_id) user_id, id FROM messages ORDER BY user_id, id DESC",
 }
-RELEASE = builds.ROOT / builds.RELEASES["0.2.0"]
+RELEASE = builds.ROOT / builds.RELEASE_FOLDER
 ROUND_S = 0.3
 WARM_UP_RUNS = 15
 """Enough for psycopg to prepare a statement, and for the servers to settle on a plan."""
@@ -67,7 +67,7 @@ def running(command, url, log, cwd=None):
 def router(database, python, build):
     port = processes.free_port()
     section = database.section | {"listen": f"127.0.0.1:{port}", "pool_size": CLIENTS}
-    section |= {"idle_timeout": "10m"} if python == sys.executable else {}  # release 0.2.0 lacks the setting
+    section |= {"idle_timeout": "10m"}
     config = {"listen": {"egress": "127.0.0.1:0", "admin": "127.0.0.1:0"}, "drain": {"delay": "0s"}, "database": section}
     command = [str(python), "-m", "agent", "agent", "--config", database.file("agent.yaml", yaml.safe_dump(config))]
     return running(command, local_url(port, database.names["a"]), database.folder / "agent.log", build)
@@ -153,7 +153,7 @@ def keyless(servers, targets, rounds):
         return (servers_cpu_s() - before[0]) / runs * 1e6, ((processes.cpu_s(pid) if pid else 0) - before[1]) / runs * 1e6
 
     print(
-        "\n| Statement | Shards, µs | Router, µs | Relative to 0.2.0 | Relative to one server | The same with 8 buckets |\n"
+        "\n| Statement | Shards, µs | Router, µs | Relative to the last release | Relative to one server | The same with 8 buckets |\n"
         + "|---" * 6
         + "|"
     )
@@ -205,7 +205,7 @@ def main():
     parser.add_argument("--rows", type=int, default=400_000)
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--build", type=Path, help="the folder to run the agent from (default: a compiled copy of this checkout)")
-    parser.add_argument("--release", type=Path, default=RELEASE, help="release 0.2.0 as `make compat` installs it; left out if missing")
+    parser.add_argument("--release", type=Path, default=RELEASE, help="the last release as `make compat` installs it; left out if missing")
     parser.add_argument("--cpu-only", action="store_true", help="leave out the measurements of memory and moves")
     options = parser.parse_args()
     with ExitStack() as stack:

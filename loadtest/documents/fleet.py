@@ -8,7 +8,7 @@ from typing import Any
 
 import psutil
 
-from loadtest.harness.builds import installed_release
+from loadtest.harness.builds import RELEASE, installed_release
 from loadtest.harness.processes import cpu_s
 from tests.compat.builds import CURRENT, Agent, Build
 from tests.harness.documents.regions import DocumentRegions
@@ -18,10 +18,10 @@ IDLE_S = 30.0
 SENTENCE = "The innkeeper looks up from the ledger, and points to a table by the fire where a stranger waits. "
 
 
-def versions(release: str = "0.2.0") -> dict[str, Build]:
-    """A release and this checkout. Both run interpreted; no document code is ever compiled."""
-    folder = installed_release(release)
-    return {release: Build(folder / ".venv/bin/python", folder), "this checkout": CURRENT}
+def versions() -> dict[str, Build]:
+    """The last release and this checkout, both interpreted."""
+    folder = installed_release()
+    return {RELEASE: Build(folder / ".venv/bin/python", folder), "this checkout": CURRENT}
 
 
 def database_server(**more: str) -> PostgresServer:

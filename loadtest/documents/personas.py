@@ -120,7 +120,7 @@ def main() -> int:
     parser.add_argument("--postgres", action="store_true", help="use PostgreSQL instead of SQLite")
     parser.add_argument("--seconds", type=float, default=3.0, help="of each measurement")
     parser.add_argument("--personas", type=int, default=1000)
-    parser.add_argument("--release", action="store_true", help="also measure release 0.2.0")
+    parser.add_argument("--release", action="store_true", help="also measure the last release")
     parser.add_argument("--similarity", action="store_true", help="measure similarity recall instead of turns")
     args, builds, missed = parser.parse_args(), versions(), False
     if args.similarity:

@@ -16,20 +16,15 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 COPIED = ("agent", "plugins", "sdk/pilotfish", "setup.py", "pyproject.toml")
 SOURCE_SUFFIXES = (".py", ".c", ".h")
-RELEASES = {
-    "0.2.0": ".cache/release-8a582d2c",
-    "0.4.0": ".cache/release-f5518d06",
-    "0.5.0": ".cache/release-6312b054",
-    "0.6.0": ".cache/release-35b31fd9",
-    "0.7.0": ".cache/release-64f66355",
-}
+RELEASE = "0.8.0"
+"""The last release, beside which the benchmarks can measure this checkout."""
+RELEASE_FOLDER = ".cache/release-3465d078"
 
 
-def installed_release(version: str) -> Path:
-    """Return the directory with a release's sources and its virtual environment, installing it if necessary."""
-    folder = RELEASES[version]
-    subprocess.run(["make", "--silent", f"{folder}/.installed"], cwd=ROOT, check=True)
-    return ROOT / folder
+def installed_release() -> Path:
+    """Return the directory with the last release's sources and its virtual environment, installing it if necessary."""
+    subprocess.run(["make", "--silent", f"{RELEASE_FOLDER}/.installed"], cwd=ROOT, check=True)
+    return ROOT / RELEASE_FOLDER
 
 
 def sources_hash(root: Path = ROOT) -> str:

@@ -18,7 +18,7 @@ from loadtest.harness.processes import PROXY_CORE, Process, free_port, get, unti
 from loadtest.harness.upstream import fill
 
 NAMES = ("agent", "agent-pure", "envoy", "haproxy", "nginx")
-RELEASED = {f"agent-{version}": version for version in builds.RELEASES}
+RELEASED = "agent-released"
 """Earlier releases, compiled like this checkout. They are measured only on request."""
 
 
@@ -86,7 +86,7 @@ class ProxyEnvironment:
 
 def find(name: str, environment: ProxyEnvironment) -> Proxy | SkippedProxy:
     """Configure a proxy by name without starting it. Raises KeyError if the name is unknown."""
-    if name in RELEASED:
+    if name == RELEASED:
         return _agent(environment, name, compiled=True)
     makers: dict[str, Callable[[ProxyEnvironment], Proxy | SkippedProxy]] = {
         "agent": lambda given: _agent(given, name, compiled=True),
@@ -103,7 +103,7 @@ def _agent(environment: ProxyEnvironment, name: str, *, compiled: bool) -> Proxy
     if name == "agent" and environment.agent_python:
         cwd, command = Path(tempfile.gettempdir()), [environment.agent_python, "-m", "agent"]
     else:
-        root = builds.installed_release(RELEASED[name]) if name in RELEASED else builds.ROOT
+        root = builds.installed_release() if name == RELEASED else builds.ROOT
         try:
             cwd, command = builds.build(compiled, root), [sys.executable, "-m", "agent"]
         except RuntimeError as error:

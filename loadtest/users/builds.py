@@ -4,10 +4,9 @@ import argparse
 import sys
 from pathlib import Path
 
-from loadtest.harness.builds import build, installed_release
+from loadtest.harness.builds import RELEASE, build, installed_release
 from tests.compat.builds import CURRENT, Build
 
-RELEASE = "0.7.0"
 THIS_BUILD = "this build"
 
 
@@ -16,7 +15,7 @@ def current_build() -> Build:
 
 
 def release_build(*, compiled: bool = True) -> Build:
-    folder = installed_release(RELEASE)
+    folder = installed_release()
     return Build(folder / ".venv/bin/python", build(compiled=compiled, root=folder))
 
 

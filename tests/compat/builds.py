@@ -8,9 +8,6 @@ import sys
 from dataclasses import dataclass
 from pathlib import Path
 
-import pytest
-from packaging.version import Version
-
 from tests.harness.agent import ROOT, AgentProcess
 from tests.harness.net.addresses import loopback_address
 
@@ -46,22 +43,9 @@ def installed_build(folder):
     return Build(directory / ".venv/bin/python", directory)
 
 
-def release_builds(since="0.1.0", before="1000"):
-    """The releases that `make compat` unpacked and installed, within a range of versions."""
-    builds = [installed_build(folder) for folder in os.environ["COMPAT_RELEASES"].split()]
-    return [build for build in builds if Version(since) <= Version(build.version) < Version(before)]
-
-
-def each_release(since="0.1.0", before="1000"):
-    """Marks a test to run with each such build as `release`."""
-    builds = [pytest.param(build, id=build.version) for build in release_builds(since, before)]
-    return pytest.mark.parametrize("release", builds or [pytest.param(None, marks=pytest.mark.needs_other_release)])
-
-
-def oldest_and_newest_release(since="0.1.0"):
-    """For a protocol that the releases in between share with one of these two. Stored data and SDKs need `each_release`."""
-    oldest, *later = release_builds(since)
-    return pytest.mark.parametrize("release", [oldest, *later[-1:]], ids=lambda build: build.version)
+def last_release():
+    """The release that `make compat` installed."""
+    return installed_build(os.environ["COMPAT_RELEASE"])
 
 
 class Agent(AgentProcess):

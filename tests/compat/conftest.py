@@ -1,16 +1,17 @@
-"""The upgrade tests need the releases installed, so only `make compat` collects them."""
+"""The upgrade tests need the last release installed, so only `make compat` collects them."""
 
 import os
 from pathlib import Path
 
+import pytest
+
+from tests.compat.builds import last_release
+
 NEED_NO_RELEASE = ("test_interface.py", "test_serialization_formats.py")
-NEED_RELEASES = [path.name for path in Path(__file__).parent.glob("test_*.py") if path.name not in NEED_NO_RELEASE]
-collect_ignore = [] if "COMPAT_RELEASES" in os.environ else NEED_RELEASES
+NEED_RELEASE = [path.name for path in Path(__file__).parent.glob("test_*.py") if path.name not in NEED_NO_RELEASE]
+collect_ignore = [] if "COMPAT_RELEASE" in os.environ else NEED_RELEASE
 
 
-def pytest_collection_modifyitems(config, items):
-    """Deselect the tests of releases that this run leaves out. pytest would skip them, and CI fails on a skip."""
-    deselected = [item for item in items if item.get_closest_marker("needs_other_release")]
-    if deselected:
-        config.hook.pytest_deselected(items=deselected)
-        items[:] = [item for item in items if not item.get_closest_marker("needs_other_release")]
+@pytest.fixture
+def release():
+    return last_release()

@@ -1,6 +1,6 @@
-"""Collect a build's public interface and compare it with the snapshots of the releases.
+"""Collect a build's public names, and compare them with those that the last release's manual shows.
 
-After a release: `COMPAT_RELEASES=<directory> python -m tests.compat.interface` records its snapshot.
+After a release, `COMPAT_RELEASE=<directory> python -m tests.compat.interface` replaces the record.
 """
 
 import ast
@@ -15,23 +15,29 @@ from pathlib import Path
 from urllib.request import urlopen
 
 import yaml
-from packaging.version import Version
 
-from tests.compat.builds import KEY, Agent, group_configs, release_builds
+from tests.compat.builds import KEY, Agent, group_configs, last_release
 from tests.harness.agent import ROOT
 from tests.harness.net.addresses import loopback_address
 from tests.harness.wait import wait_until
 
-SNAPSHOTS = Path(__file__).with_name("interfaces")
+RECORD = Path(__file__).with_name("interface.txt")
 PUBLIC_MODULES = (
-    "sdk/pilotfish/**/*.py",
-    "agent/client/*.py",
+    "sdk/pilotfish/__init__.py",
+    "sdk/pilotfish/adapters/langgraph.py",
+    "sdk/pilotfish/adapters/openai_agents.py",
+    "sdk/pilotfish/distributed/__init__.py",
     "agent/hooks/*.py",
-    "plugins/**/*.py",
     "agent/core/rediscluster/*.py",
     "agent/runtime/redis/manager/*.py",
-    "agent/runtime/signatures.py",
 )
+"""The modules that the manual imports or names."""
+REDIS_EXAMPLE = "agent/runtime/redis/manager/__init__.py"
+"""The manual teaches the Redis manager's modules only through this docstring."""
+MANUAL = ("README.md", "docs/**/*.md", "charts/pilotfish/README.md", "sdk/README.md", "sdk/typescript/README.md", REDIS_EXAMPLE)
+PROTOCOL_WORDS = {"", "__name__", "__enter__", "__aenter__", "__iter__", "__aiter__", "get", "head", "put", "post", "patch", "delete"}
+"""Programs use these without a manual spelling them out."""
+WORD = re.compile(r"[A-Za-z0-9_]+(?:-[A-Za-z0-9_]+)*")
 
 
 def declared_exports(root):
@@ -48,6 +54,8 @@ def declared_exports(root):
                 case ast.Assign(targets=[ast.Name(name)]) | ast.AnnAssign(ast.Name(name)) if len(name) > 1:
                     names.append(name)
         module = ".".join(path.relative_to(root).with_suffix("").parts).removesuffix(".__init__").removeprefix("sdk.")
+        if "redis" in module:
+            names = set(names) & set(WORD.findall((root / REDIS_EXAMPLE).read_text()))
         exports[module] = [name for name in names if not name.startswith("_")]
     return exports
 
@@ -62,8 +70,6 @@ def chart_values(values, owner="chart $"):
 def compose_volumes(build):
     """A volume that is renamed, or mounted elsewhere, leaves a user's data behind. So does a new project or service name."""
     file = build.directory / "docker/compose.yaml"
-    if not file.exists():
-        return
     compose = yaml.safe_load(file.read_text())
     project = f"compose {compose['name']}"
     yield from ((project, volume) for volume in compose.get("volumes", ()))
@@ -76,8 +82,6 @@ def compose_volumes(build):
 @cache
 def typescript_names(build):
     sdk = build.directory / "sdk/typescript"
-    if not sdk.exists():
-        return []
     script = Path(__file__).with_name("typescript_names.mjs")
     return json.loads(subprocess.check_output(["node", script, ROOT / "sdk/typescript", sdk]))
 
@@ -115,8 +119,7 @@ def routes(build):
         (config,) = group_configs(Path(directory), 1)
         host = loopback_address()
         config["coordinator"] = {"listen": f"{host}:15040", "agents": {"bind": f"{host}:15041", "security": {"keys": [KEY]}}}
-        if build.version != "0.1.0":
-            config |= {"documents": {"data": f"{directory}/documents"}, "rooms": {}}
+        config |= {"documents": {"data": f"{directory}/documents"}, "rooms": {}}
         with Agent(build, config, "coordinator") as agent:
             documents = {"admin": agent.get("/openapi.json"), "api": openapi(agent.api), "coordinator": openapi(f"{host}:15040")}
             agent.kill()
@@ -125,17 +128,16 @@ def routes(build):
             owner = f"route {server} {re.sub(r'{.*?}', '{}', path)}"
             for method in operations.keys() & {"get", "head", "put", "post", "patch", "delete"}:
                 yield owner, method
-                if Version(build.version) >= Version("0.3.0"):  # earlier schemas were not generated from the code
-                    yield from ((f"{owner} {method}", field) for field in body_fields(operations[method], document))
+                yield from ((f"{owner} {method}", field) for field in body_fields(operations[method], document))
                 for parameter in operations[method].get("parameters", ()):
                     if parameter.get("in") != "path":
                         yield owner, f"{method}?{parameter.get('name') or parameter['$ref']}"
 
 
-def collect(build, exports, typescript=True):
+def collect(build, exports, recorded_owners=(), typescript=True):
     """`typescript` needs Node and the compiler."""
     script = Path(__file__).with_name("introspect.py")
-    names = json.loads(build.run(script, sysconfig.get_path("purelib"), stdin=json.dumps(exports)))
+    names = json.loads(build.run(script, sysconfig.get_path("purelib"), stdin=json.dumps([exports, list(recorded_owners)])))
     found = defaultdict(set, {owner: set(members) for owner, members in names.items()})
     values = yaml.safe_load((build.directory / "charts/pilotfish/values.yaml").read_text())
     for owner, member in (*chart_values(values), *compose_volumes(build), *routes(build), *(typescript_names(build) if typescript else ())):
@@ -143,24 +145,55 @@ def collect(build, exports, typescript=True):
     return dict(found)
 
 
-def load_snapshot(version):
-    lines = (SNAPSHOTS / f"{version}.txt").read_text().splitlines()
+def load_record():
+    lines = RECORD.read_text().splitlines()
     return {owner: set(members) for owner, *members in (line.split("\t") for line in lines)}
 
 
-def released_exports():
+def recorded_exports(record):
     """The names to look up in each module, for `collect`."""
-    exports = defaultdict(list)
-    for path in SNAPSHOTS.iterdir():
-        for owner, names in load_snapshot(path.stem).items():
-            if owner.startswith("module "):
-                exports[owner.removeprefix("module ")] += names
-    return exports
+    return {owner.removeprefix("module "): sorted(names) for owner, names in record.items() if owner.startswith("module ")}
+
+
+def last_word(name):
+    """The word by which a manual mentions a member: `ttl` for `<.lease.ttl`, `get?ttl` or `ttl@2`. Empty for a mere position."""
+    words = WORD.findall(re.sub(r"@\d+", "", name))
+    return words[-1] if words else ""
+
+
+def shown_in_manual(release, interface):
+    """Keep the names that the release's manual mentions. Required parameters stay, since a new one breaks every caller."""
+    pages = [page for pattern in MANUAL for page in release.directory.glob(pattern)]
+    words = {word for page in pages for word in WORD.findall(page.read_text())} | PROTOCOL_WORDS
+
+    def is_shown(owner, name):
+        if owner.startswith(("python ", "typescript ")) and last_word(owner) not in words:
+            return False
+        return name.endswith("!") or last_word(name) in words
+
+    shown = {owner: {name for name in names if is_shown(owner, name)} for owner, names in interface.items()}
+    return {owner: names for owner, names in shown.items() if names}
+
+
+def documented_interface(release):
+    return shown_in_manual(release, collect(release, declared_exports(release.directory)))
+
+
+def without_upgrade_step(changes):
+    """The changes whose name the upgrade page does not give in code font."""
+    code = re.findall(r"`([^`\n]+)`", (ROOT / "docs/operations/upgrading.md").read_text())
+    listed = {word for span in code for word in WORD.findall(span)}
+    return [change for change in changes if last_word(change) not in listed]
 
 
 def breaking_changes(old, new):
     """Names that were removed, and parameters that became required. Additions are compatible."""
-    changes = [f"removed: {owner} {name}" for owner in old for name in old[owner] - new.get(owner, set()) if not name.endswith("!")]
+    changes = []
+    for owner, names in old.items():
+        if owner in new:
+            changes += [f"removed: {owner} {name}" for name in names - new[owner] if not name.endswith("!")]
+        else:
+            changes.append(f"removed: {owner}")
     for owner, names in new.items():
         parent, _, function = owner.removesuffix("()").rpartition(".")
         if function in old.get(parent, set()) | old.get(parent.replace("python ", "module "), set()):
@@ -169,7 +202,5 @@ def breaking_changes(old, new):
 
 
 if __name__ == "__main__":
-    for release in release_builds():
-        interface = collect(release, declared_exports(release.directory))
-        lines = ["\t".join([owner, *sorted(interface[owner])]) + "\n" for owner in sorted(interface)]
-        (SNAPSHOTS / f"{release.version}.txt").write_text("".join(lines))
+    interface = documented_interface(last_release())
+    RECORD.write_text("".join("\t".join([owner, *sorted(interface[owner])]) + "\n" for owner in sorted(interface)))

@@ -11,10 +11,11 @@ import io
 import json
 import re
 import sys
+import typing
 from collections import defaultdict
 from unittest import mock
 
-from agent.app.cli import main
+from agent.cli.main import main
 
 OUR_PACKAGES = ("agent.", "pilotfish.", "plugins.")
 PROTOCOL_METHODS = {"__enter__", "__aenter__", "__iter__", "__aiter__"}
@@ -78,36 +79,68 @@ def parameters(owner, function):
                 yield f"{owner}()", f"{name}!"
 
 
-def class_members(owner, cls):
+def instance_attributes(cls):
+    return vars(cls()) if cls.__name__.endswith("Sidecar") else {}  # the constructor does not connect
+
+
+def member_names(cls):
     bases = [base for base in cls.__mro__ if base.__module__.startswith(OUR_PACKAGES)]
-    names = {name for base in bases for name in (*vars(base), *inspect.get_annotations(base))}
-    if cls.__name__.endswith("Sidecar"):
-        names |= set(vars(cls()))  # the constructor does not connect
-    for name in names:
-        if not name.startswith("_") or name in PROTOCOL_METHODS:
-            yield owner, name
-            member = getattr(cls, name, None)
-            if inspect.isfunction(member) or inspect.ismethod(member):
-                yield from parameters(f"{owner}.{name}", member)
+    names = {name for base in bases for name in (*vars(base), *inspect.get_annotations(base))} | instance_attributes(cls).keys()
+    return sorted(name for name in names if not name.startswith("_") or name in PROTOCOL_METHODS)
 
 
-def python_names(exports):
-    for module_name, names in exports.items():
+def our_class_in(hint):
+    """The first of our classes that a type names, such as `Item` in `list[Item] | None`."""
+    cls = typing.get_origin(hint) or hint
+    if inspect.isclass(cls) and cls.__module__.startswith(OUR_PACKAGES):
+        return cls
+    return next(filter(None, map(our_class_in, typing.get_args(hint))), None)
+
+
+def result_class(cls, name):
+    """The class of ours that a user gets from this attribute or method, or None."""
+    if name in instance_attributes(cls):
+        return our_class_in(type(instance_attributes(cls)[name]))
+    member = getattr(cls, name, None)
+    function = getattr(member, "fget", None) or getattr(member, "func", member)
+    with contextlib.suppress(NameError):  # a type that is imported only for type checkers
+        if inspect.isroutine(function):
+            return our_class_in(typing.get_type_hints(function).get("return"))
+        return our_class_in(typing.get_type_hints(cls).get(name))
+    return None
+
+
+def python_names(exports, recorded_owners):
+    """A class that no module exports is named by the path that leads a user to it, so it may be moved or renamed.
+
+    Each class is listed under its first path, and under any that the release's record has.
+    """
+    pending = []
+    for module_name, names in sorted(exports.items()):
         module = importlib.import_module(module_name)
-        for name in names:
-            if not hasattr(module, name):
-                continue
+        for name in sorted(name for name in set(names) if hasattr(module, name)):
             yield f"module {module_name}", name
             value, owner = getattr(module, name), f"python {module_name}.{name}"
             if inspect.isclass(value) or inspect.isfunction(value):
                 yield from parameters(owner, value)
             if inspect.isclass(value):
-                yield from class_members(owner, value)
+                pending.append((owner, value))
+    seen = {cls for _, cls in pending}
+    for owner, cls in pending:
+        for name in member_names(cls):
+            yield owner, name
+            path, member = f"{owner}.{name}", getattr(cls, name, None)
+            if inspect.isfunction(member) or inspect.ismethod(member):
+                yield from parameters(path, member)
+            result = result_class(cls, name)
+            if result is not None and (result not in seen or path in recorded_owners):
+                seen.add(result)
+                pending.append((path, result))
 
 
 if __name__ == "__main__":
     sys.path += sys.argv[1:]  # the frameworks that the adapters import, which a release does not install
     found = defaultdict(list)
-    for owner, member in (*commands(), *config_keys(), *metrics(), *python_names(json.load(sys.stdin))):
+    for owner, member in (*commands(), *config_keys(), *metrics(), *python_names(*json.load(sys.stdin))):
         found[owner].append(member)
     json.dump(found, sys.stdout)

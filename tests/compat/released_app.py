@@ -1,11 +1,10 @@
-"""An application written against the 0.1 SDK. Arguments: the agent's API address and admin address."""
+"""An application that uses replicated state and objects. Arguments: the agent's API address and admin address."""
 
 import contextlib
 import itertools
 import sys
 
-from agent.client import Sidecar
-from agent.client.errors import CompareFailed, Locked
+from pilotfish import CompareFailed, Locked, Sidecar
 
 with Sidecar(*sys.argv[1:], timeout_s=60) as sidecar:
     created = sidecar.kv.put("user/1", b"\x00\xfe")

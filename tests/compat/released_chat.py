@@ -1,4 +1,4 @@
-"""An application written against the 0.3 SDK. Arguments: the agent's API address and an action. Prints the result as JSON."""
+"""An application that uses indexes and conversations. Arguments: the agent's API address and an action. Prints the result as JSON."""
 
 import dataclasses
 import json
@@ -46,7 +46,7 @@ def change(sidecar):
     reply = mira.history("inn", 1)[0]
     mira.edit_message("inn", "reply", selected=reply.alternatives[0].id)
     mira.add_message("inn", "ann", "after the upgrade", reply_to="reply")
-    sidecar.scene("ambush").act("bob", "sings")
+    sidecar.scene("ambush").post("bob", "sings")
     sidecar.rooms.restore("map", "opening")
     sidecar.documents.erase("bob", wait_s=0)
 
@@ -64,7 +64,6 @@ def read(sidecar):
         "room": sidecar.rooms.content("map"),
         "room_version": sidecar.rooms.content("map", version="opening"),
         "scene": [[event.kind, event.author, event.data] for event in scene.history()],
-        "player": scene.state().player,
     }
 
 

@@ -1,8 +1,10 @@
-"""An application written against the 0.2 SDK. Arguments: the agent's API address, an action and a name. Prints the result as JSON."""
+"""An application that uses documents, personas, rooms and scenes.
+
+Arguments: the agent's API address, an action and a name. Prints the result as JSON.
+"""
 
 import json
 import sys
-import threading
 
 from pilotfish import Sidecar, Update
 
@@ -81,20 +83,6 @@ def resume_scene(sidecar):
     scene = sidecar.scene(name)
     scene.act("first", "enter", turn=scene.wait_for_turn("first"))
     return [event.data for event in scene.history(after=2)]
-
-
-def follow_scene(sidecar):
-    scene = sidecar.scene(name)
-    events = scene.events(after=scene.state().sequence)
-    poster = threading.Timer(0.2, scene.post, ["narrator", "followed"])
-    poster.start()
-    event = next(events)
-    poster.join()
-    return event.data
-
-
-def delete_scene(sidecar):
-    sidecar.scene(name).delete()
 
 
 def upgrade_scene(sidecar):

@@ -1,4 +1,4 @@
-"""Chats through their whole life, written against the 0.4 SDK. Arguments: the API address, an action and user IDs. Prints JSON."""
+"""Chats through their whole life. Arguments: the API address, an action and user IDs. Prints JSON."""
 
 import json
 import sys

@@ -5,13 +5,12 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from pilotfish import Sidecar
-from tests.compat.builds import CURRENT, Agent, each_release, group_configs
+from tests.compat.builds import CURRENT, Agent, group_configs
 from tests.harness.wait import BOUND_S, wait_until
 
 pytestmark = pytest.mark.slow
 
 
-@each_release("0.7.0")
 @pytest.mark.parametrize("released", ["voter", "client"])
 def test_client_agent_reads_waits_and_watches(release, released, tmp_path):
     voter_config, client_config = group_configs(tmp_path, 2)

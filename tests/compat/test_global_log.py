@@ -1,15 +1,15 @@
-"""Release 0.1 compacts the global log by entry count only. Replicas of both versions must still agree. Run by `make compat`."""
+"""Replicas of the last release and of the working tree agree on the global log. Run by `make compat`."""
 
 from contextlib import ExitStack
 
 import httpx
 import pytest
 
-from tests.compat.builds import CURRENT, Agent, group_configs, oldest_and_newest_release
+from tests.compat.builds import CURRENT, Agent, group_configs
 from tests.compat.test_upgrade import leader, transfer_leadership
 from tests.harness.wait import wait_until
 
-pytestmark = [pytest.mark.slow, oldest_and_newest_release()]
+pytestmark = pytest.mark.slow
 
 
 def test_mixed_region_agrees_across_compactions(release, tmp_path):

@@ -1,16 +1,14 @@
-"""The working tree keeps every public name of each release."""
+"""The working tree keeps every name that the last release's manual shows, or the upgrade page gives its replacement."""
 
 from tests.compat.builds import CURRENT
-from tests.compat.interface import SNAPSHOTS, breaking_changes, collect, load_snapshot, released_exports
+from tests.compat.interface import breaking_changes, collect, load_record, recorded_exports, without_upgrade_step
 
 
-def test_released_interfaces_are_kept():
+def test_documented_names_are_kept():
     """`make compat` also checks the TypeScript SDK."""
-    current = collect(CURRENT, released_exports(), typescript=False)
-    changes = []
-    for path in sorted(SNAPSHOTS.iterdir()):
-        released = {owner: names for owner, names in load_snapshot(path.stem).items() if not owner.startswith("typescript ")}
-        changes += [f"{path.stem}: {change}" for change in breaking_changes(released, current)]
+    record = {owner: names for owner, names in load_record().items() if not owner.startswith("typescript ")}
+    current = collect(CURRENT, recorded_exports(record), record, typescript=False)
+    changes = without_upgrade_step(breaking_changes(record, current))
     assert not changes, "\n".join(changes)
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 from pilotfish import Sidecar
-from tests.compat.builds import CURRENT, Agent, each_release
+from tests.compat.builds import CURRENT, Agent
 from tests.harness.net.addresses import loopback_address
 from tests.harness.proxy.upstream import Upstream, response
 from tests.harness.redis.servers import RedisServer
@@ -20,7 +20,6 @@ def config(redis, upstream):
     return {"api": {"listen": f"{loopback_address()}:15030"}, "objects": {}, "services": {"web": service}, "tiers": tiers}
 
 
-@each_release("0.7.0")
 def test_purges_and_deletes_cross_versions(release):
     page = response("page", headers=[("Cache-Control", "max-age=600"), ("Surrogate-Key", "pages")])
     with (

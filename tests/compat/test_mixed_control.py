@@ -4,7 +4,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.compat.builds import CURRENT, Agent, each_release
+from tests.compat.builds import CURRENT, Agent
 from tests.harness.coordinator.processes import ask, with_ports
 from tests.harness.net.addresses import loopback_address
 from tests.harness.proxy.client import RawClient
@@ -15,7 +15,6 @@ pytestmark = pytest.mark.slow
 SHARDS = {"set": "chat", "key": ["path:/rooms/{key}"]}
 
 
-@each_release("0.7.0")
 @pytest.mark.parametrize("is_upgraded", [True, False], ids=["new coordinator", "old coordinator"])
 def test_both_builds_own_shards_count_as_replicas_and_follow_a_rollout(release, is_upgraded):
     with ExitStack() as stack:

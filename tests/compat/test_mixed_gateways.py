@@ -2,14 +2,13 @@
 
 import random
 
-from tests.compat.builds import CURRENT, KEY, Agent, oldest_and_newest_release
+from tests.compat.builds import CURRENT, KEY, Agent
 from tests.harness.net.addresses import loopback_address
 from tests.harness.net.gateways import PORT, connect, echo
 from tests.harness.net.tunnel_server import echo_server
 from tests.harness.wait import wait_until
 
 
-@oldest_and_newest_release(since="0.6.0")
 def test_tunnels_work_in_both_directions(release):
     hosts = {"old": loopback_address(), "new": loopback_address()}
 

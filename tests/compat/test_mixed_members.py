@@ -3,7 +3,7 @@
 import pytest
 
 from pilotfish import AccessDenied
-from tests.compat.builds import CURRENT, Agent, each_release
+from tests.compat.builds import CURRENT, Agent
 from tests.harness.members import GuardedRegions
 from tests.harness.wait import wait_until
 from tests.integration.access.test_members import GAME, GRANTS, PRIVATE, read_as_user
@@ -11,7 +11,6 @@ from tests.integration.access.test_members import GAME, GRANTS, PRIVATE, read_as
 pytestmark = pytest.mark.slow
 
 
-@each_release("0.5.0")
 def test_members_are_enforced_through_a_rolling_upgrade(release, tmp_path):
     class Mixed(GuardedRegions):
         def start(self, name):

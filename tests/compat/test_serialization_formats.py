@@ -113,6 +113,7 @@ RENAMED: dict[str, str] = {
 }
 """A struct's dotted name in the old vectors -> its name today. Add an entry when a struct moves; never regenerate old vectors."""
 MOVED = {
+    "agent.documents.erasure.external": "agent.documents.subjects.external",
     "agent.cluster.consensus": "agent.consensus",
     "agent.cluster.hierarchy": "agent.consensus.hierarchy",
     "agent.documents.external": "agent.documents.subjects.external",

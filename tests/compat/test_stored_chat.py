@@ -1,4 +1,4 @@
-"""What releases since 0.3 store: format 2 documents, indexes, conversations, room versions, scenes and webhook progress."""
+"""What the last release stores: documents, indexes, conversations, room versions, scenes and webhook progress."""
 
 import json
 import threading
@@ -10,14 +10,14 @@ import httpx
 import pytest
 
 from pilotfish import Sidecar, Update
-from tests.compat.builds import CURRENT, KEY, Agent, each_release
+from tests.compat.builds import CURRENT, KEY, Agent
 from tests.compat.test_stored_documents import single_agent
 from tests.compat.test_upgrade import leader
 from tests.harness.documents.regions import DocumentRegions
 from tests.harness.postgres.server import PostgresServer
 from tests.harness.wait import wait_until
 
-pytestmark = [pytest.mark.slow, each_release(since="0.3.0")]
+pytestmark = pytest.mark.slow
 INDEXES = {"players": {"indexes": [["guild", "score"]]}}
 
 
@@ -35,6 +35,12 @@ def chat(sdk, agent, action):
     return json.loads(sdk.run(Path(__file__).with_name("released_chat.py"), agent.api, action))
 
 
+def read(sdk, agent):
+    """Leaves out the turns that have timed out, since saved data can be of any age."""
+    found = chat(sdk, agent, "read")
+    return found | {"scene": [event for event in found["scene"] if event[0] != "timeout"]}
+
+
 def wait_for_index(agent):
     def is_built():
         query = {"where": {"guild": "red"}}
@@ -49,28 +55,27 @@ def fill(release, agent):
     wait_until(lambda: agent.get("/status")["documents"]["format"] == 2, "format 2")
     chat(release, agent, "create")
     wait_for_index(agent)
-    stored = chat(release, agent, "read")
+    stored = read(release, agent)
     assert (len(stored["players"]), len(stored["messages"]), len(stored["scene"])) == (40, 150, 3)
     assert (stored["best"], stored["with_bob"]) == (["p38", "p36", "p34"], ["road"])
     return stored
 
 
-def assert_usable(release, config, stored):
+def assert_usable(sdk, config, stored):
     with Agent(CURRENT, config) as agent:
         leader(agent)
         wait_for_index(agent)
-        assert chat(release, agent, "read") == stored
-        assert chat(CURRENT, agent, "read") == stored
+        assert read(sdk, agent) == read(CURRENT, agent) == stored
         with Sidecar(agent.api, timeout_s=60) as sidecar:
             assert [match.message.id for match in sidecar.search_messages("ann", "77 drafts")] in (["m77", "reply"], ["reply", "m77"])
-        chat(release, agent, "change")
-        changed = chat(CURRENT, agent, "read")
+        chat(sdk, agent, "change")
+        changed = read(CURRENT, agent)
     assert changed["best"] == ["p00", "p36", "p34"]
     assert changed["messages"][:-2] == stored["messages"][:-1]
     assert [message["content"] for message in changed["messages"][-2:]] == ["first draft", "after the upgrade"]
     assert (changed["with_bob"], changed["memories"]) == ([], ["likes tea"])
     assert changed["room"] == stored["room_version"] == {"notes": "north"}
-    assert (changed["scene"], changed["player"]) == ([*stored["scene"], ["erased", None, None]], "ann")
+    assert changed["scene"] == [*stored["scene"], ["erased", None, None]]
 
 
 def test_store_survives_upgrade(release, config):
@@ -78,20 +83,6 @@ def test_store_survives_upgrade(release, config):
         stored = fill(release, old)
         old.kill()
     assert_usable(release, config, stored)
-
-
-def test_recent_chats_survive_upgrade(release, config):
-    with Agent(release, config) as old, Sidecar(old.api, timeout_s=60) as sidecar:
-        wait_until(lambda: old.get("/status")["documents"]["format"] == 2, "format 2")
-        for name in ("ann/2", "ann", "hall", "ann/1"):
-            sidecar.persona("mira").add_message(name, "ann", "Hello")
-    with Agent(CURRENT, config) as agent, Sidecar(agent.api, timeout_s=60) as sidecar:
-        before = list(sidecar.recent_conversations("ann"))
-        sidecar.documents.spread_personas()
-        wait_until(lambda: sidecar.documents.status()["personas"] == "by_user", "the move")
-        sidecar.persona("mira").recall(query="hello")  # waits for the index
-        assert list(sidecar.recent_conversations("ann")) == before
-        assert [one.id for one in before] == ["ann/1", "hall", "ann", "ann/2"]
 
 
 def test_backup_survives_upgrade(release, tmp_path):

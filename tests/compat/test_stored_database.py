@@ -2,16 +2,14 @@
 
 import subprocess
 import uuid
-from contextlib import suppress
 
 import psycopg
 import pytest
 
-from tests.compat.builds import CURRENT, Agent, each_release
+from tests.compat.builds import CURRENT, Agent
 from tests.harness.postgres.server import PostgresServer
 from tests.harness.postgres.sharded import Router, ShardedDatabase
 from tests.harness.programs import require_program
-from tests.harness.wait import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -52,7 +50,6 @@ def assert_holds(router, players):
     assert router.query("SELECT count(*), count(DISTINCT serial) FROM players") == [(len(players), len(players))]
 
 
-@each_release(since="0.2.0")
 def test_shards_survive_upgrade(release, tmp_path):
     with PostgresServer() as first, PostgresServer() as second, PostgresServer() as third:
         database = ShardedDatabase(tmp_path, {"a": first, "b": second}, tables=TABLES)
@@ -81,58 +78,6 @@ def test_shards_survive_upgrade(release, tmp_path):
             assert_holds(new, range(-20, 80))
 
 
-@each_release(since="0.2.0", before="0.3.0")
-def test_released_router_reads_across_shards_until_the_upgrade_is_finished(release, tmp_path):
-    with PostgresServer() as first, PostgresServer() as second, PostgresServer() as third:
-        database = ShardedDatabase(tmp_path, {"a": first, "b": second}, tables=TABLES)
-        schema = database.file("schema.sql", SCHEMA + "CREATE TYPE mood AS ENUM ('calm'); CREATE TABLE flags (n int NOT NULL, mood mood)")
-        release.run("-m", "agent", "database", "init", "--schema", schema, "--buckets", "8", "--config", database.config_file())
-
-        def assert_reads(sql, expected):
-            """A router learns of a change shortly after its commit."""
-
-            def matches():
-                with suppress(psycopg.errors.UndefinedTable):
-                    return old.query(sql) == expected
-
-            wait_until(matches, f"{sql} to return {expected}")
-
-        with BuildRouter(release, {"database": database.section}) as old:
-            insert(old, range(40))
-            database.section["tables"] = TABLES | {"scores": {"key": "player"}}
-            database.run("migrate", database.file("001.sql", "ALTER TABLE players ADD level int NOT NULL DEFAULT 1"))
-            assert_holds(old, range(40))
-            assert_reads("SELECT sum(level) FROM players", [(40,)])
-            with BuildRouter(CURRENT, {"database": database.section}) as new:
-                new.query("CREATE TABLE scores (player bigint PRIMARY KEY, n int); INSERT INTO scores SELECT id, 2 FROM players")
-                new.query("ALTER TABLE handles RENAME player TO holder; ALTER TABLE flags DROP mood, ALTER n DROP NOT NULL; DROP TYPE mood")
-                new.query("INSERT INTO flags VALUES (NULL)")
-                joined = "SELECT sum(s.n) FROM handles JOIN scores s ON player = holder, flags f WHERE f.n IS NULL"
-                assert_reads(joined, [(80,)])
-
-                database.run("move", 0, 1, 2, "--to", "b")
-                assert_reads(joined, [(80,)])
-                database.configure_shard("c", third)
-                for command in (["add", "c"], ["relink"], ["drain", "b"]):
-                    database.run(*command)
-                    assert_reads(joined, [(80,)])
-                    assert_reads("SELECT count(*), sum(level) FROM players", [(40, 40)])
-                    assert database.direct("c", "SELECT count(*) FROM pilotfish_query.scores") == [(40,)]
-                with pytest.raises(psycopg.errors.FeatureNotSupported, match="finish-upgrade"):
-                    new.query("CREATE VIEW total AS SELECT sum(n) FROM scores")
-
-        database.section["tables"] |= {"flags": {"reference": True}}
-        assert "finish-upgrade" in database.run("distribute", status=1)
-        assert "finish-upgrade" in database.run("status")
-        database.run("finish-upgrade")
-        assert "finish-upgrade" not in database.run("status")
-        assert [database.direct(shard, "TABLE pg_user_mappings") for shard in "abc"] == [[], [], []]
-        with BuildRouter(CURRENT, {"database": database.section}) as new:
-            new.query("CREATE VIEW total AS SELECT sum(n) FROM scores")
-            assert new.query("TABLE total") == [(80,)]
-
-
-@each_release(since="0.3.0")
 def test_catalogue_of_a_release_serves_both_routers(release, tmp_path):
     with PostgresServer() as first, PostgresServer() as second:
         database = ShardedDatabase(tmp_path, {"a": first, "b": second}, tables=TABLES | {"scores": {"key": "player"}})
@@ -153,7 +98,6 @@ def test_catalogue_of_a_release_serves_both_routers(release, tmp_path):
                     assert_holds(router, range(50))
                     assert router.query("TABLE total") == [(120,)]
 
-                # The move has upgraded the shards' functions.
                 for router, name in ((old, "east"), (new, "west")):
                     router.query("UPDATE realms SET name = %s", [name])
                     assert database.direct("b", "TABLE realms") == [(1, name)]
@@ -161,9 +105,6 @@ def test_catalogue_of_a_release_serves_both_routers(release, tmp_path):
                 old.query("CREATE FUNCTION run(sql text) RETURNS void LANGUAGE plpgsql AS 'BEGIN EXECUTE sql; END'")
 
         assert "are equal" in database.run("verify")
-        if release.version == "0.3.0":
-            assert "finish-upgrade" in database.run("status")
-        database.run("finish-upgrade")
         with BuildRouter(CURRENT, {"database": database.section}) as new:
             new.query("SELECT run('TABLE realms')")
             with pytest.raises(psycopg.errors.FeatureNotSupported, match="server-side code"):

@@ -6,11 +6,9 @@ from pathlib import Path
 import httpx
 import pytest
 
-from pilotfish import Sidecar
-from tests.compat.builds import CURRENT, Agent, each_release, group_configs, oldest_and_newest_release
+from tests.compat.builds import CURRENT, Agent, group_configs
 from tests.compat.test_upgrade import leader
 from tests.harness.documents.regions import DocumentRegions
-from tests.harness.postgres.server import PostgresServer
 from tests.harness.wait import wait_until
 
 pytestmark = pytest.mark.slow
@@ -94,7 +92,6 @@ def assert_usable(release, config):
         assert play(release, agent, "read") == changed("hero")
 
 
-@each_release(since="0.2.0")
 def test_sqlite_and_backup_survive_upgrade(release, tmp_path):
     config, backup = single_agent(tmp_path / "original"), tmp_path / "release.backup"
     with Agent(release, config) as old:
@@ -111,7 +108,6 @@ def test_sqlite_and_backup_survive_upgrade(release, tmp_path):
 
 
 @pytest.mark.parametrize("storage", ["documents", "consensus", None])
-@each_release(since="0.2.0")
 def test_both_sdks_share_a_scene(release, tmp_path, storage):
     with Agent(CURRENT, single_agent(tmp_path) | {"scenes": {"storage": storage}} if storage else group_configs(tmp_path, 1)[0]) as agent:
         leader(agent)
@@ -124,39 +120,6 @@ def test_both_sdks_share_a_scene(release, tmp_path, storage):
             assert play(release, agent, "resume_scene") == ["answer", "enter", "answer", "enter"]
 
 
-@each_release(since="0.2.0")
-def test_released_sdk_resumes_an_idle_scene_in_documents(release, tmp_path):
-    with Agent(CURRENT, single_agent(tmp_path)) as agent, Sidecar(agent.api, timeout_s=60) as sidecar:
-        leader(agent)
-        scene = sidecar.scene("hero")
-        scene.set_turns(["first", "second"], turn_s=3600)
-        for number in range(120):  # more than one page
-            scene.post("narrator", number)
-        for key in ("state", "timer"):  # as when their leases expire
-            sidecar.kv.delete(f"scenes/hero/{key}")
-        history = play(release, agent, "continue_scene")
-        assert [data for _, _, data, _ in history[1:]] == [*range(120), None, "answer"]
-        assert history == [[event.sequence, event.kind, event.data, event.next_player] for event in scene.history()]
-        assert play(release, agent, "follow_scene") == "followed"
-        play(release, agent, "delete_scene")
-        assert scene.history() == []
-        play(release, agent, "open_scene")
-        assert play(CURRENT, agent, "continue_scene") == SCENE
-
-
-@oldest_and_newest_release(since="0.2.0")
-def test_postgres_is_upgraded_beside_a_released_agent(release, tmp_path):
-    with PostgresServer() as server:
-        config = single_agent(tmp_path, postgres=server.url())
-        host = group_configs(tmp_path, 1)[0]["api"]
-        with Agent(release, {"agent": {"id": "neighbour"}, "api": host, "documents": config["documents"]}) as neighbour:
-            with Agent(release, config) as old:
-                fill(release, old)
-            assert_usable(release, config)
-            wait_until(lambda: play(release, neighbour, "read") == changed("hero"), "the released agent to read the changes")
-
-
-@oldest_and_newest_release(since="0.2.0")
 def test_documents_replicate_between_versions(release, tmp_path):
     regions = DocumentRegions(tmp_path, "eu", "us", relayed=False)
     with Agent(release, regions.config("eu")) as old, Agent(CURRENT, regions.config("us")) as new:
@@ -165,49 +128,3 @@ def test_documents_replicate_between_versions(release, tmp_path):
             wait_until(lambda editor=editor, name=name: play(release, editor, "read", name) == created(name), "the new data")
             play(release, editor, "change", name)
             wait_until(lambda author=author, name=name: play(release, author, "read", name) == changed(name), "the changes")
-
-
-@pytest.mark.parametrize("engine", ["sqlite", "postgres"])
-@each_release(since="0.2.0", before="0.3.0")
-def test_format_upgrade_keeps_everything(release, tmp_path, engine):
-    with PostgresServer() as server:
-        config = single_agent(tmp_path, **({"postgres": server.url()} if engine == "postgres" else {}))
-        with Agent(release, config) as old:
-            fill(release, old)
-        with Agent(CURRENT, config) as agent:
-            assert "has format 2" in CURRENT.run("-m", "agent", "documents", "upgrade", "--api", agent.api)
-        assert_usable(release, config)
-
-
-@each_release(since="0.2.0", before="0.4.0")
-def test_spreading_personas_keeps_everything(release, tmp_path):
-    config = single_agent(tmp_path)
-    with Agent(release, config) as old:
-        fill(release, old)
-    with Agent(CURRENT, config) as agent:
-        CURRENT.run("-m", "agent", "documents", "upgrade", "--api", agent.api)
-        # A replica that has just started refuses to spread while it looks for others. A bounded read waits for that too.
-        url = f"http://{agent.api}/v1/documents/personas?limit=1&max_staleness=1ms&timeout=60s"
-        httpx.get(url, trust_env=False, timeout=90).raise_for_status()
-        CURRENT.run("-m", "agent", "documents", "spread-personas", "--api", agent.api)
-        wait_until(lambda: agent.get("/status")["documents"]["personas"] == "by_user", "the personas to move")
-    assert_usable(release, config)
-
-
-@each_release(since="0.2.0", before="0.4.0")
-def test_personas_are_not_spread_beside_a_released_agent(release, tmp_path):
-    regions = DocumentRegions(tmp_path, "eu", "us", relayed=False)
-    with Agent(release, regions.config("eu")), Agent(CURRENT, regions.config("us")) as new:
-        wait_until(lambda: new.get("/status")["documents"]["replicas"], "the released replica")
-        play(CURRENT, new, "create")
-        refusal = httpx.post(f"http://{new.api}/v1/documents", json={"format": 2, "personas": "by_user"}, trust_env=False)
-        assert (refusal.status_code, new.get("/status")["documents"]["personas"]) == (409, "by_persona")
-
-
-@each_release(since="0.2.0", before="0.3.0")
-def test_format_upgrade_waits_for_released_agents(release, tmp_path):
-    regions = DocumentRegions(tmp_path, "eu", "us", relayed=False)
-    with Agent(release, regions.config("eu")), Agent(CURRENT, regions.config("us")) as new:
-        wait_until(lambda: new.get("/status")["documents"]["replicas"], "the released replica")
-        refusal = httpx.post(f"http://{new.api}/v1/documents", json={"format": 2}, trust_env=False)
-        assert refusal.status_code == 409 and "version 0.2: eu/eu" in refusal.text

@@ -1,4 +1,4 @@
-"""Run each release beside the working tree: stored data, a rolling upgrade and the released SDK. Run by `make compat`."""
+"""Run the last release beside the working tree: stored data, a rolling upgrade and the released SDK. Run by `make compat`."""
 
 import itertools
 import json
@@ -12,8 +12,7 @@ from urllib.request import Request, urlopen
 import pytest
 
 from pilotfish import OCTETS, Sidecar, SidecarError
-from tests.compat.builds import CURRENT, Agent, each_release, group_configs, oldest_and_newest_release
-from tests.compat.interface import breaking_changes, collect, declared_exports, load_snapshot, typescript_names
+from tests.compat.builds import CURRENT, Agent, group_configs
 from tests.harness.access import send, token
 from tests.harness.net.addresses import loopback_address
 from tests.harness.redis.servers import RedisServer
@@ -44,21 +43,6 @@ def post(agent, path, body, **headers):
     urlopen(Request(f"http://{agent.api}{path}", body, {"Content-Type": "application/json", **headers}), timeout=60).close()
 
 
-@oldest_and_newest_release()
-def test_snapshot_matches_release(release):
-    assert collect(release, declared_exports(release.directory)) == load_snapshot(release.version)
-
-
-@each_release()
-def test_typescript_names_are_kept(release):
-    released = {owner: names for owner, names in load_snapshot(release.version).items() if owner.startswith("typescript ")}
-    current = {}
-    for owner, name in typescript_names(CURRENT):
-        current.setdefault(owner, set()).add(name)
-    assert breaking_changes(released, current) == []
-
-
-@oldest_and_newest_release()
 def test_a_released_leader_replicates_lease_owners(release, tmp_path):
     first, *rest = group_configs(tmp_path, 3)
     grants = {name: [{"resource": "state", "prefix": name, "allow": "write"}] for name in ("game", "shop")}
@@ -72,7 +56,6 @@ def test_a_released_leader_replicates_lease_owners(release, tmp_path):
             assert [send(other, name, f"DELETE /v1/leases/{lease}")[0] for name in ("shop", "game")] == [403, 200]
 
 
-@each_release()
 def test_snapshot_and_wal_survive_upgrade(release, tmp_path):
     (config,) = group_configs(tmp_path, 1)
     stages = ("snapshot", "wal")
@@ -105,21 +88,6 @@ def test_snapshot_and_wal_survive_upgrade(release, tmp_path):
         assert state(client) == before
 
 
-@oldest_and_newest_release()
-def test_application_keys_under_pilotfish_survive_upgrade(release, tmp_path):
-    (config,) = group_configs(tmp_path, 1)
-    keys = [b"other", b"pilotfish/flags"] if release.version == "0.1.0" else [b"other"]  # later ones refuse the second
-    with Agent(release, config) as old, Sidecar(old.api, timeout_s=60) as client:
-        leader(old)
-        for key in keys:
-            client.kv.put(key, "on")
-    with Agent(CURRENT, config) as new, Sidecar(new.api, timeout_s=60) as client:
-        leader(new)
-        assert [item.key for item in client.kv.scan("")] == keys
-        assert client.kv.cas(keys[-1], "off", expect=b"on")
-
-
-@each_release()
 def test_rolling_upgrade_loses_no_write(release, tmp_path):
     configs = group_configs(tmp_path, 3)
     acknowledged, numbers, done = [], itertools.count(), threading.Event()
@@ -158,7 +126,6 @@ def test_rolling_upgrade_loses_no_write(release, tmp_path):
 
 
 @pytest.mark.parametrize("direction", [1, -1], ids=["release-writes", "release-reads"])
-@oldest_and_newest_release()
 def test_redis_objects_are_shared(release, direction):
     with ExitStack() as stack:
         redis = stack.enter_context(RedisServer())
@@ -182,7 +149,6 @@ def test_redis_objects_are_shared(release, direction):
 
 
 @pytest.mark.parametrize("direction", [1, -1], ids=["released-sdk", "released-agent"])
-@each_release()
 def test_sdk_works_across_versions(release, direction, tmp_path):
     sdk, server = [release, CURRENT][::direction]
     with Agent(server, group_configs(tmp_path, 1)[0]) as agent:

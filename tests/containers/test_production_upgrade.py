@@ -17,12 +17,7 @@ for listener in ("127.0.0.1:15031", "pilotfish-rooms.pilotfish.svc"):
     print(urlopen(Request(url, headers={"Authorization": f"Bearer {sys.argv[1]}"}), timeout=30).read())
 """
 NEW_IMAGE = {"image": region.SMALL["image"]}
-STRICT_MEMBERS = ({"access": {"members": {"mode": "permissive"}}}, {"access": {"members": {"mode": "strict"}}})
-UPGRADES = [
-    pytest.param("0.7.0", [NEW_IMAGE], id="0.7.0"),
-    pytest.param("0.6.0", [NEW_IMAGE], id="0.6.0", marks=pytest.mark.nightly),
-    pytest.param("0.5.0", [NEW_IMAGE, *STRICT_MEMBERS], id="0.5.0", marks=pytest.mark.nightly),
-]
+UPGRADES = [pytest.param("0.8.0", [NEW_IMAGE], id="0.8.0")]
 
 
 @pytest.fixture

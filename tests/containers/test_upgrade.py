@@ -10,9 +10,9 @@ from tests.containers.game import MANIFEST, Player, deploy_game
 from tests.containers.shell import attempt, build, control_node, eventually, run
 
 
-@pytest.fixture(scope="module", params=["0.7.0", *(pytest.param(older, marks=pytest.mark.nightly) for older in ("0.6.0", "0.4.0"))])
-def player(request):
-    version = request.param
+@pytest.fixture(scope="module")
+def player():
+    version = "0.8.0"
     source = f"/state/release-{version}"
     released_agent = f"registry.example/released:{version}"
     released_game = f"registry.example/roleplay:{version}"

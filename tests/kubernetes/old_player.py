@@ -1,4 +1,4 @@
-"""A program written for 0.3.0, which runs with that release's SDK. It takes the same commands as `player`."""
+"""A program that runs with the last release's SDK. It takes the same commands as `player`."""
 
 import json
 import select
@@ -9,7 +9,7 @@ import uuid
 from pilotfish import Sidecar, SidecarError, Update
 
 REGIONAL = ("state", "ledger")
-"""`ledger` is a collection that is limited to one region. Under 0.3.0's chart, only such a collection can be `strong`."""
+"""`ledger` is a collection that is limited to one region."""
 REPLICATED = ("persona", "room", "shop")
 
 

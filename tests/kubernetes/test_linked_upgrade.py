@@ -1,4 +1,4 @@
-"""Two clusters that 0.3.0 linked are upgraded one after the other, while a program of 0.3.0 writes in each."""
+"""Two clusters that the last release linked are upgraded one after the other, while a program with its SDK writes in each."""
 
 import contextlib
 import json

@@ -16,7 +16,7 @@ On a lossy link, a busy stream moves to a connection of its own, which closes wi
 The server's greeting is `STREAMS_MAX HOST:PORT NUMBER` and a newline. Stream ids increase, the client waits
 for ACCEPT under `timeouts.connect`, and frames of unknown types are ignored.
 
-The client offers the ALPN protocols `pilotfish-mux/1` and `pilotfish-mtls`; a server that does not multiplex selects the second, and gets a connection of
+The client offers the ALPN protocols `pilotfish-mux/1` and `pilotfish-mtls`; a server that selects the second gets a connection of
 its own. So do HTTP/2, relayed TCP, CONNECT and TLS inside mTLS. The framing is not HTTP/2, because libnghttp2 would split each body into 16
 KiB frames, which costs further copies.
 

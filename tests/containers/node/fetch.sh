@@ -9,7 +9,7 @@
 set -euo pipefail
 : "${STATE:?}" "${PYTHON:?}"
 CHECKOUT=$(realpath "$(dirname "$0")/../../..")
-declare -A RELEASES=([0.2.0]=8a582d2c [0.4.0]=f5518d06 [0.5.0]=6312b054 [0.6.0]=35b31fd9 [0.7.0]=64f66355)
+declare -A RELEASES=([0.8.0]=3465d078)
 
 in_root() {
   unshare --mount --pid --fork --mount-proc="$1/proc" chroot "$1" env -i PATH=/usr/sbin:/usr/bin DEBIAN_FRONTEND=noninteractive "${@:2}"

@@ -21,11 +21,9 @@ build() {
   docker build --network host --tag "$@" > /state/log/build.log 2>&1 || { tail -n 40 /state/log/build.log; return 1; }
 }
 
-# The Dockerfile of 0.2.0 has no argument that skips compilation.
 build_release() {
   local source=/state/release-$1
-  printf 'FROM python:3.11-slim-trixie\nENV PILOTFISH_COMPILE=0\n' | build interpreting-base -
-  build "registry.example/released:$1" --file "$source/docker/Dockerfile" --build-arg BASE=interpreting-base \
+  build "registry.example/released:$1" --file "$source/docker/Dockerfile" \
     --build-arg "EXTRAS=[postgres]" --build-arg PILOTFISH_COMPILE=0 "$source"
 }
 

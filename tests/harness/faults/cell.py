@@ -73,7 +73,7 @@ class Cell:
     """The fault lasts at least this long, so that leases and caches expire."""
     strict_mtls: bool = False
     beside_release: bool = False
-    """One owner runs the newest release in `COMPAT_RELEASES`."""
+    """One owner runs the release in `COMPAT_RELEASE`."""
 
     @property
     def name(self) -> str:

@@ -11,7 +11,7 @@ from typing import Any
 
 from agent.cli.monitoring.budget import Objective
 from agent.cli.monitoring.rules import rules
-from tests.compat.builds import release_builds
+from tests.compat.builds import last_release
 from tests.harness.command import pilotfish
 from tests.harness.documents.networks import BesideRelease, PlainNetwork, StrictMtls
 from tests.harness.faults.cell import KEYS, Cell, Deployment, Measurement, Report
@@ -126,7 +126,7 @@ def _impatient_alerts() -> dict[str, Any]:
 
 def _network_of(cell: Cell, folder: Path) -> PlainNetwork:
     if cell.beside_release:
-        return BesideRelease(release_builds()[-1], released=("eu-3", "us"))
+        return BesideRelease(last_release(), released=("eu-3", "us"))
     return StrictMtls(folder) if cell.strict_mtls else PlainNetwork()
 
 

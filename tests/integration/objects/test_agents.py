@@ -12,10 +12,10 @@ import pytest
 from agent.app.reference import sample_names
 from agent.cli import main as cli
 from agent.cli.commands.status import lines
-from pilotfish import OCTETS, Sidecar
 from agent.core.rediscluster.slots import SLOTS, key_slot
 from agent.features.objects.coherence_metrics import METRICS as COHERENCE
 from agent.features.objects.metrics import METRICS
+from pilotfish import OCTETS, Sidecar
 from tests.harness.objects.agents import ObjectAgent, fleet, settings
 from tests.harness.redis.servers import RedisCluster, RedisServer
 from tests.harness.wait import wait_until

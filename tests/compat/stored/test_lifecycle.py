@@ -1,4 +1,4 @@
-"""Chats that a release deleted, branched, imported and erased stay usable after the upgrade. Run by `make compat`."""
+"""Chats that a release deleted, branched, imported and erased stay usable after the upgrade."""
 
 import json
 from pathlib import Path
@@ -6,13 +6,11 @@ from pathlib import Path
 import pytest
 
 from pilotfish import Sidecar
-from tests.compat.builds import CURRENT, Agent, each_release
-from tests.compat.test_stored_chat import config
+from tests.compat.builds import CURRENT, Agent
+from tests.compat.stored.fixtures import each_engine, each_release, opened_store, saved_store
 from tests.compat.test_upgrade import leader
-from tests.harness.net.addresses import loopback_address
 from tests.harness.wait import wait_until
 
-__all__ = ["config"]
 pytestmark = pytest.mark.slow
 
 # 0.4.0 read the owner of a deleted chat as a time, and zero-padded IDs as times long past.
@@ -20,6 +18,7 @@ USERS = ["ann", "42", "0000000042"]
 ERASED = "bob"
 RETURNED = "00007"
 """Erased, and then active again."""
+ACTIVE = [*USERS, RETURNED]
 GREETED = "00009"
 """Has written nothing, so only the name of a chat makes it this user's data."""
 CHATS = ("deleted", "rewritten", "branched", "imported")
@@ -41,7 +40,7 @@ def continued_chats(user):
 
 
 def run(sdk, agent, action, *users):
-    return json.loads(sdk.run(Path(__file__).with_name("released_lifecycle.py"), agent.api, action, *users))
+    return json.loads(sdk.run(Path(__file__).parents[1] / "released_lifecycle.py", agent.api, action, *users))
 
 
 def has_spread_personas(agent, sidecar):
@@ -79,52 +78,38 @@ def continue_chats(sidecar, user):
         mira.add_message(f"{user}/{name}", user, "upgraded")
 
 
-@each_release(since="0.4.0")
-def test_chats_continue_after_the_upgrade(release, config):
-    active = [*USERS, RETURNED]
-    with Agent(release, config) as old, Sidecar(old.api, timeout_s=60) as sidecar:
+def record(release, folder, engine):
+    with saved_store(folder, engine) as config, Agent(release, config) as old, Sidecar(old.api, timeout_s=60) as sidecar:
         leader(old)
         wait_until(lambda: has_spread_personas(old, sidecar), "personas to be stored by user")
-        run(release, old, "create", *active, ERASED)
+        run(release, old, "create", *ACTIVE, ERASED)
         assert all(run(release, old, "erase", ERASED, RETURNED).values())
         run(release, old, "create", RETURNED)
-        stored = run(release, old, "read", *active, ERASED)
+        stored = run(release, old, "read", *ACTIVE, ERASED)
         sidecar.persona("mira").add_message(f"{GREETED}/inn", "mira", "welcome")
         if release.version == "0.4.0":
             wait_until(lambda: not sidecar.documents.export(GREETED).documents, "the collector to hide the chat", 120)
         old.kill()
+    return stored
 
-    with Agent(CURRENT, config) as new, Sidecar(new.api, timeout_s=60) as sidecar:
+
+@each_engine
+@each_release("lifecycle-sqlite")
+def test_chats_continue_after_the_upgrade(saved, engine):
+    folder, stored = saved.scenario(f"lifecycle-{engine}")
+    with opened_store(folder, engine) as config, Agent(CURRENT, config) as new, Sidecar(new.api, timeout_s=60) as sidecar:
         leader(new)
         assert "welcome" in json.dumps(sidecar.documents.export(GREETED).documents)
-        assert run(release, new, "read", *active, ERASED) == stored
-        assert run(release, new, "import_chat", *active) == dict.fromkeys(active, 0)
+        assert run(CURRENT, new, "read", *ACTIVE, ERASED) == stored
+        assert run(CURRENT, new, "import_chat", *ACTIVE) == dict.fromkeys(ACTIVE, 0)
         assert_chats(sidecar, ERASED, {})
-        for user in active:
+        for user in ACTIVE:
             assert_chats(sidecar, user, stored_chats(user))
             continue_chats(sidecar, user)
-        for user in active:  # an erasure must spare the users after it
+        for user in ACTIVE:  # an erasure must spare the users after it
             assert_chats(sidecar, user, continued_chats(user))
             assert sidecar.documents.erase(user, wait_s=60).complete
             assert_chats(sidecar, user, {})
-        assert run(release, new, "read", *active) == dict.fromkeys(active, stored[ERASED])
+        assert run(CURRENT, new, "read", *ACTIVE) == dict.fromkeys(ACTIVE, stored[ERASED])
         assert sidecar.documents.erase(GREETED, wait_s=60).complete
         assert sidecar.persona("mira").history(f"{GREETED}/inn") == []
-
-
-@each_release(since="0.4.0", before="0.5.0")
-def test_release_refuses_the_store_only_once_it_would_lose_data(release, tmp_path):
-    settings = {"api": {"listen": f"{loopback_address()}:15030"}, "documents": {"data": str(tmp_path / "data")}}
-    with Agent(CURRENT, settings) as new, Sidecar(new.api, timeout_s=60) as sidecar:
-        sidecar.persona("mira").add_message("ann/1", "ann", "Hello", payload={"role": "user", "parts": []})
-    with Agent(release, settings) as old, Sidecar(old.api, timeout_s=60) as sidecar:
-        sidecar.persona("mira").add_message("ann/1", "ann", "Rolled back")
-    with Agent(CURRENT, settings) as new, Sidecar(new.api, timeout_s=60) as sidecar:
-        mira = sidecar.persona("mira")
-        with mira.stream_message("ann/1", "mira") as reply:
-            reply.write_reasoning("A greeting")
-            reply.write("Welcome")
-    with pytest.raises(AssertionError, match="format 502"), Agent(release, settings):
-        pass
-    with Agent(CURRENT, settings) as new, Sidecar(new.api, timeout_s=60) as sidecar:
-        assert [message.content for message in sidecar.persona("mira").history("ann/1")] == ["Hello", "Rolled back", "Welcome"]
