@@ -28,13 +28,13 @@ _RESET: Final = b"RESET ALL; RESET SESSION AUTHORIZATION; RESET ROLE; "
 T = TypeVar("T")
 
 
-@dataclass(eq=False)
 class OutdatedShards(SqlError):
     def __init__(self) -> None:
         hint = "The coordinator migrates them by itself. Without one, run `pilotfish database resume`."
         super().__init__(NOT_READY, "the shards still have the layout of an earlier release", hint)
 
 
+@dataclass(eq=False)
 class Account:
     """The pools that clients with the same credentials share."""
 

@@ -34,7 +34,7 @@ def scenarios(release: Path) -> dict[str, Scenario]:
 
 
 def intended_differences(version: str) -> dict[str, str]:
-    """Return the reasons for differences from a release, by a regular expression for their names."""
+    """Return the changelog's line for each difference from a release, by a regular expression for their names."""
     return tomllib.loads(INTENDED.read_text(encoding="utf-8")).get(version, {})
 
 

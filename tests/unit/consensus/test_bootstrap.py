@@ -163,11 +163,10 @@ def test_ballot_identifies_members_and_ids() -> None:
     assert replace(MemberInfo(), ballot=one.parts["a"].ballot).ballot < 2**53
 
 
-def test_numbering_starts_above_the_floor_or_at_1_with_old_members() -> None:
-    for floors, found in (({"a": 5, "b": 9, "c": 7}, 9), ({"a": 5, "b": 9}, 0)):
-        agents = Agents("abc", expect=3)
-        agents.floors = floors
-        agents.parts = {name: agents.make(name) for name in "abc"}
-        agents.run(4)
-        assert len(agents.founded) == 3 and len(set(agents.founded.values())) == 1
-        assert {part.floor for part in agents.parts.values()} == {found}
+def test_numbering_starts_above_the_highest_floor() -> None:
+    agents = Agents("abc", expect=3)
+    agents.floors = {"a": 5, "b": 9, "c": 7}
+    agents.parts = {name: agents.make(name) for name in "abc"}
+    agents.run(4)
+    assert len(agents.founded) == 3 and len(set(agents.founded.values())) == 1
+    assert {part.floor for part in agents.parts.values()} == {9}

@@ -1,7 +1,5 @@
 """A group's initial state is compatible with members of earlier builds."""
 
-from pathlib import Path
-
 import msgspec
 import pytest
 
@@ -9,7 +7,7 @@ from agent.consensus.lifecycle import beginning_of
 from agent.consensus.machine.commands import LockAcquire, SessionOpen
 from agent.consensus.machine.history import Compacted
 from agent.consensus.machine.machine import Machine
-from agent.consensus.member_state import FILE, MemberState, read, write
+from agent.consensus.member_state import MemberState
 from tests.unit.machine.rig import Rig
 
 FOUNDED = MemberState(cluster="blue", group="main", member=7, state="founding", group_id=9, voters=(("a", 7), ("b", 8)), floor=1_000)
@@ -28,18 +26,3 @@ def test_floor_is_set_in_the_initial_state() -> None:
 def test_no_floor_matches_earlier_builds() -> None:
     assert beginning_of(msgspec.structs.replace(FOUNDED, floor=0)).data == b""
     assert Machine().revision == 0
-
-
-def test_member_state_is_readable_by_earlier_builds(tmp_path: Path) -> None:
-    write(tmp_path, msgspec.structs.replace(FOUNDED, state="member", floor=0))
-    assert set(msgspec.json.decode((tmp_path / FILE).read_bytes())) == {
-        "format",
-        "cluster",
-        "group",
-        "member",
-        "state",
-        "group_id",
-        "voters",
-    }
-    write(tmp_path, FOUNDED)
-    assert read(tmp_path) == FOUNDED

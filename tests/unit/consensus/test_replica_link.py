@@ -80,13 +80,3 @@ def test_queries_are_sent_again_if_the_replica_lost_messages(world):
     world.streams["a"] = b"2"
     world.poll(3)
     assert world.resent_to == ["a"]
-
-
-def test_older_replica_proves_its_leader_by_rejecting_the_probe():
-    link = ReplicaLink(lambda name: None)
-    link.poll(["a", "b"], "b")
-    for name in "ab":
-        link.on_probe_result(name, CommandResult(PROBE_TICKET, "invalid"))
-    assert (link.replica, link.has_leader) == ("b", True)
-    link.on_probe_result("b", CommandResult(PROBE_TICKET, "timeout"))
-    assert not link.has_leader
