@@ -44,7 +44,7 @@ class Manifest(Struct, frozen=True, kw_only=True):
     group: str = ""
     """The consensus group, with its region if it is a regional one."""
     regional: bool = False
-    """Earlier versions read the global state only if this is set."""
+    """Whether the group is a regional one, whose state contains the global state."""
     stale: bool = False
     """No quorum confirmed that the state was current."""
     omitted: tuple[str, ...] = ()

@@ -1,8 +1,8 @@
 """The list of erasures and revoked API keys that is kept beside the backups, so that a restore undoes neither.
 
 Several installations may share the file. Each is recognized by the IDs of its replicas: a store keeps the ID of
-every replica whose writes it has received, so any two stores with a common history share one. That also holds for
-the backups of earlier versions. All calls block, and raise OSError or BackupError.
+every replica whose writes it has received, so any two stores with a common history share one.
+All calls block, and raise OSError or BackupError.
 """
 
 import fcntl
@@ -14,14 +14,13 @@ from typing import Final, NamedTuple
 from msgspec import MsgspecError, Struct
 from msgspec.json import Decoder, Encoder
 
+from agent.backup import migrations
 from agent.backup.archive import BackupError
 from agent.runtime import atomic_file
 
 FILE_NAME: Final = "erasures.jsonl"
 UNNAMED: Final = ""
-"""The installation of the lines that version 0.6 wrote. They apply to any backup."""
-SAME_ERASURE_S: Final = 1.0
-"""In version 0.6, the partitions recorded one erasure at slightly different times."""
+"""The installation of the lines that name none. They apply to any backup."""
 
 
 class Erased(NamedTuple):
@@ -30,7 +29,7 @@ class Erased(NamedTuple):
 
 
 class Line(Struct, omit_defaults=True):
-    """An erasure, a repeat, a revocation, or a header. The last three have the time 0, which 0.6 ignores."""
+    """An erasure, a repeat, a revocation, or a header. The last three have the time 0."""
 
     subject: str
     time: float
@@ -121,6 +120,6 @@ def extend_list(directory: Path, found: Installation) -> dict[str, Installation]
 def _claim(unnamed: Installation, own: Installation) -> None:
     """Drop the unnamed lines that turn out to be this installation's, so that they apply to no other."""
     for erased, time in list(unnamed.erasures.items()):
-        is_same = time <= own.erasures.get(erased, 0.0) < time + SAME_ERASURE_S
+        is_same = migrations.is_unnamed_copy(time, own.erasures.get(erased, 0.0))
         if is_same and erased.subject not in own.replayed:
             del unnamed.erasures[erased]

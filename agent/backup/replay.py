@@ -31,7 +31,7 @@ from agent.documents.replication.core.partitions import PARTITIONS
 from agent.documents.replication.core.positions import IndexState
 from agent.documents.stats import DocumentStats
 from agent.documents.storage.database import Database
-from agent.documents.store import FAILOVER, JOINING, Environment, Store
+from agent.documents.store import FAILOVER, JOINING, Environment
 from agent.documents.stored_names import FlagPrefix
 
 _LIVE_LEASES: Final = "SELECT 1 FROM @leases WHERE expires > ?"
@@ -62,7 +62,7 @@ def replay(
             scheduled.append(intents.Intent(erased.subject, repr(at), at, erased.user_only).repeated())
     erasures = reader.lacking(wanted.erasures)
     revocations = _lacking_revocations(stored, wanted)
-    if reader.has_partitions and _has_owners(databases[0]):
+    if databases[0].has_table("leases") and _has_owners(databases[0]):
         if erasures or revocations:
             raise BackupError("the store is in use: stop the region's owners, and run this again")
         return Replayed(0, 0)
@@ -70,7 +70,8 @@ def replay(
         databases, DocumentsConfig(), "", reader.region, SystemRandom(), time.time, DocumentStats(), extensions=extensions
     )
     engine = Engine(environment, on_received=lambda keys: None)
-    engine.open()
+    while not engine.open():  # it migrates a store of an earlier format
+        time.sleep(engine.idle_s or 0.0)
     store = engine.store
     store.set_flag(FlagPrefix.RESTORED, repr(time.time()))
     store.set_flag(FlagPrefix.FROM_BACKUP)
@@ -79,7 +80,7 @@ def replay(
     if JOINING not in store.flags:
         store.set_flag(JOINING, FAILOVER)  # a reverted volume looks like a restart
     store.commit()
-    if isinstance(store, PartitionedStore) and (wanted.erasures or revocations):
+    if wanted.erasures or revocations:
         _take_partitions(store)
     revisions = {replica: replica.revision for replica in store.replicas()}
     for erased, at in erasures.items():
@@ -153,7 +154,7 @@ def _apply_received(partition: Partition) -> None:
     partition.apply_received()
 
 
-def _finish(store: Store) -> None:
+def _finish(store: PartitionedStore) -> None:
     """Commit, and carry out the erasures that need further transactions."""
     store.commit()
     for replica in store.replicas():
@@ -163,7 +164,7 @@ def _finish(store: Store) -> None:
     store.end_batch()
 
 
-def _revoke(store: Store, user: str, at: float) -> None:
+def _revoke(store: PartitionedStore, user: str, at: float) -> None:
     """Write a revocation with its original stamp, so that another replica's later one wins."""
     key = DocumentKey(api_keys.COLLECTION, user)
     replica = store.replica(key.partition)

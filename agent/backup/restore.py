@@ -2,7 +2,6 @@
 
 import asyncio
 import os
-import shutil
 import socket
 import sqlite3
 import tempfile
@@ -11,7 +10,7 @@ from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
-from agent.backup import fencing
+from agent.backup import fencing, migrations
 from agent.backup.archive import BackupError
 from agent.backup.contents import Contents
 from agent.consensus import member_state
@@ -90,8 +89,7 @@ class _Staging:
         if self._existing and not force:
             raise BackupError(f"{folder} already has data: --force moves it aside")
         make_folder(folder)
-        for leftover in folder.glob(".restore-????????"):  # of an earlier version's interrupted restore
-            shutil.rmtree(leftover)
+        migrations.remove_former_staging(folder)
         self.path = cleanup.enter_context(scratch.directory(folder))
 
     def install(self) -> Path | None:

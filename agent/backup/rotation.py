@@ -20,11 +20,6 @@ GOOD: Final = ".backup"
 SUSPECT: Final = ".suspect"
 """The suffix of a backup of a damaged or unready store. Such files displace only each other."""
 _DATED_STEM: Final = re.compile(r"pilotfish-\d{8}T\d{6}\.\d{6}Z")
-_FORMER_SCRATCH: Final = (
-    "tmp????????/documents.sqlite",
-    "tmp????????/tmp????????/documents.sqlite",
-    ".*.backup-????????",
-)
 
 
 def dated_name(time: float) -> str:
@@ -81,8 +76,3 @@ def _delete_replaced(index: dict[Path, Source | None], newest: Source, keep: int
         else:
             kept.append(path)
     return spared
-
-
-def former_leftovers(directory: Path) -> list[Path]:
-    """Find what looks like the temporary files of an earlier version's interrupted backup."""
-    return sorted(path for pattern in _FORMER_SCRATCH for path in directory.glob(pattern))

@@ -11,8 +11,10 @@ from typing import Final, TypeVar
 
 from msgspec import json, msgpack
 
+from agent.backup import migrations
 from agent.backup.archive import BackupError
 from agent.backup.erasures import Erased, Installation, Line
+from agent.backup.tables import Tables
 from agent.chat.turns import api_keys
 from agent.documents.config import DocumentsConfig
 from agent.documents.crdt.entries import Kind, Summary
@@ -20,13 +22,10 @@ from agent.documents.damage import DAMAGE
 from agent.documents.erasure import archive, intents
 from agent.documents.erasure.records import Extent, is_replay, request_in
 from agent.documents.keys import DocumentKey
-from agent.documents.partitions.partition import decode_position
 from agent.documents.replica import ERASURES, decode_change, decode_entry, decode_version
-from agent.documents.replication.core.clock import CausalClock
-from agent.documents.replication.core.partitions import PARTITIONS, REPLICA_ID_LENGTH
+from agent.documents.replication.core.partitions import REPLICA_ID_LENGTH
 from agent.documents.replication.core.roster import KnownReplica
-from agent.documents.storage.database import Database, Row, StorageError
-from agent.documents.storage.formats import ARCHIVE_RELEASE, FormatNumber, has_partitions
+from agent.documents.storage.database import ConfigurationError, Database, Row, StorageError
 from agent.documents.storage.sqlite import FILE_NAME
 from agent.documents.store import DEPARTURE, JOINING
 from agent.documents.stored_names import FlagPrefix
@@ -70,22 +69,15 @@ def _check_entry(data: bytes) -> None:
 
 
 class StoreReader:
-    """Reads one replica, given a function that runs a statement on each of its servers."""
+    """Reads one replica, on all its servers."""
 
-    def __init__(self, servers: Sequence[archive.Query], *, has_flags: bool) -> None:
+    def __init__(self, tables: Tables) -> None:
         self.damaged: set[str] = set()
         """The documents with rows that could not be decoded, and were left out."""
-        self._servers = servers
-        first = servers[0]
-        ((number, self.region, self.created),) = first("SELECT format, region, created FROM @replica")
-        oldest_release, store_format = FormatNumber.decode(number)
-        if not store_format:
-            raise BackupError("name the servers in the order of documents.postgres")
-        self.has_partitions = has_partitions(store_format)
-        self._has_archive = oldest_release >= ARCHIVE_RELEASE
-        self._partitions = range(PARTITIONS if self.has_partitions else 1)
-        rows = first("SELECT name, value FROM @flags") if has_flags else []  # version 0.2 has none
-        self._flags: dict[str, str] = dict(rows)
+        self._tables = tables
+        self._servers = tables.servers
+        ((self.region, self.created),) = self._servers[0]("SELECT region, created FROM @replica")
+        self._flags = tables.flags()
 
     @property
     def is_catching_up(self) -> bool:
@@ -108,7 +100,7 @@ class StoreReader:
                 found.add(Line(intent.subject, intent.due_at, intent.user_only))
             elif intent is not None:
                 found.add(Line(intent.subject, 0, intent.user_only, repeat_at=intent.due_at))
-        for partition in self._partitions:
+        for partition in self._tables.partitions:
             for user, data in self._entries(api_keys.COLLECTION, partition):
                 if revoked_at := self._decoded(_revocation_in, api_keys.COLLECTION, user, data):
                     found.add(Line(user, 0, keys_revoked_at=revoked_at))
@@ -123,16 +115,16 @@ class StoreReader:
                     erased = Erased(subject, user_only)
                     if erased in erasures and extent.time >= erasures[erased]:
                         holders[erased] |= 1 << partition
-        return {erased: at for erased, at in erasures.items() if holders[erased].bit_count() < len(self._partitions)}
+        return {erased: at for erased, at in erasures.items() if holders[erased].bit_count() < len(self._tables.partitions)}
 
     def inventory(self) -> Inventory:
         """Decode every row of a SQLite store."""
         (query,) = self._servers
-        prefix = "partition_" if self.has_partitions else ""
+        prefix = self._tables.prefix
         self._check_rows(f"{prefix}entries", "document, data", _check_entry)
         self._check_rows(f"{prefix}changes", "document, data", decode_change)
         self._check_rows(f"{prefix}documents", "id, version", decode_version)
-        if self.has_partitions:
+        if self._tables.has_summaries:
             self._check_rows("partition_documents", "id, summary", msgpack.Decoder(Summary).decode)
         for subject, data in self._archived():
             self._decoded(archive.check, ERASURES, subject, data)
@@ -155,13 +147,10 @@ class StoreReader:
             self.damaged.add(DocumentKey(collection, name).label)
             return None
 
-    def _query_all(self, statement: str, *parameters: object) -> list[Row]:
-        return [row for query in self._servers for row in query(statement, *parameters)]
-
     def _entries(self, collection: str, partition: int) -> Iterator[Row]:
         """Read each entry's document and data, some documents at a time."""
-        prefix, scope = ("@partition_", f"part = {partition}") if self.has_partitions else ("@", "TRUE")
-        where = f"WHERE {scope} AND collection = ?"
+        prefix = f"@{self._tables.prefix}"
+        where = f"WHERE {self._tables.scope(partition)} AND collection = ?"
         select_names = f"SELECT id FROM {prefix}documents {where} AND id > ? ORDER BY id LIMIT ?"
         select_entries = f"SELECT document, data FROM {prefix}entries {where} AND document > ? AND document <= ?"
         for query in self._servers:
@@ -172,12 +161,12 @@ class StoreReader:
                 after = last
 
     def _archived(self) -> Iterator[tuple[str, bytes]]:
-        for query in self._servers if self._has_archive else ():
+        for query in self._servers if self._tables.has_archive else ():
             for rows in archive.row_pages(query):
                 yield from ((subject, data) for _, subject, data in rows)
 
     def _erasure_entries(self) -> Iterator[tuple[int, str, bytes]]:
-        for partition in self._partitions:
+        for partition in self._tables.partitions:
             yield from ((partition, subject, data) for subject, data in self._entries(ERASURES, partition))
         for subject, data in self._archived():
             for copy in self._decoded(archive.unpack, ERASURES, subject, data) or ():
@@ -188,17 +177,8 @@ class StoreReader:
         first = self._servers[0]
         ((lineage, roster),) = first("SELECT lineage, roster FROM @replica, @replicator")
         peers = msgpack.decode(roster, type=dict[str, KnownReplica]) if roster else {}
-        writers = {origin[:REPLICA_ID_LENGTH] for clock in self._clocks() for origin in clock.seen}
+        writers = {origin[:REPLICA_ID_LENGTH] for clock in self._tables.clocks() for origin in clock.seen}
         return {lineage, *writers, *(known.progress.lineage for known in peers.values())}
-
-    def _clocks(self) -> list[CausalClock]:
-        if not self.has_partitions:
-            rows = self._servers[0]("SELECT data FROM @clocks")
-            return [msgpack.decode(data, type=CausalClock) for (data,) in rows]
-        positions = [decode_position(data) for (data,) in self._query_all("SELECT data FROM @positions")]
-        if any(position.server >= len(self._servers) for position in positions):
-            raise BackupError("the store has more servers: name each one of documents.postgres")
-        return [clock for position in positions for clock in position.applied.values()]
 
 
 @contextmanager
@@ -208,12 +188,14 @@ def of_file(path: Path) -> Iterator[StoreReader]:
     def query(statement: str, *parameters: object) -> list[Row]:
         return database.execute(statement.replace("@", ""), parameters).fetchall()
 
+    def has_table(name: str) -> bool:
+        return bool(query("SELECT 1 FROM sqlite_master WHERE name = ?", name))
+
     try:
         with closing(sqlite3.connect(f"{path.resolve().as_uri()}?mode=ro", uri=True)) as database:
             database.execute("BEGIN")
-            has_flags = bool(query("SELECT 1 FROM sqlite_master WHERE name = 'flags'"))
-            yield StoreReader([query], has_flags=has_flags)
-    except (sqlite3.Error, ValueError, *DAMAGE) as error:
+            yield StoreReader(migrations.tables_of([query], has_table))
+    except (sqlite3.Error, ConfigurationError, ValueError, *DAMAGE) as error:
         raise BackupError(f"cannot read the document store {path}: {error}") from None
 
 
@@ -236,7 +218,7 @@ def connected(config: DocumentsConfig) -> Iterator[Sequence[Database]]:
 
 
 def of_databases(databases: Sequence[Database]) -> StoreReader:
-    return StoreReader([database.query for database in databases], has_flags=databases[0].has_table("flags"))
+    return StoreReader(migrations.tables_of([database.query for database in databases], databases[0].has_table))
 
 
 @contextmanager

@@ -140,7 +140,7 @@ class Cell:
         return await self.service.on_replica(partition, job, Phase.WRITE, needs or [], fresh=True)
 
     def collections(self, partition: int) -> list[str]:
-        return list(self.service.state.received[self.service.holder_of(partition)])
+        return list(self.service.state.received[partition])
 
     async def documents_of(self, name: str) -> list[DocumentKey]:
         partition = partition_of(name)

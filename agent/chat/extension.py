@@ -2,14 +2,11 @@
 
 from collections import defaultdict
 from types import MappingProxyType
-from typing import Final
 
 from msgspec import MsgspecError, Raw
 from msgspec.json import Decoder, encode
 
 from agent.chat.conversations import branches
-from agent.chat.conversations.conversation_model import MESSAGES
-from agent.chat.conversations.stored_message import merge_versions
 from agent.chat.indexes import message_index, vector_rows
 from agent.chat.indexes.memory_model import is_memory, shared_key
 from agent.chat.indexes.persona_index import PersonaIndex
@@ -23,7 +20,6 @@ from agent.documents.interface.routes import Extension
 from agent.documents.interface.service import Rendered
 from agent.documents.keys import DocumentKey
 
-FORMER_MESSAGES_MAX: Final = 1000
 _decode_sections = Decoder(dict[str, dict[str, Raw]]).decode
 
 
@@ -68,18 +64,6 @@ class ChatExtension(Extension):
     documents_of = staticmethod(ownership.persona_documents)
     share_of_namesake = staticmethod(ownership.share_of_namesake)
     arrange_export = staticmethod(_fold_personas)
-
-    def needs_this_release(self, key: DocumentKey, document: Document, added: list[Entry]) -> bool:
-        """Version 0.4 drops a message's parts in an edit. Version 0.3 cuts a long conversation, but does not find a spread one."""
-        if key.collection != COLLECTION:
-            return False
-        if not ids.is_spread(key.id) and document.event_counts.get(MESSAGES, 0) > FORMER_MESSAGES_MAX:
-            return True
-        for entry in added:
-            may_have_parts = entry.path == MESSAGES and b'"parts":' in entry.value
-            if may_have_parts and any(version.parts for version in merge_versions([entry]).versions()):
-                return True
-        return False
 
     def drop_derived(self, replica: Replica, key: DocumentKey) -> bool:
         return key.collection == COLLECTION and (message_index.drop_some(replica, key) or vector_rows.drop_some(replica, key))

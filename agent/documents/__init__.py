@@ -9,8 +9,8 @@ Each layer imports only those below it, which `.importlinter` enforces:
 | `forwarding` | Takes an operation to the agent that owns the document's partition | The event loop |
 | `service`, `scanner` | Queue jobs for the storage thread, and long reads beside it | The event loop |
 | `engine` | Runs all waiting jobs as one batch: one statement loads what they need, and one commits | The storage thread |
-| `legacy`, `replication` | Hold the first storage format; stream the logs to other regions | The storage thread |
-| `partitions`, `erasure` | Hold the current format; remove a subject's data | The storage thread |
+| `migrations`, `replication` | Convert what earlier releases have stored; stream the logs to other regions | The storage thread |
+| `partitions`, `erasure` | Hold the stored format; remove a subject's data | The storage thread |
 | `replica`, `store` | Apply an edit with the CRDTs of `agent.documents.crdt`, and log it as a change | The storage thread |
 | `storage` | The SQL of both engines | Any thread but the event loop's |
 

@@ -18,7 +18,7 @@ class Edit(Struct, frozen=True, array_like=True, gc=False):
     added: list[Entry]
     removed_events: list[str]
     replaced: int = 0
-    """How many entries the added events have replaced. An owner before version 0.6 does not say."""
+    """How many entries the added events have replaced."""
 
 
 def edit_of(change: Change, document: Document, added: list[Entry], removed: list[EntryId]) -> Edit | None:

@@ -28,10 +28,6 @@ class StorageHooks(Generic[ReplicaT]):
     indexes: Mapping[str, type[CollectionIndex[ReplicaT]]] = MappingProxyType({})
     """By collection, an index that exists without being configured."""
 
-    def needs_this_release(self, key: DocumentKey, document: Document, added: list[Entry]) -> bool:
-        """Whether an earlier release would lose data when it changes the document."""
-        return False
-
     # -- change streams
 
     def can_push(self, key: DocumentKey, document: Document, added: list[Entry]) -> bool:

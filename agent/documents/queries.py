@@ -55,4 +55,4 @@ class ExportPart(Struct, frozen=True, array_like=True):
     documents: list[Rendered]
     more: bool
     rooms: dict[int, list[bytes]] = {}
-    """Always empty. Version 0.3 has the field."""
+    """Always empty. It is part of the wire format."""

@@ -1,10 +1,10 @@
-"""Documents with their causal clocks and one change log: a whole unpartitioned store, or one partition. All calls block."""
+"""Documents with their causal clocks and one change log: one partition, as the jobs of a batch see it. All calls block."""
 
 import heapq
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
-from typing import Any, ClassVar, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 from msgspec.msgpack import Decoder, encode
 
@@ -21,11 +21,9 @@ from agent.documents.edits import edit_of
 from agent.documents.keys import DocumentKey
 from agent.documents.replication.core.clock import EMPTY, CausalClock
 from agent.documents.replication.core.messages import DocumentState, SnapshotEnd
-from agent.documents.replication.core.partitions import PARTITIONS
 from agent.documents.replication.core.positions import Clocks, Cut, IndexState
 from agent.documents.storage.batches import Term
 from agent.documents.storage.database import Database, Row, StorageError
-from agent.documents.storage.formats import HOOKS_RELEASE
 from agent.documents.store import SKEW_MAX_S, Store
 from agent.documents.stored_names import FlagPrefix, InternalCollection, MarkerPath, RequestPrefix, SubjectPrefix
 from agent.runtime.compiled import mypyc_attr
@@ -99,23 +97,12 @@ class Replica(ABC):
 
     A local `write` turns an edit into a `Change` that names its causes, and `_record` logs and applies it. A peer's change enters through
     `accept`, and reaches `_apply` once its causes have. Either way, `_update` saves the document, and `_derive` updates the indexes and
-    notifies the watchers. Subclasses supply the storage of their format.
+    notifies the watchers. `Partition` supplies the storage.
 
     Statements put `$` before table names. `{scope}` selects this part's rows, and `{part}` starts the values of a new one.
     """
 
-    window_bytes: ClassVar[int]
-    """How much may be in flight to one peer."""
-    deflate_bits: ClassVar[int]
-    has_owner: ClassVar[bool]
-    """Only one agent changes it at a time. That agent can keep hints about it, and spread a long job over several batches."""
-    admits_oldest_agents: ClassVar[bool]
-    """Agents of version 0.2 may use it too. They maintain no terms, and know only the first layout of an application's documents."""
-    time_column: ClassVar[str]
-    size_column: ClassVar[str]
-    """SQL for when a document last changed here, and for its size. Each is NULL if that is not stored."""
-
-    def __init__(self, store: Store, database: Database, partition: int | None) -> None:
+    def __init__(self, store: Store, database: Database, partition: int) -> None:
         self.store = store
         self.config = store.config
         self.database = database
@@ -131,20 +118,12 @@ class Replica(ABC):
         self.hints: DocumentCache[Any] = DocumentCache(HINTS_MAX)
         """What an application has learned about documents, and keeps right in `CollectionIndex.on_update`."""
 
-    @property
-    def partitions(self) -> Sequence[int]:
-        """Those whose documents it holds."""
-        return range(PARTITIONS) if self.partition is None else [self.partition]
-
     # -- storage
 
     def sql(self, statement: str) -> str:
         """Fill in this replica's tables and scope."""
-        partition = self.partition
-        if partition is None:
-            return statement.replace("$", "@").format(scope="TRUE", part="")
         with_tables = statement.replace("$", "@partition_")
-        return with_tables.format(scope=f"part = {partition}", part=f"{partition}, ")
+        return with_tables.format(scope=f"part = {self.partition}", part=f"{self.partition}, ")
 
     @abstractmethod
     def query(self, statement: str, *parameters: object) -> list[Row]:
@@ -168,19 +147,19 @@ class Replica(ABC):
         except IncompleteError:
             return view(self.document(key))
 
-    def _partial(self, key: DocumentKey) -> Document:
-        return self.document(key)
+    @abstractmethod
+    def _partial(self, key: DocumentKey) -> Document: ...
 
+    @abstractmethod
     def load(self, key: DocumentKey, selection: Selection | None = None) -> Document:
         """The document with at least the selected events. It replaces the one that an earlier call has returned."""
-        return self.document(key)
 
+    @abstractmethod
     def substitute(self, key: DocumentKey, document: Document | None) -> None:
-        """Use this in place of the stored document, or with None read that again. Only partitions can."""
-        return
+        """Use this in place of the stored document, or with None read that again."""
 
-    def can_load_in_parts(self, document: Document) -> bool:
-        return False
+    @abstractmethod
+    def can_load_in_parts(self, document: Document) -> bool: ...
 
     def events_before(self, key: DocumentKey, event: Entry, count: int) -> list[list[Entry]]:
         """The entries of the events that precede one in its log, oldest first."""
@@ -201,9 +180,9 @@ class Replica(ABC):
         rows = self.query("SELECT version FROM $documents WHERE {scope} AND collection = ? AND id = ?", *key)
         return decode_version(rows[0][0]) if rows else {}
 
+    @abstractmethod
     def is_settled(self, key: DocumentKey) -> bool:
         """Whether the document can change only through a later batch of this agent, so that its value may be cached."""
-        return True
 
     def changes_of_request(self, key: DocumentKey, request: str) -> list[Change]:
         """The document's logged changes with this idempotency key."""
@@ -229,8 +208,7 @@ class Replica(ABC):
         return position, *key, change.origin, change.sequence, change.request, subject, self.database.now(), data
 
     def keep_hint(self, key: DocumentKey, hint: object) -> None:
-        if self.has_owner:
-            self.hints.put(key, hint, 1)
+        self.hints.put(key, hint, 1)
 
     # -- secondary indexes
 
@@ -256,48 +234,48 @@ class Replica(ABC):
     def origin(self) -> str: ...
 
     @property
+    @abstractmethod
     def received(self) -> Clocks:
         """What is in the log or has been applied."""
-        return self.clocks
 
     @property
-    def log_end(self) -> int:
-        return self.revision
+    @abstractmethod
+    def log_end(self) -> int: ...
 
     @property
+    @abstractmethod
     def waiting_from(self) -> int:
         """The log position from which changes may not have been applied yet."""
-        return self.log_end + 1
 
     @property
+    @abstractmethod
     def congestion(self) -> float:
         """The size of the changes that wait for their causes, as a multiple of what is wanted."""
-        return 0.0
 
     @property
+    @abstractmethod
     def is_installing(self) -> bool:
         """Whether some documents are ahead of the clocks, because a snapshot is being installed in steps."""
-        return False
 
     @property
+    @abstractmethod
     def is_merging(self) -> bool:
         """Whether a snapshot is being installed, or waits only for its turn."""
-        return False
 
+    @abstractmethod
     def check_merged(self, key: DocumentKey | None = None) -> None:
         """Raise MergingError if a snapshot is changing the document, or with None any."""
-        return
 
+    @abstractmethod
     def has_in_memory(self, after: int) -> bool:
         """Whether `read_log` needs no statement."""
-        return False
 
     def clock(self, collection: str) -> CausalClock:
         return self.clocks.get(collection, EMPTY)
 
+    @abstractmethod
     def qualify(self, origin: str) -> str:
         """An origin's name in the vectors of the whole replica."""
-        return origin
 
     def read_log(self, after: int, limit: int) -> Sequence[tuple[int, bytes | None, Change | None]]:
         """Positions, with the change if it is in memory. The data of large ones is left out, to bound memory."""
@@ -311,9 +289,9 @@ class Replica(ABC):
     def accept(self, change: Change, data: bytes) -> None:
         """Take a peer's change that follows the received clock. `data` is its encoding in the peer's log."""
 
+    @abstractmethod
     def apply_received(self) -> None:
         """Apply the accepted changes that wait only for other partitions."""
-        return
 
     @abstractmethod
     def accept_snapshot(self, end: SnapshotEnd, chunks: list[int]) -> None:
@@ -323,17 +301,17 @@ class Replica(ABC):
     def cut(self, reader: Database) -> Cut | None:
         """The state that a new read transaction sees, or None if no snapshot can be read from it. Any thread may call this."""
 
+    @abstractmethod
     def causes_of(self, cut: Cut) -> dict[str, dict[str, int]]:
         """By collection, what the other partitions must have received before a peer may install a snapshot of the cut."""
-        return {}
 
     @abstractmethod
     def on_erasure(self, subject: str, before: Vector) -> None:
         """The subject's erasure record has changed. `before` covers the requests that it already had."""
 
+    @abstractmethod
     def due_for_erasure(self, key: DocumentKey, document: Document) -> list[Entry]:
         """The entries that the erasures in `erasing` have yet to remove, and that a write could mix with new data."""
-        return []
 
     # -- writes
 
@@ -450,13 +428,13 @@ class Replica(ABC):
             replaced = sorted(document.expiries.values(), key=Entry.order)[:-1]
             self.write(key, Write(partial(Editor.drop, entries=replaced), stamp=0))
 
-    def _dependencies(self, collection: str) -> dict[str, int]:
-        return {}
+    @abstractmethod
+    def _dependencies(self, collection: str) -> dict[str, int]: ...
 
     def _apply(self, change: Change) -> None:
         """Apply a change that follows the applied clock. One without a document only marks a point in the collection's history."""
         key = DocumentKey(change.collection, change.document)
-        self._set_clock(change.collection, self.clock(change.collection).advance(change), change.stamp)
+        self._set_clock(change.collection, self.clock(change.collection).advance(change))
         if change.document:
             document, added, removed = self.inspect(key, lambda document: (document, *document.apply(change.adds, change.removes)))
             self._update(key, document, added, removed, change)
@@ -483,17 +461,17 @@ class Replica(ABC):
                 subject = max(effect.subject for effect in own.effects)
                 self.write(key, Write(undo, subject, RequestPrefix.UNDO + own.request, own.fingerprint, unlimited=True))
 
-    def join(self, collection: str, theirs: CausalClock, stamp: int, states: Iterable[DocumentState]) -> None:
+    def join(self, collection: str, theirs: CausalClock, states: Iterable[DocumentState]) -> None:
         """Merge a snapshot of one collection into the current batch."""
         ours = self.clock(collection)
-        self._set_clock(collection, ours.join(theirs), stamp)
+        self._set_clock(collection, ours.join(theirs))
         for state in states:
             key = DocumentKey(collection, state.document)
             document = self.document(key)
             their_ids = {*state.unchanged, *(entry.id for entry in state.entries)}
             self._update(key, document, *document.join(ours.seen, state.entries, their_ids, theirs.seen))
 
-    def _set_clock(self, collection: str, clock: CausalClock, stamp: int) -> None:
+    def _set_clock(self, collection: str, clock: CausalClock) -> None:
         self.clocks[collection] = clock
 
     def _update(
@@ -503,9 +481,6 @@ class Replica(ABC):
         self.revision += 1
         conflicts = count_conflicts(document, self.store.resolvers.get(key.collection, {})) if document.conflicts else 0
         self._save(key, document, added, removed, conflicts)
-        admits_older = self.store.oldest_release < HOOKS_RELEASE
-        if admits_older and any(hooks.needs_this_release(key, document, added) for hooks in self.store.extensions):
-            self.store.refuse_older_releases(HOOKS_RELEASE)
         try:
             if not document.is_being_deleted:
                 self._derive(key, document, added, removed, change)

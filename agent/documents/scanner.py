@@ -19,19 +19,17 @@ QUICK_THREADS: Final = 2
 class Reader:
     """Sees the committed rows of some partitions on one server. Statements use `$` and `{scope}` like a replica's."""
 
-    def __init__(self, database: Database, partitions: list[int] | None) -> None:
+    def __init__(self, database: Database, partitions: list[int]) -> None:
         self.engine = database.engine
-        self.is_partitioned = partitions is not None
         self._database = database
-        self._prefix = "@" if partitions is None else "@partition_"
-        self._scope = "TRUE" if partitions is None else f"part IN ({', '.join(map(str, partitions))})"
+        self._scope = f"part IN ({', '.join(map(str, partitions))})"
 
     def query(self, statement: str, *parameters: object) -> list[Row]:
-        return self._database.query(statement.replace("$", self._prefix).format(scope=self._scope), *parameters)
+        return self._database.query(statement.replace("$", "@partition_").format(scope=self._scope), *parameters)
 
     def has_index(self, name: str) -> bool:
-        """Whether the database has a complete index. `name` lacks the format's prefix."""
-        return self._database.has_index(self._prefix.removeprefix("@") + name)
+        """Whether the database has a complete index. `name` lacks the prefix for which `$` stands."""
+        return self._database.has_index(f"partition_{name}")
 
 
 class Scanner:
@@ -59,21 +57,21 @@ class Scanner:
             raise NotOwnerError
         return results
 
-    def _places(self, partitions: Sequence[int]) -> dict[int, list[int] | None]:
+    def _places(self, partitions: Sequence[int]) -> dict[int, list[int]]:
         service = self._service
         if not all(map(service.serves, partitions)):
             raise NotOwnerError
-        if not service.state.has_partitions:
-            return {0: None}
+        if not service.state.is_open:
+            raise ApiError(503, "storage_unavailable", service.storage_error or "the document store is not open yet", NO)
         places = defaultdict(list)
         for partition in partitions:
             places[service.state.positions[partition].server].append(partition)
         return dict(places)
 
-    def _scan_all(self, places: dict[int, list[int] | None], scan: Callable[[Reader], T], slow: bool) -> list[T]:
+    def _scan_all(self, places: dict[int, list[int]], scan: Callable[[Reader], T], slow: bool) -> list[T]:
         return [self._scan(server, partitions, scan, slow) for server, partitions in places.items()]
 
-    def _scan(self, server: int, partitions: list[int] | None, scan: Callable[[Reader], T], slow: bool) -> T:
+    def _scan(self, server: int, partitions: list[int], scan: Callable[[Reader], T], slow: bool) -> T:
         key = threading.get_ident(), server
         if key in self._connections:
             self._connections[key].set_patience(patient=slow)

@@ -33,6 +33,7 @@ from agent.documents.replication.partitioned import split_by_size
 from agent.documents.residency import Residency
 from agent.documents.stats import DocumentStats
 from agent.documents.storage.database import Database
+from agent.documents.storage.formats import FORMAT
 from agent.documents.store import JOINING, Changed, Environment, Need, NotOwnerError
 from agent.documents.watchers import Watchers
 from agent.runtime.api.errors import NO, ApiError, bad
@@ -44,6 +45,7 @@ VERIFY_ID_S: Final = 2.0
 """After a restart, writes wait this long for peers to verify the replica's ID, which avoids taking a new one."""
 DELETION_POLL_S: Final = 0.05
 DELETION_WAIT_S: Final = 60.0
+MIGRATION_LOG_S: Final = 5.0
 _BEING_DELETED: Final = "being_deleted"
 
 
@@ -126,6 +128,11 @@ class DocumentService:
         self._outage_polls = 0
         self.is_misconfigured = False
         """The database has refused this agent's settings ever since it started."""
+        self.migrated: float | None = None
+        """While the store is being migrated, the share that is done."""
+        self._migration_logged_at = -MIGRATION_LOG_S
+        self.on_refused: Callable[[str], None] = lambda reason: None
+        """Receives the reason why this agent cannot work beside another, and so must exit."""
         self.on_owners: Callable[[Owners], None] = lambda owners: None
         self.change_listeners: list[Callable[[Changed | None, State], None]] = []
         """Each receives the documents that a commit has changed, or None for any, and the last state in which they had not."""
@@ -152,19 +159,14 @@ class DocumentService:
 
     @property
     def shares_partitions(self) -> bool:
-        return self.state.has_partitions and self.database.shared
-
-    @property
-    def may_share_partitions(self) -> bool:
-        """Whether other agents may own partitions of this store. That includes a shared database that has never been reached."""
-        return self.database.shared and not self.state.has_single_log
+        return self.state.is_open and self.database.shared
 
     @property
     def is_cut_off(self) -> bool:
         """Whether this owner's storage fails or its lease has ended, so that other owners may have its partitions."""
         if self.health.works and time.monotonic() < self.state.lease_until:
             return False
-        return self.may_share_partitions
+        return self.database.shared
 
     @property
     def is_impaired(self) -> bool:
@@ -188,12 +190,7 @@ class DocumentService:
 
     @property
     def partitions(self) -> range:
-        """An unpartitioned store counts as one."""
-        return range(PARTITIONS if self.state.has_partitions else 1)
-
-    def holder_of(self, partition: int) -> int:
-        """The one of `partitions` that stores this partition's documents."""
-        return partition % len(self.partitions)
+        return range(PARTITIONS)
 
     def has_lost(self, partition: int, version: Vector, seen: Vector) -> bool:
         """Whether a version covers changes beyond `seen` whose author no longer exists to send them."""
@@ -205,7 +202,7 @@ class DocumentService:
         if self.is_leaving or self.is_replaced:
             return False
         state = self.state
-        if partition in state.owned or not state.has_partitions:
+        if partition in state.owned or not state.is_open:
             return True
         return state.positions[partition].server in state.down  # the request then fails with the cause
 
@@ -222,6 +219,8 @@ class DocumentService:
 
     async def wait_joined(self, deadline: float) -> None:
         """A new replica must not report that a document is missing while it may only be behind."""
+        if self.migrated is not None:
+            await self.wait_for(lambda: self.state.is_open, deadline)
         if not self.state.is_open:
             await self.refresh()
         if not await self.wait_for(lambda: self.has_joined, deadline):
@@ -265,7 +264,7 @@ class DocumentService:
         return self.worker.submit(lambda: run(list(map(self.worker.engine.store.replica, partitions))), phase, need, fresh=fresh)
 
     def index_of(self, collection: str) -> CollectionIndex[Replica] | None:
-        """The object that maintains the collection's terms. A change of format replaces it, and the storage thread calls it."""
+        """The object that maintains the collection's terms. The storage thread calls it."""
         return self.worker.engine.store.indexes.get(collection)
 
     async def inspect(self, key: DocumentKey, view: Callable[[Document], T], selection: Selection | None = None) -> Versioned[T]:
@@ -449,16 +448,12 @@ class DocumentService:
 
     # -- events
 
-    def _on_message(self, peer: str, format: int, message: Any) -> None:
-        if self.worker.is_busy or self.database.is_full:
+    def _on_message(self, peer: str, message: Any) -> None:
+        if not self.state.is_open or self.worker.is_busy or self.database.is_full:
             return  # the next heartbeat reveals a dropped message
         pieces = split_by_size(message, STREAMED_BYTES_MAX) if isinstance(message, PartitionMessages) else [(message, 0)]
         for piece, size in pieces:
-            self.worker.post(partial(self._receive, peer, format, piece), Phase.RECEIVE, size)
-
-    def _receive(self, peer: str, format: int, message: Any) -> None:
-        if self.worker.engine.store.format == format:
-            self.worker.engine.replicator.receive(peer, message)
+            self.worker.post(partial(self.worker.engine.replicator.receive, peer, piece), Phase.RECEIVE, size)
 
     def on_received(self, keys: Collection[DocumentKey] | None) -> None:
         """Invalidate the documents for which a batch is about to commit a peer's changes, or with None all."""
@@ -481,7 +476,14 @@ class DocumentService:
 
     def on_outcome(self, outcome: Outcome) -> None:
         self.is_misconfigured = outcome.is_misconfigured and not self.state.is_open
-        if outcome.state is not None:
+        if outcome.migrated is not None:
+            self._note_migration(outcome.migrated)
+        elif outcome.is_refused:
+            self.on_refused(outcome.error)
+        elif outcome.state is not None:
+            if self.migrated is not None:
+                self.migrated = None
+                self.log.info("documents_upgraded", format=FORMAT)
             self.health.on_batch("")
             self._on_commit(outcome.state, outcome.changed, outcome.messages)
         elif outcome.error:
@@ -489,6 +491,13 @@ class DocumentService:
         else:
             self._invalidate(None)
             self._announce(None, self.state)
+
+    def _note_migration(self, share: float) -> None:
+        self.migrated = share
+        self.health.on_batch("")
+        if self._loop.time() - self._migration_logged_at >= MIGRATION_LOG_S:
+            self._migration_logged_at = self._loop.time()
+            self.log.info("documents_upgrading", done=share, text=f"converting the document store to format {FORMAT}: {share:.0%} done")
 
     def _announce(self, changed: Changed | None, before: State) -> None:
         for listener in self.change_listeners:
@@ -500,9 +509,8 @@ class DocumentService:
         if state.owned and not earlier.owned:
             self.others_work_until = 0.0  # it was learned before this owner's database worked, so it says nothing about the next outage
         if self.network is not None:
-            self.network.format = state.format
             for peer, message in messages:
-                self.network.send(peer, state.format, message)
+                self.network.send(peer, message)
             if messages:
                 self.network.transport.flush()
             if (state.links, state.owned) != (earlier.links, earlier.owned):

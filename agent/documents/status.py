@@ -6,9 +6,9 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from agent.documents.legacy import upgrade
+from agent.documents.migrations.peers import REMEDY
 from agent.documents.replica import ERASURES, FENCES
-from agent.documents.replication.core.messages import SPREADS_PERSONAS, Owners
+from agent.documents.replication.core.messages import Owners
 from agent.documents.replication.core.positions import Clocks, combine
 from agent.documents.replication.core.roster import REACHABLE_S, KnownReplica
 from agent.documents.replication.network import GossipedAgent, Network
@@ -16,6 +16,7 @@ from agent.documents.replication.streams import region_of
 from agent.documents.service import DocumentService
 from agent.documents.stats import SHOWN_MAX, CatchUp, PeerStatus, ReplicaStatus
 from agent.documents.storage.database import READ_ONLY
+from agent.documents.storage.formats import FORMAT
 from agent.documents.store import JOINING, RECOVERING
 from agent.documents.stored_names import InternalCollection
 
@@ -81,12 +82,8 @@ class Status:
 
     def lacking_our_writes(self) -> list[KnownReplica]:
         """The reachable replicas that have not confirmed the writes of this leaving one."""
-        return [known for known in self._service.replicas if self.is_reachable(known) and self._lacks_our_writes(known)]
-
-    def _lacks_our_writes(self, known: KnownReplica) -> bool:
-        if known.progress.holds is None:  # version 0.2 does not report it
-            return self.backlog(known) > 0
-        return self._service.state.id not in known.progress.holds
+        own = self._service.state.id
+        return [known for known in self._service.replicas if self.is_reachable(known) and own not in (known.progress.holds or ())]
 
     def staying_regions(self) -> set[str]:
         """The regions with a reachable replica that is not leaving."""
@@ -101,21 +98,9 @@ class Status:
         if service.network is None:
             return {}
         labels = {known.label() for known in service.replicas}
-        databases = {region_of(label) for label in labels if "/postgres-" in label}
-        if service.database.shared:
-            databases.add(service.region)
         known_ids = {service.state.id, *service.state.replaced, *(known.progress.replica for known in service.replicas)}
-
-        def has_reported(name: str, agent: GossipedAgent) -> bool:
-            """Version 0.2 does not advertise its replica's ID."""
-            if name in labels:
-                return True
-            if agent.store.is_old:
-                return region_of(name) in databases
-            return agent.store.replica in known_ids
-
         leaders = {name: agent for name, agent in service.network.agents.items() if agent.leads}
-        return {name: agent for name, agent in leaders.items() if not has_reported(name, agent)}
+        return {name: agent for name, agent in leaders.items() if name not in labels and agent.store.replica not in known_ids}
 
     def undiscovered(self, collection: str) -> list[str]:
         """Peers that may have data but have not reported yet."""
@@ -174,8 +159,8 @@ class Status:
             if silent_s > DISCOVERY_S:
                 region, _, agent_name = name.partition("/")
                 problem = "no connection to its documents port, {}:{}".format(*agent.place)
-                if agent.store.format != service.state.format:
-                    problem = f"it has storage format {agent.store.format}; run `pilotfish documents upgrade`"
+                if agent.store.format != FORMAT:
+                    problem = f"it has storage format {agent.store.format}; {REMEDY}"
                 peer: PeerStatus = {
                     "id": "",
                     "name": agent_name,
@@ -203,13 +188,12 @@ class Status:
             held = Counter({name: sum(clock.seen.values()) for name, clock in combine(partitions).items()})
             return round((held & wanted).total() / wanted.total(), 3)
 
-        received = [position.received() for position in state.positions] or state.received
+        received = [position.received() for position in state.positions]
         return {"received": share(received), "applied": share(state.applied)}
 
     def report(self) -> ReplicaStatus:
         service = self._service
         state = service.state
-        upgrading = state.has_single_log and upgrade.UPGRADE in state.flags
         servers = Counter(position.server for position in state.positions)
         collections = {name for clocks in state.received for name in clocks}
         error = service.storage_error
@@ -226,12 +210,12 @@ class Status:
             "backlog": max(map(self.backlog, service.replicas), default=0),
             "conflicts": service.stats.conflicts,
             "replicas": self.peers(),
-            "format": state.format,
+            "format": FORMAT if state.is_open else 0,
             "joining": JOINING in state.flags,
             "recovering": RECOVERING in state.flags,
-            "partitions": dict(sorted(Counter(state.owners.names).items())) if state.has_partitions else {},
+            "partitions": dict(sorted(Counter(state.owners.names).items())) if state.is_open else {},
             "servers": [servers[index] for index in range(len(service.config.servers))] if servers else [],
-            "upgrade": upgrade.progress(state.flags[upgrade.UPGRADE]) if upgrading else None,
+            "upgrade": service.migrated,
             "catch_up": self._catch_up() if JOINING in state.flags else None,
             "failures": service.stats.failures.describe(),
             "differing": service.stats.differing,
@@ -260,12 +244,3 @@ def client_status(network: Network, owners: Owners) -> ReplicaStatus:
         "replicas": [],
         "partitions": dict(sorted(Counter(owners.names).items())),
     }
-
-
-def outdated_agents(service: DocumentService, needed: int = SPREADS_PERSONAS) -> list[str]:
-    """The agents and replicas that are known to lack a protocol, by default that of version 0.4."""
-    names = {name for name, protocol in service.state.protocols.items() if protocol < needed}
-    names.update(known.label() for known in service.replicas if known.progress.protocol < needed)
-    if service.network is not None:
-        names.update(name for name, agent in service.network.agents.items() if agent.store.is_old)
-    return sorted(names)

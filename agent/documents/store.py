@@ -1,4 +1,4 @@
-"""What both storage formats share: the replica's identity, and the transactions that the storage thread runs. All calls block.
+"""The replica's identity, and the transactions that the storage thread runs. All calls block.
 
 A store must never reuse a sequence number. It takes a new ID when its file, agent name or PostgreSQL timeline changes, and then catches up
 before it serves. Where a managed service hides the timeline, every server restart counts as such a change. Elsewhere a restart may be a
@@ -10,10 +10,9 @@ in place, so its first write waits up to two seconds to sync with all peers, and
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
 from random import Random
-from typing import TYPE_CHECKING, ClassVar, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec.msgpack import encode
 
@@ -26,13 +25,12 @@ from agent.documents.edits import Edit
 from agent.documents.hooks import StorageHooks
 from agent.documents.indexes.definitions import indexes_of
 from agent.documents.keys import DocumentKey
-from agent.documents.replication.core.partitions import partition_of
-from agent.documents.replication.core.positions import Clocks
+from agent.documents.replication.core.partitions import PARTITIONS, partition_of
+from agent.documents.replication.core.positions import Clocks, Position
 from agent.documents.resolvers import load_resolver
 from agent.documents.stats import DocumentStats
 from agent.documents.storage import formats
-from agent.documents.storage.database import FLAGS_SCHEMA, ConfigurationError, Database, FormatChangedError, Row
-from agent.documents.storage.formats import RELEASE, FormatNumber
+from agent.documents.storage.database import FLAGS_SCHEMA, REPLICA_SCHEMA, ConfigurationError, Database, OutdatedError, Row
 from agent.documents.stored_names import FlagPrefix
 from agent.runtime.compiled import mypyc_attr
 
@@ -52,8 +50,6 @@ FAILOVER: Final = "failover"
 RESTORE: Final = "restore"
 DEPARTURE: Final = "departure"
 """The store had caught up when its agent stopped, and the other replicas went on without it."""
-UNDECIDED: Final = FlagPrefix.UNDECIDED
-"""The flag of a new store until it knows which format its cluster uses."""
 _SET_FLAG: Final = "INSERT INTO @flags VALUES (?, ?) ON CONFLICT (name) DO UPDATE SET value = excluded.value"
 
 
@@ -104,9 +100,7 @@ def cause_of_move(previous: str, location: str) -> str:
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Store(ABC):
-    """A batch is `prepare`, any number of jobs, and `commit`. After a StorageError, call `abort` and then `open`."""
-
-    format: ClassVar[int]
+    """The store as the jobs of a batch see it. `PartitionedStore` runs the batches."""
 
     def __init__(self, environment: Environment) -> None:
         self.environment = environment
@@ -123,9 +117,6 @@ class Store(ABC):
         self.indexes = indexes_of(self.config, self.resolvers, built_in)
         self.followed_collections = {name for webhook in self.config.webhooks.values() for name in webhook.collections}
         self.is_open = False
-        self.oldest_release = 0
-        self.may_share_with_older = self.database.shared
-        """An agent of an earlier release may be using the same database."""
         self.mutations = 0
         """Rises whenever a job changes something, which only an abort can take back."""
         self.is_reading = False
@@ -146,30 +137,8 @@ class Store(ABC):
         """Documents changed since the worker last reset this. None: any may have changed."""
 
     @abstractmethod
-    def open(self) -> None: ...
-
-    @abstractmethod
-    def prepare(self, needs: Sequence[Need], *, writes: bool, fresh: bool) -> None:
-        """Begin a batch, and load what its jobs need.
-
-        `fresh` makes the batch see everything that any agent of this replica has committed.
-        """
-
     def prefetch(self, keys: Iterable[DocumentKey], selection: Selection | None = None) -> None:
         """Load documents that a job is about to read: whole, or only with the selected events."""
-        return
-
-    def end_batch(self) -> None:
-        """Release what the batch has loaded."""
-        return
-
-    def reading(self) -> AbstractContextManager[None]:
-        """Read at one point in time."""
-        return nullcontext()
-
-    def received_keys(self) -> set[DocumentKey] | None:
-        """The documents whose cached values must be dropped before the commit. None: all."""
-        return set()
 
     def commit(self) -> None:
         self._committed_verified = self.id_verified
@@ -180,11 +149,6 @@ class Store(ABC):
         self.id_verified = self._committed_verified
         self.is_open = False
 
-    @property
-    def next_poll_s(self) -> float | None:
-        """When to run a batch even if no job arrives."""
-        return None
-
     @abstractmethod
     def replica(self, partition: int) -> "Replica":
         """The part of the store that holds this partition's documents. Raises NotOwnerError."""
@@ -193,28 +157,15 @@ class Store(ABC):
     def replicas(self) -> "Sequence[Replica]":
         """The parts that this agent serves."""
 
-    @property
-    def has_snapshots_to_install(self) -> bool:
-        """Whether `received` counts a snapshot that is not in the tables yet."""
-        return False
-
     @abstractmethod
     def applied(self) -> list[Clocks]:
         """By partition, including those of other agents."""
 
-    def received(self) -> list[Clocks]:
-        return self.applied()
-
-    def hurry_merge(self) -> None:
-        """Merge the snapshot behind the last MergingError in one step, because a job that keeps failing batches would disturb more."""
-        return
+    @abstractmethod
+    def received(self) -> list[Clocks]: ...
 
     @abstractmethod
     def confirmed_erasures(self) -> dict[str, int]: ...
-
-    @abstractmethod
-    def count_conflicts(self) -> int:
-        """Documents with unresolved conflicts, in the whole replica."""
 
     def delete_expired(self) -> bool:
         """Delete some documents whose time is up. Returns whether more may be due."""
@@ -243,25 +194,9 @@ class Store(ABC):
         """Create a missing store, and give a copy its own ID. Returns the ID that was stored, and leaves a write transaction open."""
         database = self.database
         history = database.open()
-        is_new = not database.has_table("replica")
-        if not database.has_table("flags"):
-            database.create(FLAGS_SCHEMA)
-        if is_new:
-            format = formats.create_tables(database)
-            first = self._new_id()
-            values = format, first, first, self.region, database.locate(history), self.environment.wall_time()
-            database.execute("INSERT INTO @replica VALUES (?, ?, ?, ?, ?, ?, 0, 0)", *values)
-            database.execute("INSERT INTO @replicator VALUES ('', 0, 0, ?)", b"")
-            database.execute("INSERT INTO @flags VALUES (?, ''), (?, ''), (?, '')", JOINING, UNDECIDED, FlagPrefix.ARCHIVES_ERASURES)
-        ((number,),) = database.query("SELECT format FROM @replica")
-        self.oldest_release, found = FormatNumber.decode(number)
-        if self.oldest_release > RELEASE:
-            raise ConfigurationError(f"the store holds data that this version would damage; run version 0.{self.oldest_release} or later")
-        if not found:
-            raise ConfigurationError("documents.postgres must begin with the region's first server, and keep the servers in their order")
-        formats.check_supported(found)
-        if found != self.format:
-            raise FormatChangedError(f"the store has format {found}")
+        if not database.has_table("replica"):
+            self._create(history)
+        self._check_format()
         ((self.id, self.lineage, region, previous, self.created),) = database.query(
             "SELECT id, lineage, region, location, created FROM @replica"
         )
@@ -274,7 +209,7 @@ class Store(ABC):
         elif database.shared and region != self.region:
             raise ConfigurationError(f"the database belongs to region {region!r}, not {self.region!r}; each region needs its own")
         self.load_flags()
-        if self._note_start(0) and self.id == stored_id and self._needs_id_after_restart():
+        if self._note_start(0) and self.id == stored_id:
             self.id = self._new_id()
             database.execute("UPDATE @replica SET id = ?", self.id)
         if self.id != stored_id:
@@ -282,6 +217,31 @@ class Store(ABC):
             database.execute(_SET_FLAG, RECOVERING, began_at)
             self.flags = {**self.flags, RECOVERING: began_at}
         return stored_id
+
+    def _create(self, history: str) -> None:
+        database = self.database
+        database.create(REPLICA_SCHEMA)
+        database.create(FLAGS_SCHEMA)
+        database.create_partitioned()
+        first = self._new_id()
+        values = formats.NUMBER, first, first, self.region, database.locate(history), self.environment.wall_time()
+        database.execute("INSERT INTO @replica VALUES (?, ?, ?, ?, ?, ?)", *values)
+        database.execute("INSERT INTO @replicator VALUES (0, ?)", b"")
+        database.execute("INSERT INTO @flags VALUES (?, ''), (?, '')", JOINING, FlagPrefix.ARCHIVES_ERASURES)
+        position = Position()
+        for partition in range(PARTITIONS):
+            database.execute("INSERT INTO @positions VALUES (?, ?, ?)", partition, position.number, encode(position))
+
+    def _check_format(self) -> None:
+        """Also keeps the releases that would damage what this one writes from opening the store."""
+        ((number,),) = self.database.query("SELECT format FROM @replica")
+        found = formats.format_of(number)
+        if not found:
+            raise ConfigurationError("documents.postgres must begin with the region's first server, and keep the servers in their order")
+        if found < formats.FORMAT:
+            raise OutdatedError(f"the store has format {found}")
+        if number < formats.NUMBER and not self.database.is_read_only:
+            self.database.execute("UPDATE @replica SET format = ?", formats.NUMBER)
 
     def begin_recovery(self) -> None:
         self.set_flag(RECOVERING, repr(self.database.now()))
@@ -301,24 +261,9 @@ class Store(ABC):
         self.flags = {**self.flags, name: started}
         return recorded is not None and not self._has_lost_nothing(server, recorded)
 
+    @abstractmethod
     def _has_lost_nothing(self, server: int, last_start: str) -> bool:
         """Whether this agent can tell that a restarted server still has every commit."""
-        return False
-
-    def _needs_id_after_restart(self) -> bool:
-        """False for an unpartitioned store without other replicas, whose listing cursors would not survive a new ID."""
-        ((roster,),) = self.database.query("SELECT roster FROM @replicator")
-        return formats.has_partitions(self.format) or len(roster) > len(encode({}))
-
-    def refuse_older_releases(self, release: int) -> None:
-        """Keep earlier releases from opening the store.
-
-        Call in the batch that stores something which they would damage. It must not lock out agents that are still running.
-        """
-        if not self.may_share_with_older:
-            number = FormatNumber(release, self.format).encode()
-            self.execute("UPDATE @replica SET format = ? WHERE format < ?", number, number)
-            self.oldest_release = release
 
     def _new_id(self) -> str:
         return f"{self.environment.random.getrandbits(48):012x}"

@@ -20,7 +20,7 @@ class SubjectPrefix:
 
 
 FORMER_EPHEMERAL_PREFIX: Final = SubjectPrefix.CHAT_OWNER
-"""Version 0.4 used one prefix for both. It means `EPHEMERAL` only on a document's tombstone and in the key of a time to live."""
+"""Stored entries may also have this prefix in place of `EPHEMERAL`. It means that only on a tombstone and in the key of a time to live."""
 
 
 class DocumentPrefix:
@@ -82,8 +82,8 @@ class FlagPrefix:
     """Of a flag, which one replica keeps for itself."""
 
     ARCHIVES_ERASURES: Final = "archives erasures"
+    """Every new store gets it, with an empty value. Agents of 0.8 archive only if it is set."""
     COPYING_ARCHIVE: Final = "copying archive"
-    """Its value is empty in a store that version 0.6 or later has created."""
     COMPARED: Final = "compared "
     DIFFERENCE: Final = "difference "
     EMBEDDED: Final = "embedded "

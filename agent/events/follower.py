@@ -19,7 +19,6 @@ from agent.documents.crdt.entries import Change
 from agent.documents.damage import readable_version
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import Replica, Write
-from agent.documents.replication.core.partitions import partition_of
 from agent.documents.service import DocumentService
 from agent.documents.store import Need, NotOwnerError
 from agent.events.delivery import Delivery
@@ -45,18 +44,18 @@ class Sent(NamedTuple):
 
 
 class Feed(NamedTuple):
-    records: dict[int, dict[str, Progress]]
-    rows: list[tuple[int, str, bytes, float | None]]
-    """Revision, ID, version, and in format 2 the time of the change."""
+    records: dict[str, Progress]
+    rows: list[tuple[int, str, bytes, float]]
+    """Revision, ID, version, and the time of the change."""
     seen: dict[str, int]
     revision: int
 
 
 class Follower:
-    """`partitions` share the feed: one in format 2, and all in format 1. `baseline` applies if the webhook is new."""
+    """Delivers one partition's changes of a collection. `baseline` applies if the webhook is new."""
 
     def __init__(
-        self, service: DocumentService, receiver: Receiver, events: Events, collection: str, partitions: range, baseline: dict[str, int]
+        self, service: DocumentService, receiver: Receiver, events: Events, collection: str, partition: int, baseline: dict[str, int]
     ) -> None:
         self.pending: dict[str, Delivery] = {}
         self.sent: OrderedDict[str, Sent] = OrderedDict()
@@ -66,17 +65,17 @@ class Follower:
         self._receiver = receiver
         self._events = events
         self._collection = collection
-        self._keys = {partition: progress.record_key(receiver.name, collection, partition) for partition in partitions}
-        self._home = partitions[0]
+        self._key = progress.record_key(receiver.name, collection, partition)
+        self._partition = partition
         self._replica = service.state.id
         self._baseline = baseline
         self._epoch: int | None = None
         self._revision: int | None = None
-        self._queued: dict[int, dict[str, int]] = {partition: {} for partition in partitions}
+        self._queued: dict[str, int] = {}
         """The changes that have been delivered or are pending."""
         self._reached: dict[str, dict[str, int]] = {}
         """Documents that have been delivered beyond `_queued`."""
-        self._saved: dict[int, Progress] = {}
+        self._saved: Progress | None = None
         self._owned_at = 0.0
         """When the latest successful write began, which proves that no other owner had taken over."""
         self._is_sender = False
@@ -96,8 +95,8 @@ class Follower:
             while True:
                 self.wake.clear()
                 settled_before = self._owned_at if is_synced(self._owned_at) else 0.0
-                feed = await self._service.on_replica(self._home, self._read, need=self._record_needs())
-                records = feed.records[self._home]
+                feed = await self._service.on_replica(self._partition, self._read, need=Need(self._key))
+                records = feed.records
                 if self._epoch not in (None, progress.epoch_of(records)):
                     raise NotOwnerError  # a new follower starts from the beginning
                 self._epoch = progress.epoch_of(records)
@@ -113,10 +112,6 @@ class Follower:
                 elif not has_more:
                     await self._sleep(SAVE_S if is_unsaved else RENEW_S / 4)
 
-    def _record_needs(self) -> list[Need]:
-        """The progress records, for a batch to load."""
-        return [Need(key) for key in self._keys.values()]
-
     async def _sleep(self, seconds: float) -> None:
         timer = asyncio.get_running_loop().call_later(seconds, self.wake.set)
         try:
@@ -125,8 +120,8 @@ class Follower:
             timer.cancel()
 
     def _read(self, replica: Replica) -> Feed:
-        records = {partition: progress.read(replica.document(key)) for partition, key in self._keys.items()}
-        own = records[self._home].get(self._replica)
+        records = progress.read(replica.document(self._key))
+        own = records.get(self._replica)
         after = self._revision
         if after is None:
             after = own.revision if own else 0
@@ -146,28 +141,25 @@ class Follower:
 
     def _adopt_progress(self, feed: Feed) -> None:
         """Continue from any record that is ahead of ours. One that is only different comes from the other side of a partition."""
-        for partition, records in feed.records.items():
-            own_first = sorted(records, key=lambda replica: replica != self._replica)
-            recorded = [records[replica].done for replica in own_first]
-            for done in recorded or [self._baseline]:
-                if descends(done, self._queued[partition]):
-                    self._queued[partition] = done
+        own_first = sorted(feed.records, key=lambda replica: replica != self._replica)
+        recorded = [feed.records[replica].done for replica in own_first]
+        for done in recorded or [self._baseline]:
+            if descends(done, self._queued):
+                self._queued = done
 
     def _undelivered_after(self, name: str, version: dict[str, int], feed: Feed) -> dict[str, int] | None:
         """The changes of a document that need no event. None if an event has shown this version, and none of ours can have followed it."""
         if name in self.sent:
             reached = self.sent[name].reached
             return None if descends(reached, version) else reached
-        partition = partition_of(name)
-        after = merge(self._queued[partition], self._reached.get(name, {}))
-        vectors = [after, *(record.done for record in feed.records[partition].values())]
+        after = merge(self._queued, self._reached.get(name, {}))
+        vectors = [after, *(record.done for record in feed.records.values())]
         return None if any(descends(done, version) for done in vectors) else after
 
     def _advance(self, feed: Feed, deliveries: asyncio.TaskGroup) -> bool:
         """Start deliveries, and stop at a document that this agent cannot send now. Returns whether to read a further page."""
         self._adopt_progress(feed)
-        for revision, name, encoded_version, stored_at in feed.rows:
-            changed_at = stored_at or time.time()
+        for revision, name, encoded_version, changed_at in feed.rows:
             if name in self.pending:
                 self.pending[name].has_changed = True
                 self.pending[name].changed_at = changed_at
@@ -186,7 +178,7 @@ class Follower:
         if len(feed.rows) == PAGE:
             return True
         self._revision = feed.revision
-        self._queued = {partition: merge(queued, feed.seen) for partition, queued in self._queued.items()}
+        self._queued = merge(self._queued, feed.seen)
         self._reached = {name: reached for name, reached in self._reached.items() if not descends(feed.seen, reached)}
         return False
 
@@ -234,9 +226,9 @@ class Follower:
         if len(self.sent) > REMEMBERED_MAX:
             del self.sent[next(iter(self.sent))]
 
-    def _progress(self, partition: int) -> Progress:
+    def _progress(self) -> Progress:
         """The progress to record, which stops short of every pending document."""
-        done = self._queued[partition]
+        done = self._queued
         revision = self._revision or 0
         for pending in self.pending.values():
             done = {origin: min(sequence, pending.after.get(origin, 0)) for origin, sequence in done.items()}
@@ -245,30 +237,24 @@ class Follower:
 
     async def _save(self) -> bool:
         """Returns whether progress remains to be saved."""
-        current = {partition: self._progress(partition) for partition in self._keys}
-        saved = self._saved.get(self._home)
+        current = self._progress()
+        saved = self._saved
         age_s = abs(time.time() - saved.time) if saved else RENEW_S
         has_progressed = self._is_sender and self._differs_from_saved(current)
         if age_s < (SAVE_S if has_progressed else RENEW_S):
             return has_progressed
 
         def write(replica: Replica) -> Change:
-            changes = []
-            for partition, key in self._keys.items():
-                edit = partial(progress.write, replica=self._replica, progress=current[partition])
-                changes.append(replica.write(key, Write(edit)))
-            return changes[-1]
+            return replica.write(self._key, Write(partial(progress.write, replica=self._replica, progress=current)))
 
         began = self._service.now()
-        await self._service.transact(self._keys[self._home], write, self._record_needs())
+        await self._service.transact(self._key, write, Need(self._key))
         self._saved = current
         self._owned_at = began
         return False
 
-    def _differs_from_saved(self, current: dict[int, Progress]) -> bool:
-        """Whether a partition's delivered changes are not those of its saved record. One that was never saved does not count."""
-        home = current[self._home]
-        is_first_pass = bool(self.pending) and not any(home.done.values())  # only the revision shows its progress
-        if is_first_pass and home.revision != self._saved.get(self._home, home).revision:
-            return True
-        return any(record.done != self._saved.get(partition, record).done for partition, record in current.items())
+    def _differs_from_saved(self, current: Progress) -> bool:
+        """Whether the delivered changes are not those of the saved record. False before the first save."""
+        saved = self._saved or current
+        is_first_pass = bool(self.pending) and not any(current.done.values())  # only the revision shows its progress
+        return current.done != saved.done or (is_first_pass and current.revision != saved.revision)

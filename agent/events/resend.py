@@ -70,18 +70,17 @@ class ResendApi:
 def _restart(query: ResendQuery, replica: Replica) -> None:
     if query.is_emptied:
         stale_destinations.clear(replica.store, query.webhook)
-    for partition in replica.partitions:
-        for collection in query.collections:
-            key = progress.record_key(query.webhook, collection, partition)
-            epoch = progress.epoch_of(progress.read(replica.document(key))) + 1
-            replica.write(key, Write(partial(progress.write, replica=replica.store.id, progress=Progress({}, 0, time.time(), epoch))))
+    for collection in query.collections:
+        key = progress.record_key(query.webhook, collection, replica.partition)
+        epoch = progress.epoch_of(progress.read(replica.document(key))) + 1
+        replica.write(key, Write(partial(progress.write, replica=replica.store.id, progress=Progress({}, 0, time.time(), epoch))))
 
 
 def _unfinished(query: ResendQuery, replica: Replica) -> dict[str, int]:
     """By collection, the revision that this replica has reached. A record counts no change as done until its first pass has ended."""
     revisions = {}
     for collection in query.collections:
-        records = progress.read(replica.document(progress.record_key(query.webhook, collection, replica.partition or 0)))
+        records = progress.read(replica.document(progress.record_key(query.webhook, collection, replica.partition)))
         if not any(any(record.done.values()) for record in records.values()):
             own = records.get(replica.store.id)
             revisions[collection] = own.revision if own else 0

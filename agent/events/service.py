@@ -14,7 +14,6 @@ from agent.chat.conversations.changes import ConversationChanges
 from agent.documents.changes import progress
 from agent.documents.engine.jobs import State
 from agent.documents.forwarding.forwarder import Forwarder, Operation
-from agent.documents.replication.core.partitions import PARTITIONS
 from agent.documents.scanner import Scanner
 from agent.documents.service import DocumentService
 from agent.documents.status import DISCOVERY_S, Status
@@ -33,7 +32,7 @@ class FeedId(NamedTuple):
     replica: str
     webhook: str
     collection: str
-    partitions: range
+    partition: int
 
 
 class Repeat(Struct, frozen=True, array_like=True):
@@ -92,14 +91,10 @@ class Webhooks:
         state = self._service.state
         if not self._service.has_joined or self._service.is_leaving or self._service.database.is_read_only:
             return set()
-        if state.has_partitions:
-            shares = [range(partition, partition + 1) for partition in state.owned]
-        else:
-            shares = [range(PARTITIONS)] if state.leads else []
         feeds: set[FeedId] = set()
         for webhook, collections in self._collections.items():
             for collection in collections:
-                feeds.update(FeedId(state.id, webhook, collection, share) for share in shares)
+                feeds.update(FeedId(state.id, webhook, collection, partition) for partition in state.owned)
         return feeds
 
     async def run(self) -> None:
@@ -131,7 +126,7 @@ class Webhooks:
     def _wake(self, earlier: State, state: State) -> None:
         changed = state.changed_since(earlier)
         for feed, (follower, _) in self._followers.items():
-            if (feed.partitions[0], feed.collection) in changed or (feed.partitions[0], progress.COLLECTION) in changed:
+            if (feed.partition, feed.collection) in changed or (feed.partition, progress.COLLECTION) in changed:
                 follower.wake.set()
 
     def _reconcile(self) -> None:
@@ -144,10 +139,10 @@ class Webhooks:
             task.cancel()
             self._hand_overs.start(self._hand_over(feed, former))
         for feed in wanted - self._followers.keys():
-            baseline = self._baseline.clock(feed.partitions[0], feed.collection).seen
+            baseline = self._baseline.clock(feed.partition, feed.collection).seen
             receiver = self.receivers[feed.webhook]
             events = self._events[feed.webhook]
-            follower = Follower(self._service, receiver, events, feed.collection, feed.partitions, baseline)
+            follower = Follower(self._service, receiver, events, feed.collection, feed.partition, baseline)
             self._followers[feed] = follower, asyncio.create_task(self._follow(follower, feed.collection))
 
     async def _hand_over(self, feed: FeedId, former: Follower) -> None:
@@ -158,7 +153,7 @@ class Webhooks:
                 await asyncio.wait([delivery.request])
                 documents.setdefault(name, delivery.after)
         if documents:
-            repeat = Repeat(feed.webhook, feed.collection, feed.partitions[0], documents)
+            repeat = Repeat(feed.webhook, feed.collection, feed.partition, documents)
             with suppress(ApiError):
                 deadline = asyncio.get_running_loop().time() + HAND_OVER_S
                 await self._forwarder.call(repeat.partition, _REPEAT, repeat, deadline)
@@ -166,7 +161,7 @@ class Webhooks:
     async def _repeat(self, repeat: Repeat, peer: str) -> bool:
         for feed, (follower, task) in self._followers.items():
             is_same_feed = feed.webhook == repeat.webhook and feed.collection == repeat.collection
-            if is_same_feed and repeat.partition in feed.partitions and not task.done():
+            if is_same_feed and repeat.partition == feed.partition and not task.done():
                 for name, after in repeat.documents.items():
                     follower.repeat(name, after)
                 return True

@@ -112,6 +112,7 @@ class AgentContext(ABC):
         """Out of service for a recovery, but not shutting down."""
         self.shutdown = asyncio.Event()
         """Set it to make the process drain and exit."""
+        self.exit_code = 0
         self.loop_lag_s = 0.0
         self.loop_lag_max_s = 0.0
         counts = dict.fromkeys(RELOAD_RESULTS, 0)
@@ -132,6 +133,13 @@ class AgentContext(ABC):
         self.admin_middlewares: list[Middleware] = []
         self.admin_tls: tuple[str, SSLContext] | None = None
         """An additional admin listener."""
+
+    def refuse_to_run(self, reason: str) -> None:
+        """End the process like a failed start, for a cause that shows only after `Feature.start` has returned."""
+        if not self.exit_code:
+            self.log.error("cannot start", error=reason)
+            self.exit_code = 2
+            self.shutdown.set()
 
     def provide(self, key: ServiceKey[T], service: T) -> T:
         """Publish a service to other features, and return it."""

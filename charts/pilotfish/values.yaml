@@ -274,8 +274,7 @@ platform:
   redisSecret: ""
   # The same for the L3 tier. Linked regions must share that server, which bounds how stale their objects can be.
   redisL3Secret: ""
-  # Give [linked regions](../../docs/operations/regions.md) global locks and strong documents. Once they have them, their
-  # coordinators cannot be rolled back to 0.3.
+  # Give [linked regions](../../docs/operations/regions.md) global locks and strong documents.
   globalConsensus: true
   # The `…-rooms` Service, to which your ingress routes browsers.
   rooms:

@@ -35,7 +35,7 @@ from agent.documents.scanner import Scanner
 from agent.documents.service import DocumentService
 from agent.documents.stats import DocumentStats
 from agent.documents.status import Status
-from agent.documents.storage.database import PARTITIONED
+from agent.documents.storage.formats import FORMAT
 from agent.documents.storage.postgres import PostgresDatabase
 from agent.documents.upkeep.periodic import Upkeep
 from agent.features.documents.extensions import EXTENSIONS
@@ -112,7 +112,7 @@ class SimulatedNetwork:
             asyncio.get_running_loop().call_soon(self._switch.networks[peer].on_forwarded, self.name, payload)
         return peer in self.connected
 
-    def send(self, peer: str, format: int, message: bytes) -> None:
+    def send(self, peer: str, message: bytes) -> None:
         """The leader's state, which says nothing while there is only one region."""
 
     def guard_for(self, peer: str) -> None:
@@ -182,7 +182,7 @@ class Simulation:
         for number in range(count):
             owner = Owner(self.switch, number, url, self._log)
             await owner.upkeep.start()
-            self.switch.stores[owner.name] = GossipedAgent(Advertisement(PARTITIONED, "0", joining=True), (owner.name, 0), leads=False)
+            self.switch.stores[owner.name] = GossipedAgent(Advertisement(FORMAT, "0", joining=True), (owner.name, 0), leads=False)
             self.owners[owner] = self._tasks.create_task(owner.upkeep.run())
         await until(lambda: all(owner.service.has_joined and owner.service.state.owned for owner in self.owners))
 

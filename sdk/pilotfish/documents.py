@@ -278,18 +278,6 @@ class Documents:
         result = await self.request("GET", f"/v1/subjects/{segment(subject)}/erasure", {}, wait_s=wait_s)
         return _erasure_of(result)
 
-    async def upgrade(self) -> dict[str, Any]:
-        """Start the irreversible conversion to the partitioned storage format, and return the status. Needs the admin role."""
-        return await self.request("POST", "/v1/documents", {}, {"format": 2})
-
-    async def spread_personas(self) -> dict[str, Any]:
-        """Irreversibly partition personas by user, and return the status. Needs the admin role, and raises Conflict until that is safe."""
-        return await self.request("POST", "/v1/documents", {}, {"format": 2, "personas": "by_user"})
-
-    async def compact_erasures(self) -> dict[str, Any]:
-        """Irreversibly compress a store's uncompressed erasure records, and return the status. Needs the admin role."""
-        return await self.request("POST", "/v1/documents", {}, {"format": 2, "erasures": "compact"})
-
     async def resend(self, webhook: str, *, emptied: bool = False) -> int:
         """Have all stored data sent to a webhook again, and return the number of documents. Needs the admin role.
 

@@ -107,18 +107,6 @@ class Documents:
         """The progress of an earlier `erase`."""
         return self._portal.run(self.asynchronous.erasure(subject, wait_s=wait_s))
 
-    def upgrade(self) -> dict[str, Any]:
-        """Start the irreversible conversion to the partitioned storage format, and return the status. Needs the admin role."""
-        return self._portal.run(self.asynchronous.upgrade())
-
-    def spread_personas(self) -> dict[str, Any]:
-        """Irreversibly partition personas by user, and return the status. Needs the admin role, and raises Conflict until that is safe."""
-        return self._portal.run(self.asynchronous.spread_personas())
-
-    def compact_erasures(self) -> dict[str, Any]:
-        """Irreversibly compress a store's uncompressed erasure records, and return the status. Needs the admin role."""
-        return self._portal.run(self.asynchronous.compact_erasures())
-
     def resend(self, webhook: str, *, emptied: bool = False) -> int:
         """Have all stored data sent to a webhook again, and return the number of documents. Needs the admin role.
 

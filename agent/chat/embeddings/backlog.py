@@ -18,7 +18,7 @@ from agent.chat.personas.model import COLLECTION
 from agent.chat.scoring.meaning import Model
 from agent.documents.interface.jobs import Phase, Replica
 from agent.documents.interface.scans import id_scans
-from agent.documents.interface.service import Changed, DocumentService, State
+from agent.documents.interface.service import FORMAT, Changed, DocumentService, State
 from agent.documents.interface.terms import backfill
 from agent.documents.keys import DocumentKey
 from agent.documents.stored_names import FlagPrefix
@@ -95,7 +95,7 @@ class Backlog:
         if changed is None:
             self._settled.clear()
         for key in filter(_has_texts, changed or ()):
-            partition = self._service.holder_of(key.partition)
+            partition = key.partition
             self._settled.discard(partition)
             is_far_behind = partition in self._cursors and self._cursors[partition].unread > 0
             if is_far_behind and len(self._queue) < LIVE_QUEUED_MAX:
@@ -103,11 +103,8 @@ class Backlog:
                 self._queue.move_to_end(key, last=False)
 
     def _served(self) -> list[int]:
-        """Where several agents serve the same documents, the leader embeds them."""
         service = self._service
-        if service.state.has_partitions:
-            return [partition for partition in sorted(service.state.owned) if service.serves(partition)]
-        return [0] if service.state.leads or not service.database.shared else []
+        return [partition for partition in sorted(service.state.owned) if service.serves(partition)]
 
     def __len__(self) -> int:
         """About how many documents are left. 0 only if none is."""
@@ -130,10 +127,10 @@ class Backlog:
         index = service.worker.engine.store.indexes[COLLECTION]
         assert isinstance(index, PersonaIndex)
         index.keeps_vectors = True
-        identity = f"{service.state.id}.{service.state.format}.{index.signature}.{model.tag:x}"
+        identity = f"{service.state.id}.{FORMAT}.{index.signature}.{model.tag:x}"
         self._cursors = {one: cursor for one, cursor in self._cursors.items() if one in served and cursor.identity == identity}
         self._settled.intersection_update(self._cursors)
-        for key in [key for key in self._queue if service.holder_of(key.partition) not in self._cursors]:
+        for key in [key for key in self._queue if key.partition not in self._cursors]:
             del self._queue[key]
         has_room = len(self._queue) < QUEUED_MAX
         for partition in served:
@@ -165,8 +162,7 @@ class Backlog:
         cursor = self._cursors[partition]
         if cursor.revision == cursor.saved_revision or time.monotonic() - cursor.saved_at < SAVE_INTERVAL_S:
             return
-        holder_of = self._service.holder_of
-        waiting = [revision for key, revision in self._queue.items() if revision is not None and holder_of(key.partition) == partition]
+        waiting = [revision for key, revision in self._queue.items() if revision is not None and key.partition == partition]
         cursor.saved_revision = min(waiting, default=cursor.revision)
         cursor.saved_at = time.monotonic()
         value = f"{cursor.identity}:{cursor.saved_revision}"

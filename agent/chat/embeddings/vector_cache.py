@@ -21,8 +21,6 @@ if TYPE_CHECKING:
     from agent.chat.scoring.vectors import VectorSet
 
 STEP_BYTES: Final = 4 * 1024 * 1024
-FOREIGN_LIFETIME_S: Final = 10.0
-"""Where another agent embeds this one's documents, vectors are read again after this long."""
 
 
 @dataclass(slots=True)
@@ -47,12 +45,8 @@ class VectorCache(Section[_Entry]):
     def _entry(self, scope: Scope, model: Model) -> _Entry:
         from agent.chat.scoring.vectors import VectorSet
 
-        state = self._service.state
-        is_foreign = not state.has_partitions and self._service.database.shared and not state.leads
-        if (entry := self.peek(scope)) is not None:
-            is_outdated = is_foreign and time.monotonic() - entry.created_at > FOREIGN_LIFETIME_S
-            if is_outdated or entry.vectors.model.tag != model.tag:
-                self._drop(scope)
+        if (entry := self.peek(scope)) is not None and entry.vectors.model.tag != model.tag:
+            self._drop(scope)
         is_new = self.peek(scope) is None
         entry = self._use(scope, lambda: _Entry(VectorSet(model, [])))
         if is_new:

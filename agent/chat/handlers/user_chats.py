@@ -230,8 +230,7 @@ class UserChatApi:
 
     def _in_scope(self, query: ChatQuery, found: set[str]) -> list[DocumentKey]:
         names = set(filter(query.covers, found))
-        holder_of = self._service.holder_of
-        names.update(name for name in query.group_chats if holder_of(DocumentKey(COLLECTION, name).partition) in query.partitions)
+        names.update(name for name in query.group_chats if DocumentKey(COLLECTION, name).partition in query.partitions)
         return [DocumentKey(COLLECTION, name) for name in sorted(names)]
 
     async def _recent_here(self, query: ChatQuery, peer: str) -> RecentPart:

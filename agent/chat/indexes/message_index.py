@@ -94,7 +94,7 @@ def drop_removed(replica: Replica, key: DocumentKey, change: Change | None) -> b
     drop_former(replica, key)
     (old,) = read_manifests(replica, [key])
     is_long = sum(segment.entries for segment in old.segments) > CHECKED_ENTRIES_MAX
-    if change is None or not replica.has_owner or not is_long:
+    if change is None or not is_long:
         _keep(replica, key, old, [segment for segment in old.segments if is_valid(replica, key, segment)])
         return False
     _keep(replica, key, old, [segment for segment in old.segments if not any(map(segment.covers, change.removes))])
@@ -130,11 +130,3 @@ def drop_former(replica: Replica, key: DocumentKey) -> bool:
     for name, _, data in manifests:
         terms.exchange(replica, key, [name, *(segment.name for segment in _decode_manifest(data).segments)], ())
     return bool(manifests)
-
-
-def drop_invalid(replica: Replica, key: DocumentKey) -> bool:
-    """Remove the segments that have lost entries. Returns whether any segment is left."""
-    (old,) = read_manifests(replica, [key])
-    valid = [segment for segment in old.segments if is_valid(replica, key, segment)]
-    _keep(replica, key, old, valid)
-    return bool(valid)

@@ -109,7 +109,7 @@ class PersonaIndex(CollectionIndex[Replica]):
         if message_index.drop_removed(replica, key, change):
             self.awaiting_check.append(key)
 
-    def repair(self, replica: Replica, key: DocumentKey) -> bool:
+    def repair(self, replica: Replica, key: DocumentKey) -> None:
         ownership.restore_marker(replica, key)
         if ids.conversation_name(key) and message_index.drop_former(replica, key):
             self.awaiting_rebuild.append(key)
@@ -118,9 +118,3 @@ class PersonaIndex(CollectionIndex[Replica]):
                 recency.rebuild(replica, key)
             except UnfinishedError:
                 self.awaiting_rank.append(key)
-        # Beside the oldest agents, this step follows every write. It must then not discard what searches have indexed.
-        may_keep_terms = replica.admits_oldest_agents and self._has_only_search_terms(key)
-        return may_keep_terms and (message_index.drop_invalid(replica, key) or vector_rows.exist(replica, key))
-
-    def _has_only_search_terms(self, key: DocumentKey) -> bool:
-        return bool(ids.conversation_name(key)) and not self.covers(key.id)

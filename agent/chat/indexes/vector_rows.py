@@ -93,10 +93,6 @@ def drop_some(replica: Replica, key: DocumentKey) -> bool:
     return bool(row_keys)
 
 
-def exist(rows: Rows, key: DocumentKey) -> bool:
-    return read_progress(rows, [key]) != [Progress()]
-
-
 # -- memories
 
 

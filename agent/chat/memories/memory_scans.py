@@ -42,7 +42,7 @@ class EmptyScopes:
     def users(self, partition: int, persona: str) -> set[str | None]:
         """Get the set before a scan, and add to it afterwards. A write in between has discarded it."""
         service = self._service
-        if not (service.state.has_partitions and service.serves(partition) and time.monotonic() < service.state.lease_until):
+        if not (service.state.is_open and service.serves(partition) and time.monotonic() < service.state.lease_until):
             return set()
         self._uses += 1
         if self._uses % EMPTY_USES_MAX == 0:
@@ -76,7 +76,7 @@ class IndexScans:
             return new_scan().add(_pages(reader, persona, user))
 
         home = ids.home_partition(user if user and self._layout.is_spread else persona)
-        if user is None or home not in partitions or not self._service.state.has_partitions:
+        if user is None or home not in partitions:
             return await self._scanner.run(partitions, scan, slow=user is None)
         scope = Scope(persona, user)
         if scope in self._cache:

@@ -30,7 +30,7 @@ from agent.chat.personas import ids
 from agent.chat.personas.model import COLLECTION
 from agent.documents.interface.jobs import Replica
 from agent.documents.interface.scans import id_scans
-from agent.documents.interface.service import DocumentService, NotOwnerError
+from agent.documents.interface.service import FORMAT, DocumentService, NotOwnerError
 from agent.documents.keys import DocumentKey
 from agent.documents.replication.core.partitions import partition_of
 from agent.runtime.api.errors import NO, ApiError
@@ -116,7 +116,7 @@ class QdrantIndex:
     @property
     def _identity(self) -> str:
         """Revisions mean something else after either part has changed."""
-        return f"{self._service.state.id}.{self._service.state.format}"
+        return f"{self._service.state.id}.{FORMAT}"
 
     @property
     def _prefix(self) -> str:
@@ -148,7 +148,7 @@ class QdrantIndex:
         """The documents in these partitions with the nearest vectors of the same size. None if Qdrant cannot tell now."""
         if self._is_paused:
             return None
-        feeds = set(map(self._service.holder_of, partitions))
+        feeds = set(partitions)
         try:
             async with asyncio.timeout(SEARCH_S):
                 if not all([await self.follow(feed) for feed in feeds]):
@@ -210,7 +210,6 @@ class QdrantIndex:
     async def follow(self, partition: int) -> bool:
         """Copy a bounded number of changes. Returns whether that was all."""
         service = self._service
-        partition = service.holder_of(partition)
         async with self._following[partition]:
             identity = self._identity
             known = self._copied.get(partition)

@@ -27,7 +27,7 @@ from agent.chat.scoring.meaning import Meaning, MeaningOf
 from agent.chat.scoring.topics import topics_of
 from agent.chat.words import query_words
 from agent.core.clocks.vector import merge
-from agent.documents.interface.jobs import Phase, Replica
+from agent.documents.interface.jobs import Replica
 from agent.documents.interface.owners import Operation
 from agent.documents.interface.scans import Reader, Row, Scanner
 from agent.documents.interface.service import Versioned
@@ -42,7 +42,6 @@ LORE: Final = ""
 """Stands for the user of the memories that have none."""
 SIMILARITY_WEIGHT: Final = 0.25
 """In a recall by both text and embedding. The rest is the text's."""
-INDEX_STEPS_MAX: Final = 8
 UNINDEXED_MAX: Final = 20_000
 """While the index is rebuilt, a recall reads up to this many memories instead."""
 SIMILAR_MIN: Final = 256
@@ -278,14 +277,7 @@ class Recall:
         def replicas() -> list[Replica]:
             return list(dict.fromkeys(map(service.worker.engine.store.replica, partitions)))
 
-        if not await service.worker.submit(lambda: bool(backfill.pending(replicas(), COLLECTION))):
-            return True
-        if len(service.partitions) != 1:
-            return False
-        for _ in range(INDEX_STEPS_MAX):  # in format 1, the latest writes always count as pending
-            if not await service.worker.submit(lambda: backfill.step(replicas(), COLLECTION), Phase.WRITE):
-                return True
-        return False
+        return not await service.worker.submit(lambda: bool(backfill.pending(replicas(), COLLECTION)))
 
     async def _read_all(self, ranking: Ranking, partitions: list[int]) -> list[StoredMemory]:
         """Finds them by their ranking terms, which every version writes alike."""

@@ -1,7 +1,7 @@
 """Stores, forgets and retires a persona's memories.
 
-Each memory is a document. While the store has format 1, version 0.2 may still read it, so memories go to the persona's shared document
-until that is full. In format 2, each write moves some of them out.
+Each memory is a document. A persona's shared document may still hold some, and
+each write moves some of them out.
 
 In the spread layout, a memory about a user lies in that user's partition. All users share one space of memory IDs, so a request that
 names an ID first looks for the places that hold it. It never replaces another user's memory.
@@ -269,19 +269,9 @@ class Memories:
         shared = shared_key(persona)
 
         def edit(replica: Replica) -> Change:
-            if replica.admits_oldest_agents and not replica.document(own).entries:
-                names = replica.document(shared).field(("memories",)).children
-                if memory_id in names or len(names) <= self._config.memories_max:
-                    try:
-                        return replica.write(shared, write)
-                    except EditError as error:
-                        if error.code != "too_large":
-                            raise
             change = replica.write(own, write)
             change = _remove_shared(replica, persona, [memory_id]) or change
-            if not replica.admits_oldest_agents:
-                change = move_shared(replica, persona) or change
-            return change
+            return move_shared(replica, persona) or change
 
         return await self._service.transact(own, edit, [Need(own, None, write.request), Need(shared)])
 
@@ -293,8 +283,6 @@ class Memories:
         shared = shared_key(persona)
 
         def edit(replica: Replica) -> Change:
-            if replica.admits_oldest_agents and not replica.document(own).entries:
-                return replica.write(shared, write._replace(edit=lambda editor: memory_model.remove(editor, memory_id)))
             originals = [stored for stored in read_stored(replica, shared) if stored.memory.id == memory_id]
             after_originals = [stored.entry.stamp + 1 for stored in originals]
             stamp = max([replica.store.stamp_now(), *after_originals])

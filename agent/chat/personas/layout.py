@@ -18,7 +18,7 @@ from agent.chat.personas.ownership import indexing_conversation, move_progress
 from agent.documents.interface.jobs import Replica, Write
 from agent.documents.interface.owners import Forwarder, Operation
 from agent.documents.interface.routes import Consistency, Layout, Requests
-from agent.documents.interface.service import DocumentService, NotOwnerError, ReplicaStatus, State, Status, outdated_agents
+from agent.documents.interface.service import DocumentService, NotOwnerError, ReplicaStatus, State, Status
 from agent.documents.keys import DocumentKey
 from agent.documents.replication.core.partitions import PARTITIONS, partition_of
 from agent.documents.stored_names import InternalCollection
@@ -45,7 +45,7 @@ MOVE: Final = Operation("personas.move", MoveRequest, bool)
 
 
 def has_spread(state: State) -> bool:
-    return state.has_partitions and state.has_received(InternalCollection.PERSONA_LAYOUT)
+    return state.has_received(InternalCollection.PERSONA_LAYOUT)
 
 
 def is_vacated(state: State, key: DocumentKey) -> bool:
@@ -91,11 +91,11 @@ class PersonaLayout(Layout):
     async def spread_if_unused(self) -> None:
         """A cluster that has no persona yet starts with the spread layout."""
         service = self._service
-        if not service.state.has_partitions or self.is_spread or service.state.has_received(COLLECTION):
+        if not service.state.is_open or self.is_spread or service.state.has_received(COLLECTION):
             return
         deadline = asyncio.get_running_loop().time() + ROSTER_WAIT_S
         await service.wait_for(lambda: service.state.replicas is not None, deadline)
-        if service.state.replicas is not None and not outdated_agents(service):
+        if service.state.replicas is not None:
             with suppress(ApiError):  # a read must not fail because the disk is full
                 await self._begin()
 
@@ -103,11 +103,7 @@ class PersonaLayout(Layout):
         """Begin at an operator's request. Raises ApiError."""
         if self.is_spread:
             return
-        if not self._service.state.has_partitions:
-            raise ApiError(409, "conflict", "personas can be spread only in storage format 2", NO)
         await self._service.wait_for(lambda: not self._missing_replicas(), deadline)  # an agent that has just started is still looking
-        if outdated := outdated_agents(self._service):
-            raise ApiError(409, "conflict", f"upgrade these first, which run a version before 0.4: {', '.join(outdated[:10])}", NO)
         if missing := self._missing_replicas():
             raise ApiError(409, "conflict", f"spreading personas needs every replica; waiting for {', '.join(missing[:10])}", NO)
         await self._begin()

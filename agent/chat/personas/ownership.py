@@ -117,7 +117,7 @@ def persona_documents(replica: Replica, subject: str) -> list[DocumentKey]:
     if COLLECTION not in replica.clocks:
         return []
     names = []
-    if replica.partition is not None and InternalCollection.PERSONA_LAYOUT in replica.received:
+    if InternalCollection.PERSONA_LAYOUT in replica.received:
         name = ids.PREFIXES[replica.partition] + subject
         names += id_scans.between(replica, COLLECTION, *ids.range_below(name))
         if "/" in subject and id_scans.has_stored(replica, COLLECTION, name):  # it names one document

@@ -139,8 +139,6 @@ class WordCache(Section[_Entry]):
         service = self._service
         if not service.serves(scope.partition):
             raise NotOwnerError
-        if service.database.shared and not service.state.has_partitions:
-            await service.refresh()  # other agents write the same documents
         has_lease = time.monotonic() < service.state.lease_until
         corpus = await self._cached(scope) if has_lease else None
         if corpus is not None:

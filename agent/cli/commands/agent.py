@@ -143,7 +143,7 @@ async def _serve(path: Path, settings: Settings, log: Logger, alone_s: float, pr
     await admin.stop()
     if probe_server is not None:
         await probe_server.stop()
-    return 0
+    return agent.exit_code
 
 
 def _addresses_in_use(settings: Settings) -> list[str]:

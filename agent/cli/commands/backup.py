@@ -232,7 +232,7 @@ def check_store(file: Path) -> None:
 
 def _update_directory(args: argparse.Namespace, saved: Path, inventory: "Inventory | None", source: "Source") -> None:
     """Extend the list of erasures, and delete the older backups of the same stores."""
-    from agent.backup import rotation
+    from agent.backup import migrations, rotation
 
     directory = saved.parent
     is_dated = args.file.is_dir()
@@ -243,7 +243,7 @@ def _update_directory(args: argparse.Namespace, saved: Path, inventory: "Invento
     if is_dated and (spared := rotation.rotate(saved, source, args.keep)):
         print(f"kept what may be another store's backups, until you delete them: {', '.join(spared)}", file=sys.stderr)
     if args.keep:
-        for leftover in rotation.former_leftovers(directory):
+        for leftover in migrations.former_leftovers(directory):
             print(f"delete {leftover} if an interrupted backup left it: it may hold users' data", file=sys.stderr)
 
 

@@ -16,7 +16,6 @@ from agent.cli.cluster_text import plain
 from agent.cli.unmatched import warn, with_nearest
 from agent.documents.config import LEVELS
 from agent.documents.storage import sqlite
-from agent.documents.storage.formats import has_partitions, has_single_log
 from agent.runtime import scratch
 from pilotfish import Sidecar, SidecarError, Update
 from pilotfish.address import find_api
@@ -82,9 +81,6 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     repair.add_argument("document", nargs="?", default="", help="COLLECTION/ID, as shown by `status` (default: all that differ)")
     repair.add_argument("--discard", action="store_true", help="irreversibly delete that document's entries that are only here instead")
     command("retire", "stop waiting for a replica that is permanently gone", "replica")
-    command("upgrade", "irreversibly convert the cluster's stores to the partitioned format, and show the progress")
-    command("spread-personas", "irreversibly partition the personas of an earlier version by user")
-    command("compact-erasures", "irreversibly compress the erasure records of this replica, if an earlier version created it")
     command("backup", "copy an embedded store, even while its agent runs", "directory", "file")
     command("restore", "install a backup in a new data directory", "file", "directory")
 
@@ -200,16 +196,6 @@ def _administer(documents: Documents, args: argparse.Namespace) -> int:
         return _repair(documents, args)
     if args.command == "resend":
         return _resend(documents, args)
-    if args.command == "upgrade":
-        return _upgrade(documents)
-    if args.command == "spread-personas":
-        documents.spread_personas()
-        print("the agents now move the personas in the background; `pilotfish documents status` shows when each has finished")
-        return 0
-    if args.command == "compact-erasures":
-        documents.compact_erasures()
-        print("this replica now compresses its erasure records in the background")
-        return 0
     if args.command == "status":
         status = documents.status()
         print(json.dumps(status) if args.json else _describe(status))
@@ -262,18 +248,6 @@ def _resend(documents: Documents, args: argparse.Namespace) -> int:
     return 0
 
 
-def _upgrade(documents: Documents) -> int:
-    """The agents do the work, and resume it after a crash, so this only reports."""
-    status, shown = documents.upgrade(), ""
-    while not has_partitions(status["format"]):
-        if (line := status["error"] or f"copied {status['upgrade'] or 0:.0%}") != shown:
-            print(plain(shown := line), flush=True)
-        time.sleep(0.2)
-        status = documents.status()
-    print(f"replica {status['replica']} has format {status['format']}; the other replicas convert themselves as they learn of it")
-    return 0
-
-
 def _embedding_progress(status: dict[str, Any]) -> str:
     parts = [
         f"{status['pending']} chats and memories pending" if status["pending"] else "up to date",
@@ -290,13 +264,8 @@ def _embedding_progress(status: dict[str, Any]) -> str:
 
 def _storage_lines(status: dict[str, Any]) -> list[str]:
     lines = []
-    if has_single_log(status.get("format", 0)) and not status["joining"]:
-        advice = (
-            "`pilotfish documents upgrade` partitions it" if status["upgrade"] is None else f"upgrading, {status['upgrade']:.0%} copied"
-        )
-        lines.append(f"format       {status['format']}: {advice}")
-    if status.get("personas") == "by_persona" and has_partitions(status["format"]):
-        lines.append("personas     one partition each: `pilotfish documents spread-personas` partitions them by user")
+    if (migrated := status.get("upgrade")) is not None:
+        lines.append(f"state        converting to the current format: {migrated:.0%} done")
     if status.get("personas") == "moving":
         lines.append("personas     moving to their users' partitions")
     if embeddings := status.get("embeddings"):

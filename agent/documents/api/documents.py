@@ -7,7 +7,7 @@ from typing import Final
 
 from msgspec.json import Decoder
 
-from agent.documents.api.endpoints import FormatUpgrade, RepairRequest
+from agent.documents.api.endpoints import RepairRequest
 from agent.documents.api.requests import Requests, Response, envelope, path_name, wait_time
 from agent.documents.changes.feed import FeedQuery
 from agent.documents.changes.listing import Listing
@@ -19,7 +19,6 @@ from agent.documents.crdt.render import Resolvers
 from agent.documents.engine.jobs import EDIT_STATUS, Phase
 from agent.documents.keys import DocumentKey, check_name
 from agent.documents.replication.comparison import findings
-from agent.documents.upkeep.periodic import Upkeep
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import NO, ApiError, bad
 
@@ -30,17 +29,15 @@ TTL_MAX_S: Final = 3650 * 86_400.0
 _UPDATE: Final = Decoder(DocumentUpdate)
 _OBJECT: Final = Decoder(plain.JsonObject)
 _REPAIR: Final = Decoder(RepairRequest)
-_UPGRADE: Final = Decoder(FormatUpgrade)
 
 
 class DocumentApi:
     """Handles the routes of documents and replicas, at the owner of the request's partition."""
 
-    def __init__(self, requests: Requests, upkeep: Upkeep) -> None:
+    def __init__(self, requests: Requests) -> None:
         self._requests = requests
         self._service = requests.service
         self._consistency = requests.consistency
-        self._upkeep = upkeep
         self._listing = Listing(requests.service, requests.forwarder)
 
     async def _key(self, call: Call) -> DocumentKey:
@@ -49,16 +46,6 @@ class DocumentApi:
 
     async def status(self, call: Call) -> Response:
         return dict(self._requests.status.report())
-
-    async def upgrade(self, call: Call) -> Response:
-        request = call.read_body(_UPGRADE)
-        if request.erasures:
-            await self._upkeep.format_choice.compact_erasures()
-        if request.personas:
-            await self._requests.layout.spread(self._requests.loop.time() + call.plan.timeout_s * 0.8)
-        elif not request.erasures:
-            await self._upkeep.format_choice.order_upgrade()
-        return await self.status(call)
 
     async def get(self, call: Call) -> Response:
         if b"/" not in call.plan.name:

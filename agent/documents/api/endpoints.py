@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Final, Literal
+from typing import Final
 
 from msgspec import Struct
 
@@ -13,14 +13,6 @@ from agent.documents.crdt.operations import DocumentUpdate
 from agent.documents.indexes.planner import DocumentQuery
 from agent.runtime.api.call import Call
 from agent.runtime.api.declaration import Api, Endpoint, Named, Parameter, ShortForm, for_browsers, needs
-
-
-class FormatUpgrade(Struct, frozen=True, forbid_unknown_fields=True):
-    format: Literal[2]
-    personas: Literal["by_user"] | None = None
-    """Also spread personas over the partitions. That needs format 2 already, and version 0.4 on every agent with a store."""
-    erasures: Literal["compact"] | None = None
-    """Also compress this replica's old erasure records. Versions before 0.6 then refuse its store."""
 
 
 class RepairRequest(Struct, frozen=True, forbid_unknown_fields=True):
@@ -158,15 +150,6 @@ _REPLICATION: Final = (
         summary="Replication status",
         response=responses.DocumentStatus,
         access=needs(RequiredGrant("documents", role="viewer")),
-        needs_data=False,
-    ),
-    DocumentEndpoint(
-        "POST",
-        "documents",
-        "documents.upgrade",
-        summary="Upgrade the storage format",
-        body=FormatUpgrade,
-        response=responses.DocumentStatus,
         needs_data=False,
     ),
     DocumentEndpoint(

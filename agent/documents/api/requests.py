@@ -187,11 +187,7 @@ class Requests:
         residency = self.service.residency
         if residency is not None and residency.spans_cells(operation.name):
             return await residency.gather(operation, query, deadline)
-        while True:
-            partitions = self.service.partitions
-            parts = await self.forwarder.scatter(partitions, operation, query, deadline)
-            if partitions == self.service.partitions:  # otherwise the format has changed meanwhile
-                return parts
+        return await self.forwarder.scatter(self.service.partitions, operation, query, deadline)
 
     async def write(
         self,

@@ -103,10 +103,7 @@ def _place(document: queries.Rendered) -> tuple[str, str]:
 
 
 def _has_entry_since(reader: Reader, collection: str, subject: str, stamp: int) -> bool:
-    """Format 1 has no column of stamps, so there any entry of the subject counts."""
     select = "SELECT 1 FROM $entries WHERE {scope} AND subject = ? AND collection || '' = ?"
-    if not reader.is_partitioned:
-        return bool(reader.query(f"{select} LIMIT 1", subject, collection))
     return bool(reader.query(f"{select} AND stamp >= ? LIMIT 1", subject, collection, stamp))
 
 
@@ -145,7 +142,7 @@ class SubjectApi:
 
         def run(partitions: list[int]) -> T:
             replicas = map(self._engine.store.replica, partitions)
-            return step(list(dict.fromkeys(replicas)))  # in format 1, all partitions share one replica
+            return step(list(replicas))
 
         results = []
         count = STEP_PARTITIONS[phase]

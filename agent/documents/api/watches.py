@@ -15,7 +15,7 @@ import msgspec
 from msgspec import Raw, Struct
 
 from agent.documents.api.requests import path_name, wait_time
-from agent.documents.changes.streams import ChangeStreams, OwnerTooOldError
+from agent.documents.changes.streams import ChangeStreams
 from agent.documents.changes.subscriptions import Notice, Topic
 from agent.documents.crdt.operations import NAME_LENGTH_MAX
 from agent.documents.replication.core.partitions import PARTITIONS, partition_of
@@ -247,8 +247,6 @@ class Watches:
             if (live := watch_of(call)) is not None:
                 return await self._serve_live(handler, call, read, live, interests)
             return await self._serve_poll(handler, call, read, interests)
-        except OwnerTooOldError:
-            return await read(call)  # the owner waits
         except ApiError as error:
             if error.code != HELD_WATCH:
                 raise

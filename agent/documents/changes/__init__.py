@@ -12,15 +12,13 @@
    in the log. Only if the log lacks them, or has over 50,000, does every watch of the partition read again.
 
 A live reply's tokens are not stored, so they have their own path. The reader's agent keeps one call open for each watch, and the owner
-sends it pages until the reply ends. After a gap, or with an owner of 0.4.0, the watch polls from its cursor.
+sends it pages until the reply ends. After a gap, the watch polls from its cursor.
 
 While nobody watches, the owner holds the writer's request, and the writer gathers its tokens. A reader, a stop, a checkpoint or another
-region's request releases it, and all but the last wait up to a second for the writer's next request. An owner of 0.5.0 holds nothing, and
-gets every token.
+region's request releases it, and all but the last wait up to a second for the writer's next request.
 
 A scene's topic is the document that holds its state. A turn expires in consensus without any write there, so that document also records
 when the turn began. Once the turn is due, a watch follows the scene's consensus keys, as it does if the owner cannot push.
 
-Owners of 0.3.0 have no change streams, so agents forward the whole long poll to them, and hold those that agents of 0.3.0 forward. A page
-of a listing is rendered in steps of 128 KiB, between which other requests run.
+A page of a listing is rendered in steps of 128 KiB, between which other requests run.
 """

@@ -84,8 +84,6 @@ class Broadcasts:
             return
         if service is None or not service.serves(partition):
             peers = set() if source else {self._forwarder.owners.names[partition]}
-        elif service.state.has_single_log:
-            peers = network.connected
         else:
             assert self.subscriptions is not None
             key = DocumentKey(broadcast.collection, broadcast.topic)

@@ -50,7 +50,7 @@ class FeedPart(Struct, frozen=True, array_like=True):
     """The revision to continue from once a partition's items have been delivered."""
     version: dict[str, int]
     latest: dict[int, int] = {}
-    """Each partition's revision when the page was selected. Empty from version 0.5 and earlier."""
+    """Each partition's revision when the page was selected."""
 
 
 class ChangedRow(NamedTuple):
@@ -59,7 +59,6 @@ class ChangedRow(NamedTuple):
     revision: int
     name: str
     size: int
-    """0 in format 1, which does not store it."""
 
 
 RecentRenderings = DocumentCache[tuple[str, int, Rendered]]
@@ -174,8 +173,7 @@ def _changed(replica: Replica, partition: int, query: FeedQuery) -> list[Changed
 
 def _select(replica: Replica, query: FeedQuery, after: int) -> list[Row]:
     """Read by ID where the query names few documents, so that its cost does not depend on other users' changes."""
-    columns = f"revision, coalesce({replica.time_column}, revision), id, coalesce({replica.size_column}, 0), conflicts"
-    select = f"SELECT {columns} FROM $documents WHERE {{scope}} AND collection = ?"
+    select = "SELECT revision, stored, id, size, conflicts FROM $documents WHERE {scope} AND collection = ?"
     bounds = (query.prefix, query.prefix + "\U0010ffff") if query.prefix else ()
     named: list[Row] | None = None
     if query.only:

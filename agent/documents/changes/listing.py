@@ -37,11 +37,10 @@ class Page(NamedTuple):
 
 
 class Listing:
-    """A cursor is the replica's ID and each partition's revision. A single revision, as format 1 issues, holds for every partition.
+    """A cursor is the replica's ID and each partition's revision. A single revision holds for every partition.
 
     A reader that skips deleted documents must still learn of deletions between its pages. Until it has caught up, its cursor therefore
-    ends with each partition's *baseline*: the revision at its first page. Only deletions up to that one are skipped. An earlier release
-    restarts the feed on such a cursor.
+    ends with each partition's *baseline*: the revision at its first page. Only deletions up to that one are skipped.
     """
 
     def __init__(self, service: DocumentService, forwarder: Forwarder) -> None:
@@ -61,7 +60,7 @@ class Listing:
         if len(numbers) not in (1, len(partitions), 2 * len(partitions)):
             numbers = ["0"]
         named = query.only or (query.prefix if "/" in query.prefix else "")
-        wanted = [partition_of(named) % len(partitions)] if named else partitions
+        wanted = [partition_of(named)] if named else partitions
         return issuer, {partition: int(numbers[partition % len(numbers)]) for partition in wanted}
 
     def _revisions(self, cursor: str, query: FeedQuery) -> dict[int, int]:
@@ -102,15 +101,14 @@ class Listing:
         examined = examined or query.limit
         issuer = self._service.state.id
         revisions = self._revisions(cursor, query)
-        partitions = self._service.partitions
 
         def share(numbers: list[int]) -> FeedQuery:
             limit = min(examined, ceil(examined * 1.5 * len(numbers) / len(revisions)) + 2)
             return replace(query, after={number: revisions[number] for number in numbers}, limit=limit)
 
         parts = await self._forwarder.scatter(revisions, _READ, share, deadline)
-        if (issuer, partitions) != (self._service.state.id, self._service.partitions):
-            # The revisions meant something else before the failover or upgrade.
+        if issuer != self._service.state.id:
+            # The revisions meant something else before the failover.
             return await self.page(query, cursor, deadline, skip_deleted=skip_deleted)
         horizon = min((part.items[-1].order for part in parts if part.more), default=float("inf"))
         ends = {number: end for part in parts for number, end in part.ends.items()}

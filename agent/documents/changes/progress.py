@@ -22,7 +22,7 @@ LAPSED_S: Final = 180.0
 """A replica that has not renewed its record for this long no longer has the webhook."""
 FORGET_AFTER_S: Final = 86_400.0
 _FEED: Final = (
-    "SELECT revision, id, version, %s FROM $documents WHERE {scope} AND collection = ? AND revision > 0 AND revision > ? "
+    "SELECT revision, id, version, stored FROM $documents WHERE {scope} AND collection = ? AND revision > 0 AND revision > ? "
     "ORDER BY revision LIMIT ?"
 )
 
@@ -70,7 +70,6 @@ def delivered_by_webhook(replica: Replica, collection: str, configured: Containe
 
     With `configured`, any other webhook counts only while some replica renews its record.
     """
-    assert replica.partition is not None
     prefix = record_key("", collection, replica.partition).id.partition("/")[0]
     select = "SELECT id FROM $documents WHERE {scope} AND collection = ? AND id >= ? AND id < ?"
     rows = replica.query(select, COLLECTION, f"{prefix}/", f"{prefix}0")  # "0" follows "/"
@@ -107,6 +106,6 @@ def write(editor: Editor, replica: str, progress: Progress) -> None:
     editor.set((replica,), progress)
 
 
-def read_feed(replica: Replica, collection: str, after: int, limit: int) -> list[tuple[int, str, bytes, float | None]]:
+def read_feed(replica: Replica, collection: str, after: int, limit: int) -> list[tuple[int, str, bytes, float]]:
     """The next changed documents: revision, ID, version, and the time of the change if that is stored."""
-    return replica.query(_FEED % replica.time_column, collection, after, limit)
+    return replica.query(_FEED, collection, after, limit)

@@ -24,10 +24,6 @@ Listener = Callable[[int, Notice], None]
 """Receives the partition, and the notice of a topic that may have changed."""
 
 
-class OwnerTooOldError(Exception):
-    """The partition's owner runs version 0.3, which has no change streams."""
-
-
 class ChangeStream:
     """Receives one partition's notices for this agent's watchers.
 
@@ -58,7 +54,6 @@ class ChangeStream:
         self._number = 0
         """Of the last news."""
         self._seen: Vectors = {}
-        self._is_owner_too_old = False
 
     def add(self, topic: Topic, listener: Listener) -> None:
         """Changes are reported from the time at which `confirm` returns."""
@@ -83,9 +78,7 @@ class ChangeStream:
         return topic not in self._unconfirmed and topic not in self._forbidden
 
     async def confirm(self, topic: Topic) -> None:
-        """Wait until the owner has the topic. Raises ApiError or OwnerTooOldError."""
-        if self._is_owner_too_old:
-            raise OwnerTooOldError
+        """Wait until the owner has the topic. Raises ApiError."""
         if topic in self._forbidden:
             self._forbidden.remove(topic)
             self._unconfirmed[topic] = self._loop.create_future()
@@ -192,7 +185,6 @@ class ChangeStream:
 
     def _on_response(self, query: Follow, response: News) -> None:
         self._is_subscribed = True
-        self._is_owner_too_old = False
         if response.number == self._number:
             self._seen = response.seen
         else:
@@ -220,20 +212,11 @@ class ChangeStream:
             listener(self._partition, notice)
 
     def _on_failure(self, error: ApiError) -> None:
-        """Watchers that already wait are not disturbed: the next owner tells what they have missed. An old owner cannot."""
-        is_too_old = error.code == "not_implemented"
-        self._is_owner_too_old = is_too_old
+        """Watchers that already wait are not disturbed: the next owner tells what they have missed."""
         failed = self._unconfirmed
-        to_confirm = self._listeners if is_too_old else failed
-        self._unconfirmed = {topic: self._loop.create_future() for topic in to_confirm}
+        self._unconfirmed = {topic: self._loop.create_future() for topic in failed}
         for attempt in failed.values():
-            attempt.set_result(OwnerTooOldError() if is_too_old else error)
-        if is_too_old:
-            self._forbidden.clear()
-            self._resubscribe()
-            self._seen = {}
-            for topic in self._listeners.keys() - failed.keys():
-                self._notify(Notice(topic, {}))
+            attempt.set_result(error)
 
 
 class ChangeStreams:

@@ -6,8 +6,7 @@ A claim that is not released may hide a write that is still on its way to the da
 take it over at any time, but only after revoking it: it fences the holder's partition, and publishes whatever was committed before the
 fence. Timeouts only decide when that is worth trying.
 
-The register is the key `pilotfish/documents/COLLECTION/N/claim`. Agents of 0.3.0 have no fences. While one holds the claim or owns the
-partition, a takeover waits 15 seconds instead.
+The register is the key `pilotfish/documents/COLLECTION/N/claim`.
 """
 
 import asyncio
@@ -23,22 +22,14 @@ from agent.documents.consistency.registers import LevelUnavailable, Registers, w
 from agent.runtime.task_set import TaskSet
 
 REVOKE_AFTER_S: Final = 2.0
-UNFENCED_WRITE_WITHIN_S: Final = 3.0
-UNFENCED_REVOKE_AFTER_S: Final = 15.0
-"""Version 0.3 has no fences. It starts a write within 3 s of asking for the claim, and takes over another's claim after 15 s."""
 POLL_S: Final = (0.005, 0.1)
 _ABANDONED: Final = "abandoned"
-
-
-class FenceUnsupportedError(Exception):
-    """An agent of version 0.3 owns the partition."""
 
 
 class Holder(NamedTuple):
     """The value of a claim's register."""
 
-    partition: int | None
-    """None for an agent of version 0.3."""
+    partition: int
     token: str
 
     def encode(self) -> str:
@@ -49,7 +40,7 @@ class Holder(NamedTuple):
         partition, separator, token = value.partition(":")
         if separator and partition.isdecimal():
             return cls(int(partition), token)
-        return cls(None, value)
+        return cls(0, value)  # no running agent has written it, so any fence will do
 
 
 @dataclass(slots=True)
@@ -60,21 +51,11 @@ class Claim:
     partition: int
     before_asking: Callable[[], None]
     """Notes the fences that the partition has received. Any later one may be meant for this claim."""
-    revoke: Callable[[int | None], Awaitable[None]]
-    """Fences a former holder's partition, if given, and publishes every write that was committed before the fence."""
-    asked_at: float | None = None
-    """In event loop time."""
-    has_written: bool = False
+    revoke: Callable[[int], Awaitable[None]]
+    """Fences a former holder's partition, and publishes every write that was committed before the fence."""
+    is_requested: bool = False
     is_settled: bool = True
     """The holder has written nothing, or has published its write."""
-
-    def begin_write(self) -> None:
-        assert self.asked_at is not None
-        held_s = asyncio.get_running_loop().time() - self.asked_at
-        if not self.has_written and held_s > UNFENCED_WRITE_WITHIN_S:
-            raise LevelUnavailable("the claim on the document expired before the write could start")
-        self.has_written = True
-        self.is_settled = False
 
 
 class Sighting(NamedTuple):
@@ -117,7 +98,7 @@ class Claims:
             value, revision = await within(deadline, registers.read(claim.name))
             if not value or await _revoke_if_due(claim, Holder.decode(value), self._held_for_s(claim.name, revision, loop.time())):
                 claim.before_asking()
-                claim.asked_at = loop.time()
+                claim.is_requested = True
                 if await within(deadline, registers.replace(claim.name, revision, own.encode())):
                     self._sightings.pop(claim.name, None)
                     return
@@ -136,21 +117,16 @@ class Claims:
 async def _revoke_if_due(claim: Claim, holder: Holder, held_s: float) -> bool:
     """Returns whether the holder's claim has been revoked."""
     is_overdue = holder.token == _ABANDONED or held_s >= REVOKE_AFTER_S
-    if is_overdue and holder.partition is not None:
-        with suppress(FenceUnsupportedError):
-            await claim.revoke(holder.partition)
-            return True
-    if held_s >= UNFENCED_REVOKE_AFTER_S:
-        await claim.revoke(None)
-        return True
-    return False
+    if is_overdue:
+        await claim.revoke(holder.partition)
+    return is_overdue
 
 
 async def _release(registers: Registers, claim: Claim, own: Holder, queue: asyncio.Lock) -> None:
     """Free a settled claim. Mark any other as abandoned, so that the next request revokes it without waiting."""
     replacement = "" if claim.is_settled else Holder(own.partition, _ABANDONED).encode()
     try:
-        if claim.asked_at is not None:
+        if claim.is_requested:
             with suppress(LevelUnavailable):
                 value, revision = await registers.read(claim.name)
                 if value == own.encode():

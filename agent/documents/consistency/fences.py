@@ -8,7 +8,6 @@ partition, so a write that was already on its way has either committed before it
 from typing import Final
 
 from agent.core.clocks.vector import Vector, descends
-from agent.documents.consistency.claims import FenceUnsupportedError
 from agent.documents.consistency.registers import LevelUnavailable
 from agent.documents.crdt.editor import EditError
 from agent.documents.forwarding.forwarder import Forwarder, Operation
@@ -18,7 +17,6 @@ from agent.documents.replication.core.clock import EMPTY
 from agent.documents.replication.core.partitions import unapplied
 from agent.documents.replication.core.positions import combine
 from agent.documents.service import DocumentService
-from agent.runtime.api.errors import ApiError
 
 REVOKED: Final = "claim_revoked"
 """The code of the error with which a guard refuses a write. Clients never see it: the agent takes the claim again."""
@@ -35,7 +33,7 @@ class FenceGuard:
 
     def note_fences(self) -> None:
         received = self._service.state.received
-        self._noted = received[self._partition % len(received)].get(FENCES, EMPTY).seen
+        self._noted = received[self._partition].get(FENCES, EMPTY).seen
 
     def check(self, replica: Replica) -> None:
         """Refuse a write whose claim may have been taken over. Runs on the storage thread, in the transaction of the write."""
@@ -52,15 +50,10 @@ class Fences:
     async def fence(self, partition: int, collection: str, deadline: float) -> None:
         """Write a fence, and wait until every replica that may store the collection has it.
 
-        Raises LevelUnavailable, FenceUnsupportedError or ApiError.
+        Raises LevelUnavailable or ApiError.
         """
         service = self._service
-        try:
-            fence = await self._forwarder.call(service.holder_of(partition), _WRITE_FENCE, partition, deadline)
-        except ApiError as error:
-            if error.code == "not_implemented":
-                raise FenceUnsupportedError from None
-            raise
+        fence = await self._forwarder.call(partition, _WRITE_FENCE, partition, deadline)
         await service.refresh()  # another owner may have written it
 
         def is_confirmed() -> bool:

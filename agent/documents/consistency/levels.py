@@ -21,7 +21,6 @@ from agent.documents.consistency.registers import LastingOutage, LevelUnavailabl
 from agent.documents.forwarding.forwarder import Forwarder
 from agent.documents.keys import DocumentKey, public
 from agent.documents.replica import FENCES, Replica, Write
-from agent.documents.replication.core.clock import EMPTY
 from agent.documents.replication.core.partitions import REPLICA_ID_LENGTH, partition_of, unapplied
 from agent.documents.replication.core.roster import KnownReplica
 from agent.documents.service import DocumentService, Versioned
@@ -257,7 +256,7 @@ class Consistency:
 
         async def run() -> Versioned[T]:
             self._confirm(registers, key.collection)
-            claim.begin_write()
+            claim.is_settled = False
             try:
                 return await write(guard.check)
             except ApiError as error:
@@ -269,15 +268,14 @@ class Consistency:
             claim.is_settled = True
             return result
 
-    async def _revoke(self, key: DocumentKey, required: Requirement, partition: int | None) -> None:
+    async def _revoke(self, key: DocumentKey, required: Requirement, partition: int) -> None:
         """Fence a former holder's partition. Then publish an empty change that follows everything that any replica has written."""
         service = self._service
         collection = key.collection
-        if partition is not None:
-            await self._sync(collection, 0.0, required)  # a replica that has not reported yet would not be asked to confirm the fence
-            if required.fails_fast and (lost := self._status.lost(collection)):
-                raise LastingOutage(f"a claim on the document was abandoned, and this replica is {_describe_lost(lost)}")
-            await self._fences.fence(partition, collection, required.deadline)
+        await self._sync(collection, 0.0, required)  # a replica that has not reported yet would not be asked to confirm the fence
+        if required.fails_fast and (lost := self._status.lost(collection)):
+            raise LastingOutage(f"a claim on the document was abandoned, and this replica is {_describe_lost(lost)}")
+        await self._fences.fence(partition, collection, required.deadline)
         await self._sync(collection, service.now(), required)
         marker = Write(lambda editor: None)
         await self._strong(key, required, lambda: service.write(DocumentKey(collection, ""), marker, required.partition))
@@ -346,10 +344,6 @@ class Consistency:
         service = self._service
         if len(version) <= VERSION_ENTRIES_MAX:
             return version
-        if not service.state.has_partitions:
-            if service.unapplied(collection, version):
-                return version
-            return service.state.applied[0].get(collection, EMPTY).heads
         try:
             if service.unapplied(collection, version):
                 await service.refresh()

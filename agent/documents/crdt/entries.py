@@ -88,7 +88,7 @@ class Change(Struct, frozen=True, array_like=True):
     effects: list[Effect] = []
     """Lets the origin reverse the change if another replica also ran the request."""
     removed_events: list[str] | None = None
-    """The IDs of the events among `removes`, for watchers. None if there are too many, or version 0.2 made or relayed the change."""
+    """The IDs of the events among `removes`, for watchers. None if there are too many, or the change does not list them."""
 
 
 class Duplicate(Struct, frozen=True, array_like=True):
@@ -108,7 +108,7 @@ class Summary(Struct, frozen=True, array_like=True):
     has_duplicates: bool = False
     """Replicas appended events with one ID. The counts then include them all, so a load needs the `duplicates`, or else everything."""
     duplicates: list[Duplicate] = []
-    """Empty if there are too many, or if version 0.4 or earlier made the last change."""
+    """Empty if there are too many, or if the last change has not listed them."""
 
 
 def is_covered(entry: Entry, held: Vector) -> bool:

@@ -36,21 +36,14 @@ def _signature(replica: Replica, collection: str) -> str:
 def _indexed_up_to(replica: Replica, collection: str, state: IndexState | None) -> int | None:
     """None if no document is left to index."""
     signature = _signature(replica, collection)
-    revision = state.revision if state and state.signature == signature else 0
-    if revision is None:
-        return None
-    # The oldest agents write without indexing, so only the documents can tell.
-    if replica.admits_oldest_agents and signature and not id_scans.changed(replica, collection, revision, 1):
-        return None
-    return revision
+    return state.revision if state and state.signature == signature else 0
 
 
 def step(replicas: Iterable[Replica], only: str = "") -> bool:
     """Do a bounded amount of work in a write batch. Returns whether there was any."""
-    for replica, collection, _ in pending(replicas, only)[:1]:
-        replica.begin()  # another agent of an unpartitioned store may have come further
-        for _, _, revision in pending([replica], collection):
-            _index_page(replica, collection, revision)
+    for replica, collection, revision in pending(replicas, only)[:1]:
+        replica.begin()
+        _index_page(replica, collection, revision)
         return True
     return False
 
@@ -64,10 +57,9 @@ def _index_page(replica: Replica, collection: str, after: int) -> None:
         replica.store.prefetch(covered)
         for key in keys:
             try:
-                if index is None:
-                    replica.set_terms(key, [])
-                elif not index.repair(replica, key):
-                    replica.set_terms(key, index.terms(key.id, replica.document(key)) if key in covered else [])
+                if index is not None:
+                    index.repair(replica, key)
+                replica.set_terms(key, index.terms(key.id, replica.document(key)) if index and key in covered else [])
             except damage.DAMAGE as error:  # the change that repairs the document indexes it
                 damage.report(replica, key, error)
                 replica.set_terms(key, [])

@@ -5,15 +5,14 @@ Each replica does so on its own, without a change. A tombstone goes once it is s
 
 from agent.documents.crdt import expiry
 from agent.documents.keys import DocumentKey
+from agent.documents.migrations.tombstones import FormerTombstones
 from agent.documents.partitions import archiving
 from agent.documents.partitions.partition import Partition
 from agent.documents.partitions.store import PartitionedStore
-from agent.documents.replication.core.messages import READS_ARCHIVE
 from agent.documents.replication.core.partitions import partition_of
 from agent.documents.replication.core.stability import Stability
 from agent.documents.replication.partitioned import PartitionedReplicator
 from agent.documents.store import EXPIRY_BATCH, JOINING, RECOVERING
-from agent.documents.stored_names import FORMER_EPHEMERAL_PREFIX
 
 
 class Collector:
@@ -22,8 +21,7 @@ class Collector:
         self._replicator = replicator
         self._stability = Stability()
         self._archive_at = 0.0
-        self._former_swept_until: dict[int, float] = {}
-        """By partition, the time up to which no tombstone of version 0.4 is left."""
+        self._former = FormerTombstones(store)
 
     def step(self) -> bool:
         """A job of a fresh write batch. Returns whether more may be due."""
@@ -36,8 +34,7 @@ class Collector:
     def _archive_erasures(self) -> bool:
         store = self._store
         now = store.environment.monotonic()
-        owners_read_archive = min(self._replicator.protocols().values(), default=0) >= READS_ARCHIVE
-        if not owners_read_archive or now < self._archive_at:
+        if now < self._archive_at:
             return False
         has_archived = archiving.step(store)
         if not has_archived:
@@ -52,21 +49,10 @@ class Collector:
         if cutoff <= 0:
             return False
         due = store.find_by_subject(expiry.ephemeral_mark(0), expiry.ephemeral_mark(cutoff))
-        due += self._former_tombstones(cutoff)
+        due += self._former.due(cutoff)
         store.prefetch(due)
         collected = [key for key in dict.fromkeys(due) if _collect(store.owned[partition_of(key.id)], key, cutoff)]
         return len(due) >= EXPIRY_BATCH and bool(collected)
-
-    def _former_tombstones(self, cutoff: float) -> list[DocumentKey]:
-        """Those of version 0.4 sort among the markers of spread documents. Each search resumes, so that it passes a marker only once."""
-        store = self._store
-        start = min((self._former_swept_until.get(partition, 0.0) for partition in store.owned), default=0.0)
-        first = expiry.ephemeral_mark(start, FORMER_EPHEMERAL_PREFIX)
-        last = expiry.ephemeral_mark(cutoff, FORMER_EPHEMERAL_PREFIX)
-        due = store.find_by_subject(first, last, skips_spread=True)
-        if not due:
-            self._former_swept_until = dict.fromkeys(store.owned, cutoff)
-        return due
 
 
 def _collect(partition: Partition, key: DocumentKey, cutoff: float) -> bool:

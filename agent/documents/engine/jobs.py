@@ -1,9 +1,9 @@
-"""Runs batches of jobs on the store and its replicator, in whichever format the database has. All calls block."""
+"""Runs batches of jobs on the store and its replicator. All calls block."""
 
 import asyncio
 import traceback
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import contextmanager, nullcontext
 from enum import Enum, auto
 from types import MappingProxyType
 from typing import Any, Final, NamedTuple
@@ -11,23 +11,20 @@ from typing import Any, Final, NamedTuple
 from agent.documents.crdt.editor import EditError
 from agent.documents.engine.collector import Collector
 from agent.documents.keys import DocumentKey
-from agent.documents.legacy import upgrade
-from agent.documents.legacy.replicator import UnpartitionedReplicator
-from agent.documents.legacy.store import UnpartitionedStore
+from agent.documents.migrations.migration import Migration, Step
 from agent.documents.partitions.store import PartitionedStore
 from agent.documents.replication.core.clock import EMPTY, CausalClock
 from agent.documents.replication.core.messages import Owners
 from agent.documents.replication.core.positions import Clocks, Position
 from agent.documents.replication.core.roster import KnownReplica
 from agent.documents.replication.partitioned import NO_OWNERS, PartitionedReplicator
-from agent.documents.replication.replicator import Replicator
-from agent.documents.storage import formats
 from agent.documents.storage.database import (
     READ_ONLY,
     ConfigurationError,
-    FormatChangedError,
     MergingError,
+    OutdatedError,
     ReadOnlyError,
+    RefusedError,
     RejectedError,
     ReopenError,
     StorageError,
@@ -46,6 +43,7 @@ EDIT_STATUS: Final = {
     "moving": 503,
     "full": 507,
 }
+MIGRATION_POLL_S: Final = 0.25
 ISOLATION_S: Final = 0.5
 """After a failure that no single job is known to have caused, jobs run one by one for this long."""
 
@@ -95,9 +93,8 @@ class JobError(Exception):
 class State(NamedTuple):
     """The store after a commit, as the event loop may see it. Lists of clocks are by partition."""
 
-    format: int = 0
-    """0 until the store has been opened."""
     id: str = ""
+    """Empty until the store has been opened."""
     lineage: str = ""
     id_verified: bool = False
     flags: Mapping[str, str] = MappingProxyType({})
@@ -115,30 +112,18 @@ class State(NamedTuple):
     positions: Sequence[Position] = ()
     down: Mapping[int, str] = MappingProxyType({})
     """Why each of the further database servers cannot be reached."""
-    protocols: Mapping[str, int] = MappingProxyType({})
-    """Of the agents that share the store."""
     merging: frozenset[str] = frozenset()
     """The collections of the snapshots that are being merged."""
 
     @property
     def is_open(self) -> bool:
-        return bool(self.format)
-
-    @property
-    def has_partitions(self) -> bool:
-        """Each partition has one owner. False until the store is open."""
-        return formats.has_partitions(self.format)
-
-    @property
-    def has_single_log(self) -> bool:
-        """Every agent of the replica serves every document. False until the store is open."""
-        return formats.has_single_log(self.format)
+        return bool(self.id)
 
     def clock(self, partition: int, collection: str) -> CausalClock:
-        """What a partition has applied. A store with a single log has one clock for all partitions."""
+        """What a partition has applied."""
         if not self.applied:
             return EMPTY
-        return self.applied[partition % len(self.applied)].get(collection, EMPTY)
+        return self.applied[partition].get(collection, EMPTY)
 
     def has_received(self, collection: str) -> bool:
         """Whether any partition has a change of the collection."""
@@ -168,12 +153,14 @@ class Outcome(NamedTuple):
     """Why it failed, unless repeating its jobs can be expected to work."""
     is_misconfigured: bool = False
     is_full: bool = False
+    is_refused: bool = False
+    """The agent must exit. `error` names the remedy."""
+    migrated: float | None = None
+    """While the store is being migrated, the share that is done."""
 
 
 class Engine:
     """Runs batches of jobs as transactions, and recovers from their failures.
-
-    `store` and `replicator` are replaced when the format changes, so jobs must look them up when they run.
 
     `on_received` gets the documents whose cached values must go before a commit, since another owner may rely on that commit at once.
     """
@@ -181,15 +168,18 @@ class Engine:
     def __init__(self, environment: Environment, on_received: Callable[[set[DocumentKey] | None], None]) -> None:
         self._environment = environment
         self._on_received = on_received
-        store = UnpartitionedStore(environment)
-        self.store: Store = store
-        self.replicator: Replicator = UnpartitionedReplicator(store)
-        self._collector: Collector | None = None
+        self.store = PartitionedStore(environment)
+        self.replicator = PartitionedReplicator(self.store)
+        self.migration = Migration(self.store)
+        self._migration_step = Step.DONE
+        self._collector = Collector(self.store, self.replicator)
         self._isolating_until = 0.0
 
     @property
     def idle_s(self) -> float | None:
         """How long the next batch can wait if no job arrives."""
+        if self._migration_step is not Step.DONE:
+            return 0.0 if self._migration_step is Step.COPYING else MIGRATION_POLL_S
         return 0.0 if self.replicator.has_work else self.next_poll_s
 
     @property
@@ -210,7 +200,7 @@ class Engine:
         for job in jobs:
             if job.phase is Phase.ALONE:
                 yield [job]
-        if isinstance(self.replicator, PartitionedReplicator) and self.replicator.is_moving:
+        if self.replicator.is_moving:
             yield [Job(self.replicator.move, Phase.ALONE)]
 
     def transact(self, jobs: list[Job]) -> Outcome:
@@ -219,7 +209,8 @@ class Engine:
         writes = not jobs or jobs[0].phase is not Phase.READ
         is_repeatable = False
         try:
-            self.open()
+            if not self.open():
+                return self._migrating(len(jobs))
             if self.store.database.is_read_only and any(job.phase in (Phase.RECEIVE, Phase.WRITE) for job in jobs):
                 return Outcome([ApiError(507, "full", READ_ONLY, NO) for _ in jobs], self._state(), self._take_changed())
             is_repeatable = True
@@ -247,6 +238,11 @@ class Engine:
                 if isolated is not None:
                     return isolated
             return self._failure(len(jobs), error, applied)
+
+    def _migrating(self, jobs: int) -> Outcome:
+        progress = self.migration.progress
+        detail = f"the document store is being converted to the current format, and {progress:.0%} is done"
+        return Outcome([ApiError(503, "catching_up", detail, NO) for _ in range(jobs)], migrated=progress)
 
     def _take_changed(self) -> Changed | None:
         changed = self.store.changed
@@ -307,23 +303,17 @@ class Engine:
         status, code = (507, "full") if is_full else (503, "storage_unavailable")
         results: list[object] = [ApiError(status, code, f"document storage failed: {error}", applied) for _ in range(jobs)]
         text = str(error) if isinstance(error, OSError) else traceback.format_exc()
-        return Outcome(results, error=text, is_misconfigured=isinstance(error, ConfigurationError), is_full=is_full)
+        is_misconfigured = isinstance(error, ConfigurationError)
+        return Outcome(results, error=text, is_misconfigured=is_misconfigured, is_full=is_full, is_refused=isinstance(error, RefusedError))
 
     def close(self) -> None:
-        with suppress(StorageError):
-            self.replicator.release()
+        self.replicator.reset()
         for database in self._environment.databases:
             database.close()
 
-    def upgrade_step(self) -> None:
-        """A job of the phase ALONE."""
-        if isinstance(self.store, UnpartitionedStore) and upgrade.step(self.store):
-            self.store.commit()
-            self._switch_format()
-
     def collect(self) -> bool:
         """Remove some tombstones of expired documents, in a fresh write batch. Returns whether more may be due."""
-        return self._collector is not None and self._collector.step()
+        return self._collector.step()
 
     def reopen(self) -> None:
         """A job of the phase ALONE."""
@@ -331,59 +321,52 @@ class Engine:
 
     def reopen_server(self, index: int) -> None:
         """A job of the phase ALONE."""
-        if isinstance(self.store, PartitionedStore):
-            self.store.reopen_server(index)
+        self.store.reopen_server(index)
 
-    def open(self) -> None:
-        """Open the store in whichever format it has. Every batch does so if need be."""
-        if not self.store.is_open:
-            try:
+    def open(self) -> bool:
+        """Open the store, or else advance its migration by one step. Returns whether it is open. Every batch calls this."""
+        if self.store.is_open:
+            return True
+        self._migration_step = Step.DONE  # a failed step is repeated only by the next job
+        try:
+            self.store.open()
+        except OutdatedError:
+            self.store.abort()
+            self._migration_step = self.migration.step()
+            if self._migration_step is Step.DONE:
                 self.store.open()
-            except FormatChangedError:
-                self._switch_format()
-
-    def _switch_format(self) -> None:
-        """Open the store in the other format. That is the unpartitioned one only if the database was restored to before its upgrade."""
-        earlier = self.store
-        self.replicator.reset()
-        earlier.abort()
-        if isinstance(earlier, PartitionedStore):
-            whole = UnpartitionedStore(self._environment)
-            self.store = whole
-            self.replicator = UnpartitionedReplicator(whole)
-            self._collector = None
-        else:
-            partitioned = PartitionedStore(self._environment)
-            replicator = PartitionedReplicator(partitioned)
-            self.store = partitioned
-            self.replicator = replicator
-            self._collector = Collector(partitioned, replicator)
-        self.store.id_verified = earlier.id_verified
-        self.store.open()
+        return self.store.is_open
 
     def _state(self) -> State:
         store = self.store
         replicator = self.replicator
-        common = store.format, store.id, store.lineage, store.id_verified, store.flags, store.applied(), store.received()
-        replaced = [name for name, known in replicator.roster.replicas.items() if known.progress.retired]
-        if not isinstance(store, PartitionedStore) or not isinstance(replicator, PartitionedReplicator):
-            return State(*common, replicator.roster.active(), replaced, replicator.active)
-        replicas = replicator.roster.active() if replicator.knows_roster else None
-        protocols = replicator.protocols()
-        ownership = frozenset(store.owned), replicator.owners, replicator.links, store.lease_until
-        positions = tuple(store.view.positions)
-        merging = store.merging_collections()
-        return State(*common, replicas, replaced, replicator.active, *ownership, positions, store.down, protocols, merging)
+        return State(
+            store.id,
+            store.lineage,
+            store.id_verified,
+            store.flags,
+            store.applied(),
+            store.received(),
+            replicas=replicator.roster.active() if replicator.knows_roster else None,
+            replaced=[name for name, known in replicator.roster.replicas.items() if known.progress.retired],
+            leads=replicator.active,
+            owned=frozenset(store.owned),
+            owners=replicator.owners,
+            links=replicator.links,
+            lease_until=store.lease_until,
+            positions=tuple(store.view.positions),
+            down=store.down,
+            merging=store.merging_collections(),
+        )
 
 
 @contextmanager
 def _reading(store: Store) -> Iterator[None]:
-    with store.reading():
-        store.is_reading = True
-        try:
-            yield
-        finally:
-            store.is_reading = False
+    store.is_reading = True
+    try:
+        yield
+    finally:
+        store.is_reading = False
 
 
 def _concerns_all_jobs(error: BaseException) -> bool:

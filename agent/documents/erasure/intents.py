@@ -20,7 +20,7 @@ class Intent(NamedTuple):
 
     @property
     def flag(self) -> str:
-        mark = RequestPrefix.USER_ONLY if self.user_only else ""  # version 0.5 expects two items
+        mark = RequestPrefix.USER_ONLY if self.user_only else ""  # the stored value has two items
         return FlagPrefix.ERASURE + encode((self.subject, mark + self.request)).decode()
 
     @property

@@ -27,7 +27,7 @@ def share_of(replica: Replica, subject: str, key: DocumentKey, *, user_only: boo
 def owned_documents(replica: Replica, subject: str, *, user_only: bool = False) -> list[DocumentKey]:
     """The documents that the subject owns whole. Blocks."""
     keys = set(extension_documents(replica, subject))
-    if replica.partition in (None, partition_of(subject)):
+    if replica.partition == partition_of(subject):
         for collection in replica.clocks.keys() - {ERASURES}:
             if id_scans.has_stored(replica, collection, subject):
                 keys.add(DocumentKey(collection, subject))

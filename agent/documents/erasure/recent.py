@@ -45,9 +45,8 @@ def erased_since(replica: Replica, subject: str, time: float) -> float | None:
     """When the subject's last erasure was requested, unless that was before `time`."""
     if ERASURES not in replica.clocks:
         return None
-    if replica.has_owner:
-        latest = _latest(replica)
-        if subject not in latest.subjects and time > latest.since:
-            return None
+    latest = _latest(replica)
+    if subject not in latest.subjects and time > latest.since:
+        return None
     requested_at = erasure_state(replica, subject).requested_at
     return requested_at if requested_at >= time else None

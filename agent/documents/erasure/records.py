@@ -4,8 +4,8 @@ A replica removes what it holds when it receives a request, and then acknowledge
 during a partition, and spares writes that follow the erasure. Each partition has its own copy of the record.
 
 A restore *replays* the erasures that its backup lacks. A replay removes only what was written up to the erasure's
-original time. It has a field of its own, which versions before 0.7 ignore: they would erase as of its arrival. So no
-report waits for its acknowledgements, which only make the other replicas scrub their logs.
+original time. It has a field of its own. No report waits for its acknowledgements, which only make the other
+replicas scrub their logs.
 """
 
 from collections.abc import Sequence
@@ -51,7 +51,7 @@ class ErasureRequest(Struct, frozen=True, omit_defaults=True):
     lineages: list[str]
     """The stores known to the requester. Others are concerned only if they existed at the time."""
     user_only: bool = False
-    """It spares a persona with the subject's name. Version 0.5 ignores this."""
+    """It spares a persona with the subject's name."""
     whole_at: float = 0.0
     """With `user_only`, the time of an earlier request without it, which this one has replaced."""
     repeats: dict[str, Extent] = {}

@@ -186,11 +186,11 @@ def _forget(replica: Replica, subject: str) -> None:
 
 
 def _advance(replica: Replica, work: Iterator[int]) -> bool:
-    """Returns whether the work has ended. Without an owner, nobody could continue it."""
+    """Returns whether the work has ended."""
     spent = 0
     for cost in work:
         spent += cost
-        if spent >= STEP_COST and replica.has_owner:
+        if spent >= STEP_COST:
             return False
     return True
 

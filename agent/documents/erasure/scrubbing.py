@@ -48,7 +48,7 @@ def scrub_subject(replica: Replica, subject: str) -> Iterator[int]:
 
     yield from scrub(_FIND, "subject = ?", subject)
     yield from scrub(_FIND, f"subject = ? AND {MENTIONS[replica.database.engine]}", SEVERAL_SUBJECTS, encode(subject))
-    if replica.partition in (None, partition_of(subject)):
+    if replica.partition == partition_of(subject):
         yield from scrub(by_document, "(document = ? OR (document >= ? AND document < ?))", subject, *range_below(subject))
     names = [key.id for key in extension_documents(replica, subject)]
     yield len(names) // GROUP_CHANGES

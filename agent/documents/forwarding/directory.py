@@ -154,7 +154,7 @@ class Directory:
     def _stores(self, network: Network) -> dict[str, GossipedAgent]:
         """The region's other agents that can name the owners."""
         home = region_of(network.name)
-        return {name: agent for name, agent in network.agents.items() if region_of(name) == home and agent.store.forwards}
+        return {name: agent for name, agent in network.agents.items() if region_of(name) == home and agent.store.format}
 
     def _choose_source(self, network: Network, stores: dict[str, GossipedAgent]) -> None:
         """Keep to one agent while it answers, and so to one replica where a region has several."""

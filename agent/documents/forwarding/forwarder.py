@@ -126,7 +126,7 @@ class Forwarder:
 
     @property
     def may_forward(self) -> bool:
-        return self._network is not None and (self._service is None or self._service.may_share_partitions)
+        return self._network is not None and (self._service is None or self._service.database.shared)
 
     def serves(self, partition: int) -> bool:
         return self._service is not None and self._service.serves(partition)

@@ -54,9 +54,9 @@ class CollectionIndex(Generic[ReplicaT]):
         """Drop further rows after a change, or with None a snapshot, has removed entries. A covered document has its new terms."""
         return
 
-    def repair(self, replica: ReplicaT, key: DocumentKey) -> bool:
-        """Called when the collection is indexed again. Returns whether the document's terms are now right. If not, they are replaced."""
-        return False
+    def repair(self, replica: ReplicaT, key: DocumentKey) -> None:
+        """Called when the collection is indexed again, before the document's terms are replaced."""
+        return
 
     def keys(self, fields: tuple[str, ...], document: Document) -> list[bytes]:
         """The first array among the fields gives a key for each member. Absent fields, objects, logs and further arrays count as null."""

@@ -6,5 +6,5 @@ document again. `Broadcasts` reach a document's subscribers in every region. The
 
 from agent.documents.changes.broadcasts import Broadcasts
 from agent.documents.changes.progress import delivered_by_webhook, delivered_entries
-from agent.documents.changes.streams import ChangeStream, ChangeStreams, OwnerTooOldError
+from agent.documents.changes.streams import ChangeStream, ChangeStreams
 from agent.documents.changes.subscriptions import Notice, Topic

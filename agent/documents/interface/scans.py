@@ -51,7 +51,7 @@ def first_ids(reader: Reader, collection: str, ranges: Sequence[tuple[str, str]]
     selects: list[str] = []
     parameters: list[object] = []
     for index, (prefix, after) in enumerate(ranges):
-        condition = f"part = {partition_of(prefix)}" if reader.is_partitioned else "TRUE"
+        condition = f"part = {partition_of(prefix)}"
         selects.append(f"SELECT id FROM ({_IDS % condition}) AS range{index}")
         parameters += [collection, max(prefix, after), after, prefix + _LAST, limit]
     rows = reader.query(" UNION ALL ".join(selects), *parameters) if selects else []

@@ -11,5 +11,6 @@ from agent.documents.engine.jobs import State
 from agent.documents.queries import Rendered
 from agent.documents.service import DocumentService, Versioned, check_collection
 from agent.documents.stats import ReplicaStatus
-from agent.documents.status import DISCOVERING, Status, outdated_agents
+from agent.documents.status import DISCOVERING, Status
+from agent.documents.storage.formats import FORMAT
 from agent.documents.store import Changed, NotOwnerError

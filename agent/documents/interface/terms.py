@@ -108,7 +108,7 @@ def exchange(replica: Replica, key: DocumentKey, dropped_names: Iterable[int], a
     for names in _batches(list(dropped_names)):
         replica.execute(f"DELETE FROM $terms WHERE name IN ({_placeholders(names)}) AND {{scope}}", *names)
     for some in _batches(list(added)):
-        values = [value for term in some for value in (replica.partition or 0, *key, *term)]
+        values = [value for term in some for value in (replica.partition, *key, *term)]
         replica.execute("INSERT INTO $terms VALUES " + ", ".join(["(?, ?, ?, ?, ?, ?)"] * len(some)), *values)
 
 

@@ -10,7 +10,6 @@ from agent.documents.partitions.server import Server
 from agent.documents.partitions.store import PartitionedStore
 from agent.documents.replica import ERASURES
 from agent.documents.replication.core.partitions import place
-from agent.documents.storage.formats import ARCHIVE_RELEASE
 from agent.documents.stored_names import FlagPrefix
 
 STEP_SUBJECTS: Final = 8
@@ -21,9 +20,10 @@ PAUSE_SHARE: Final = AGE_SHARE / 4
 
 
 def step(store: PartitionedStore) -> bool:
-    """A job of a write batch, while every owner can read the archive. Returns whether more may be due."""
+    """A job of a write batch. Returns whether more may be due."""
     partitions = [partition for partition in store.owned.values() if _may_archive(store, partition)]
-    if not partitions or store.database.is_read_only or not _is_enabled(store):
+    is_copying = FlagPrefix.COPYING_ARCHIVE in store.flags  # an abandoned copy is deleted whole
+    if not partitions or store.database.is_read_only or is_copying:
         return False
     cutoff = store.database.now() - store.config.history * AGE_SHARE
     has_archived = False
@@ -41,21 +41,12 @@ def _may_archive(store: PartitionedStore, partition: Partition) -> bool:
     return partition.number > 0 and ERASURES in partition.clocks and stays and not partition.snapshots
 
 
-def _is_enabled(store: PartitionedStore) -> bool:
-    if FlagPrefix.COPYING_ARCHIVE in store.flags:  # an abandoned copy is deleted whole
-        return False
-    flag = FlagPrefix.ARCHIVES_ERASURES
-    return flag in store.flags or bool(store.query("SELECT 1 FROM @flags WHERE name = ?", flag))
-
-
 def _archive(store: PartitionedStore, server: Server, partitions: list[int], subject: str) -> bool:
     """Returns False for a damaged record, which stays as it is."""
     try:
         copies, changed_at = archive.copies_of_documents(server.query, partitions, subject)
     except damage.DAMAGE:
         return False
-    if store.oldest_release < ARCHIVE_RELEASE:
-        store.refuse_older_releases(ARCHIVE_RELEASE)
     store.mutations += 1
     for copy in copies:
         store.owned[copy.partition].begin()  # the commit then proves ownership

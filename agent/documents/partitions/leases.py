@@ -8,14 +8,17 @@ from msgspec import Struct
 from msgspec.msgpack import Decoder, encode
 
 from agent.documents.partitions.store import PartitionedStore
-from agent.documents.replication.core.messages import Owners
+from agent.documents.replication.core.messages import PROTOCOL, Owners
 from agent.documents.replication.core.partitions import assign
-from agent.documents.storage.database import Database, StorageError
+from agent.documents.storage.database import Database, RefusedError, StorageError
 
 LEASE_S: Final = 3.0
 RENEW_S: Final = 0.5
 SLOW_RENEWAL_S: Final = 0.25
 CLOCK_MARGIN_S: Final = 0.1
+NO_ADDRESS: Final = ("", 0)
+"""Of an agent without `cluster`."""
+NEEDS_CLUSTER: Final = "several agents on one database need `cluster`, to forward requests to each other; give it to all, or stop {}"
 _NOW: Final = "extract(epoch FROM statement_timestamp())::float8"
 _RENEW: Final = f"""
 WITH expired AS (DELETE FROM @leases WHERE expires < {_NOW} RETURNING id),
@@ -35,7 +38,7 @@ class Candidate(Struct, frozen=True, array_like=True):
     """How many database servers its configuration lists."""
     accepts: bool = True
     """False while it hands its partitions over."""
-    protocol: int = 0
+    protocol: int = PROTOCOL
 
 
 class Leases(NamedTuple):
@@ -68,7 +71,7 @@ class LeaseKeeper:
         """The latest renewal took so long that leases may end before a batch has used them."""
 
     def renew(self, candidate: Candidate) -> Leases:
-        """Takes a new lease if the last one has ended. Raises StorageError."""
+        """Takes a new lease if the last one has ended. Raises StorageError, or RefusedError while `_check_rivals` finds one."""
         try:
             database = self._database = self._database or self._origin.clone()
             database.set_patience(patient=False)
@@ -76,14 +79,30 @@ class LeaseKeeper:
                 started = time.monotonic()
                 rows = database.query(_RENEW, encode(candidate), self._id)
                 self.is_slow = time.monotonic() - started > SLOW_RENEWAL_S
-                if any(renewed for _, _, renewed, _ in rows):
-                    candidates = {lease: _decode_candidate(data) for lease, data, _, _ in rows} | {self._id: candidate}
+                others = {lease: _decode_candidate(data) for lease, data, _, _ in rows if lease != self._id}
+                is_held = any(renewed for _, _, renewed, _ in rows)
+                self._check_rivals(candidate, others, is_held=is_held)
+                if is_held:
+                    candidates = {lease: others.get(lease, candidate) for lease, _, _, _ in rows}
                     return Leases(self._id, candidates, started, started + LEASE_S - CLOCK_MARGIN_S, rows[0][3])
                 self._id = f"{candidate.name}#{self._random.getrandbits(32):08x}"
                 database.query(f"INSERT INTO @leases VALUES (?, {_NOW} + {LEASE_S}, ?)", self._id, encode(candidate))
         except StorageError:
             self._close()
             raise
+
+    def _check_rivals(self, own: Candidate, others: dict[str, Candidate], *, is_held: bool) -> None:
+        """An agent without `cluster` needs every partition, so it shares the database with nobody. The later agent takes no lease.
+
+        Two that start at once both get one. The one without `cluster` then gives way, or of two such the one with the higher ID.
+        """
+        if own.address != NO_ADDRESS:
+            rivals = [other for other in others.values() if other.address == NO_ADDRESS and not is_held]
+        else:
+            rivals = [other for lease, other in others.items() if not is_held or other.address != NO_ADDRESS or lease < self._id]
+        if rivals:
+            self.abandon()
+            raise RefusedError(NEEDS_CLUSTER.format(", ".join(sorted({rival.name for rival in rivals}))))
 
     def abandon(self) -> None:
         """Let the current lease end. The next renewal takes a new one."""

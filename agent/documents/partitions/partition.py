@@ -83,13 +83,6 @@ class Partition(Replica):
     partitions. After a failed batch, the store discards this object and loads the partition again.
     """
 
-    window_bytes = 256 * 1024
-    deflate_bits = 12
-    has_owner = True
-    admits_oldest_agents = False
-    time_column = "stored"
-    size_column = "size"
-
     def __init__(self, store: "PartitionedStore", partition: int, position: Position) -> None:
         self.server = store.servers[position.server]
         super().__init__(store, self.server.database, partition)
@@ -324,10 +317,10 @@ class Partition(Replica):
         others = {name: other for name, other in self._indexes.items() if name != collection}
         self._indexes = others if state is None else {**others, collection: state}
 
-    def _set_clock(self, collection: str, clock: CausalClock, stamp: int) -> None:
+    def _set_clock(self, collection: str, clock: CausalClock) -> None:
         if collection not in self.clocks and collection in self._store.indexes:
             self.set_index_state(collection, IndexState(self._store.indexes[collection].signature, None))
-        super()._set_clock(collection, clock, stamp)
+        super()._set_clock(collection, clock)
 
     # -- the log
 

@@ -1,4 +1,4 @@
-"""One database server of a partitioned store, with the writes that the current batch has for it."""
+"""One database server of the store, with the writes that the current batch has for it."""
 
 from typing import Final
 

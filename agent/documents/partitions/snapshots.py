@@ -118,7 +118,7 @@ def install(
         revision = replica.revision if began_at is None else began_at
         load = _as_new if is_blank and collection == ERASURES else _prefetched
         changed = (state for state in states if not _is_known_erasure(state, before.seen))
-        replica.join(collection, end.clocks[collection], end.stamp, load(replica, changed))
+        replica.join(collection, end.clocks[collection], load(replica, changed))
         if collection == staged.next_collection:
             replica.clocks[collection] = before
         elif collection == ERASURES:
@@ -185,7 +185,7 @@ def _prefetched(replica: Replica, states: Iterator[DocumentState]) -> Iterator[D
 def _finish(replica: Replica, end: SnapshotEnd, erased: list[str]) -> None:
     for collection, clock in end.clocks.items():
         if not descends(replica.clock(collection).seen, clock.heads):  # none of a partition's documents may have changed
-            replica.join(collection, clock, end.stamp, ())
+            replica.join(collection, clock, ())
     for subject in erased:
         scrub_log(replica, subject)
     replica.installs += 1

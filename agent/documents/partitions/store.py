@@ -24,7 +24,6 @@ from agent.documents.replication.core.region_view import RegionView
 from agent.documents.storage.batches import Found, Lookup
 from agent.documents.storage.database import (
     FLAGS_SCHEMA,
-    PARTITIONED,
     REPLICA_SCHEMA,
     ConfigurationError,
     FencedError,
@@ -69,14 +68,12 @@ class Witnessed(NamedTuple):
 
 
 class PartitionedStore(Store):
-    """The store of format 2.
+    """A batch is `prepare`, any number of jobs, and `commit`. After a StorageError, call `abort` and then `open`.
 
     Each owned partition is a `Partition`, a replica with its own log, on one of the database `Server`s. `prepare` fetches what the batch's
     jobs need, adopts the partitions that were handed to this agent, and applies the remote changes whose causes have arrived. `commit`
     saves the partitions' positions with each server's writes. The `RegionView` tracks how far the other owners' partitions have come.
     """
-
-    format = PARTITIONED
 
     def __init__(self, environment: Environment) -> None:
         super().__init__(environment)
@@ -256,6 +253,7 @@ class PartitionedStore(Store):
     # -- batches
 
     def prepare(self, needs: Sequence[Need], *, writes: bool, fresh: bool) -> None:
+        """Begin a batch, and load what its jobs need. With `fresh`, it sees everything that any agent of this replica has committed."""
         now = self.environment.monotonic()
         needs = [need for need in needs if partition_of(need.key.id) in self.owned]
         waiting = self._waiting_partitions()
@@ -301,6 +299,7 @@ class PartitionedStore(Store):
 
     @property
     def next_poll_s(self) -> float | None:
+        """When to run a batch even if no job arrives."""
         if self._waiting_partitions():
             return max(self._poll_at - self.environment.monotonic(), 0.0)
         return None
@@ -359,6 +358,7 @@ class PartitionedStore(Store):
         return 2 if partition.number == self.awaited_partition else 3
 
     def hurry_merge(self) -> None:
+        """Merge the snapshot behind the last MergingError in one step, because a job that keeps failing batches would disturb more."""
         self._merges_at_once.add(self.awaited_partition)
         self._merge_at = 0.0
 
@@ -491,6 +491,7 @@ class PartitionedStore(Store):
             self._received.add(key)
 
     def received_keys(self) -> set[DocumentKey] | None:
+        """The documents whose cached values must be dropped before the commit. None: all."""
         received = self._received
         self._received = set()
         return received
@@ -539,6 +540,7 @@ class PartitionedStore(Store):
 
     @property
     def has_snapshots_to_install(self) -> bool:
+        """Whether `received` counts a snapshot that is not in the tables yet."""
         return any(self.view.ready_snapshots)
 
     def applied(self) -> list[Clocks]:

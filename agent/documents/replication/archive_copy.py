@@ -22,9 +22,8 @@ from agent.documents.erasure.recent import SKEW_S
 from agent.documents.partitions.store import PartitionedStore
 from agent.documents.replica import ERASURES
 from agent.documents.replication.core.clock import EMPTY
-from agent.documents.replication.core.messages import COPIES_ARCHIVE, ArchiveCut, ArchivePage, ArchiveRequest, Progress
+from agent.documents.replication.core.messages import ArchiveCut, ArchivePage, ArchiveRequest, Progress
 from agent.documents.replication.core.partitions import PARTITIONS
-from agent.documents.storage.formats import ARCHIVE_RELEASE
 from agent.documents.store import JOINING
 from agent.documents.stored_names import FlagPrefix
 
@@ -45,8 +44,7 @@ class _Copied(Struct):
 
 def is_source(progress: Progress) -> bool:
     """Whether a replica can send its archive, and that is worthwhile."""
-    is_able = progress.protocol >= COPIES_ARCHIVE and not progress.joining
-    return is_able and progress.counts.get(ERASURES, 0) >= CHANGES_MIN
+    return not progress.joining and progress.counts.get(ERASURES, 0) >= CHANGES_MIN
 
 
 class ArchiveCopy:
@@ -115,7 +113,6 @@ class ArchiveCopy:
     def _start(self, source: str) -> None:
         store = self._store
         store.set_flag(FLAG)
-        store.refuse_older_releases(ARCHIVE_RELEASE)
         self._replace_positions(range(PARTITIONS))  # so that no owner misses the flag
         self._attempts += 1
         self._source = source

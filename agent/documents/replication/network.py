@@ -11,12 +11,11 @@ from msgspec import Struct
 from agent.core.gossip.facts import RegionEndpoint
 from agent.core.swim.messages import Place
 from agent.documents.config import DocumentsConfig
-from agent.documents.replication import legacy_wire
 from agent.documents.replication.core.messages import PartitionMessages, Report
 from agent.documents.replication.core.roster import RegionState
 from agent.documents.replication.members import MemberGuard, MemberTransport, is_member
 from agent.documents.replication.streams import peer_name, region_of
-from agent.documents.storage.formats import has_partitions, has_single_log
+from agent.documents.storage.formats import FORMAT
 from agent.runtime.api.errors import ApiError
 from agent.runtime.log import Logger
 from agent.runtime.peers.transport import PeerTransport
@@ -26,6 +25,7 @@ if TYPE_CHECKING:
     from agent.runtime.transport.tls import MutualTls
 
 PROTOCOL: Final = "documents.2"
+BROADCAST_PROTOCOL: Final = "documents.1"
 FORWARDING: Final = 2
 HUBS: Final = 2
 INCOMING_MAX: Final = 16_384
@@ -42,21 +42,14 @@ class Broadcast(Struct, frozen=True, array_like=True):
 
 
 class Advertisement(NamedTuple):
-    """What an agent gossips about its store. It travels in two numbers of `RegionEndpoint` that version 0.2 leaves at 0."""
+    """What an agent gossips about its store. It travels in two numbers of `RegionEndpoint`."""
 
     format: int = 0
     """0 for a client, and while the store has not been opened."""
     replica: str = ""
     joining: bool = False
     upgrades: bool = False
-    """An operator has ordered the partitioned format."""
-    is_old: bool = False
-    """The agent runs version 0.2."""
-
-    @property
-    def forwards(self) -> bool:
-        """Whether the agent has a store, and handles forwarded requests."""
-        return bool(self.format) and not self.is_old
+    """The store has been converted to its format, which tells replicas of 0.8 to convert theirs."""
 
     def endpoint(self, place: Place, leads: bool) -> RegionEndpoint:
         state = 1 | self.joining << 1 | self.upgrades << 2 | self.format << 3
@@ -65,8 +58,6 @@ class Advertisement(NamedTuple):
     @classmethod
     def of(cls, endpoint: RegionEndpoint) -> "Advertisement":
         state = endpoint.member
-        if not state:
-            return cls(legacy_wire.UNADVERTISED_FORMAT, is_old=True)
         return cls(state >> 3, f"{endpoint.group_id:012x}", bool(state & 2), bool(state & 4))
 
 
@@ -76,15 +67,8 @@ class GossipedAgent(NamedTuple):
     leads: bool
 
 
-_DECODERS: Final[dict[str, Callable[[bytes], Any]]] = {
-    legacy_wire.PROTOCOL: legacy_wire.decode_message,
-    PROTOCOL: msgspec.msgpack.Decoder(PartitionMessages | Report | RegionState).decode,
-}
+_decode_message = msgspec.msgpack.Decoder(PartitionMessages | Report | RegionState).decode
 _decode_broadcast = msgspec.msgpack.Decoder(Broadcast).decode
-
-
-def _protocol_of(format: int) -> str:
-    return legacy_wire.PROTOCOL if has_single_log(format) else PROTOCOL
 
 
 class Network:
@@ -102,8 +86,7 @@ class Network:
     ) -> None:
         self._guard = guard
         self.name = name
-        self.format = 0
-        self.on_message: Callable[[str, int, Any], None] = lambda peer, format, message: None
+        self.on_message: Callable[[str, Any], None] = lambda peer, message: None
         self.on_broadcast: Callable[[str, Broadcast], None] = lambda peer, broadcast: None
         self.on_forwarded: Callable[[str, bytes], None] = lambda peer, payload: None
         self.on_lost: Callable[[str], None] = lambda peer: None
@@ -149,12 +132,12 @@ class Network:
         for region in endpoints:
             leaders = [(name, agent) for name, agent in agents.items() if agent.leads and region_of(name) == region]
             if leaders:
-                compatible = [(name, agent.place) for name, agent in leaders if agent.store.format == self.format]
+                compatible = [(name, agent.place) for name, agent in leaders if agent.store.format == FORMAT]
                 self._hubs[region] = sorted(compatible)[:HUBS]
         leads = agents.pop(own).leads
         self.agents = agents
         self.regions = {region_of(name) for name, agent in agents.items() if agent.store.format} - {home}
-        self._chosen = dict(self._hubs.get(home, ())) if leads or has_single_log(self.format) else {}
+        self._chosen = dict(self._hubs.get(home, ())) if leads else {}
         if own in self._chosen:
             rank = list(self._chosen).index(own)
             self._chosen.update(hubs[rank % len(hubs)] for hubs in self._hubs.values() if hubs)
@@ -175,24 +158,20 @@ class Network:
             self._on_unreachable(peer)  # the transport does not report the connections that it was told to close
 
     def leaders(self) -> set[str]:
-        """The connected peers that lead another replica of our format."""
-        if has_partitions(self.format):
-            return self.connected & {*self._chosen, *self._reporters}
-        home = region_of(self.name)
-        passive = {name for name, agent in self.agents.items() if not agent.leads and region_of(name) == home}
-        return {peer for peer in self.connected - passive if not is_member(peer)}
+        """The connected peers that lead another replica."""
+        return self.connected & {*self._chosen, *self._reporters}
 
-    def send(self, peer: str, format: int, message: bytes) -> None:
+    def send(self, peer: str, message: bytes) -> None:
         if not is_member(peer):
-            self.transport.send(peer, Frame(_protocol_of(format), REPLICA, 0, 0, self._compress(message)))
+            self.transport.send(peer, Frame(PROTOCOL, REPLICA, 0, 0, self._compress(message)))
 
     def forward(self, peer: str, payload: bytes) -> bool:
         """False if there is no connection."""
         return self.transport.send(peer, Frame(PROTOCOL, FORWARDING, 0, 0, payload))
 
     def broadcast(self, peers: set[str], broadcast: Broadcast) -> None:
-        """Best effort. Every version understands this frame."""
-        frame = Frame(legacy_wire.PROTOCOL, SERVICE, 0, 0, msgspec.msgpack.encode(broadcast))
+        """Best effort."""
+        frame = Frame(BROADCAST_PROTOCOL, SERVICE, 0, 0, msgspec.msgpack.encode(broadcast))
         for peer in peers & self.connected:
             guard = self.guard_for(peer)
             if guard is not None and not guard.may_read(peer, broadcast.collection, broadcast.topic):
@@ -222,8 +201,8 @@ class Network:
         self.on_broadcast(peer, broadcast)
 
     def _on_frame(self, peer: str, frame: Frame) -> None:
-        if frame.group not in _DECODERS:
-            raise ValueError(f"the peer speaks {frame.group!r}, not {' or '.join(_DECODERS)}")
+        if frame.group not in (PROTOCOL, BROADCAST_PROTOCOL):
+            raise ValueError(f"the peer speaks {frame.group!r}, not {PROTOCOL}")
         if frame.channel == SERVICE:
             self._on_broadcast(peer, _decode_broadcast(frame.payload))
         elif frame.channel == FORWARDING:
@@ -232,10 +211,10 @@ class Network:
             self.on_forwarded(peer, frame.payload)
         elif guard := self.guard_for(peer):
             guard.record_refusal(peer, "replicate")
-        elif self.format and frame.group == _protocol_of(self.format):
+        elif frame.group == PROTOCOL:
             if not 0 <= zstandard.frame_content_size(frame.payload) <= RECORD_BYTES_MAX:
                 raise ValueError("the message is too large")
-            message = _DECODERS[frame.group](self._decompress(frame.payload))
+            message = _decode_message(self._decompress(frame.payload))
             if isinstance(message, Report):
                 self._reporters.add(peer)
-            self.on_message(peer, self.format, message)
+            self.on_message(peer, message)

@@ -1,4 +1,4 @@
-"""Replication of a partitioned store.
+"""Replication of the store's partitions.
 
 Each owner streams its partitions to their owners in the linked replicas. The owner of partition 0 is the leader: it exchanges reports with
 the other leaders, and passes what it learns on to the agents that share its database.
@@ -18,8 +18,6 @@ from agent.documents.replication.archive_copy import ArchiveCopy, is_source
 from agent.documents.replication.archive_source import ArchiveSource
 from agent.documents.replication.comparison.comparer import Comparer
 from agent.documents.replication.core.messages import (
-    COPIES_ARCHIVE,
-    READS_OLDEST_RELEASE,
     ArchiveRequest,
     Changes,
     Owners,
@@ -65,7 +63,7 @@ def split_by_size(envelope: PartitionMessages, size_max: int) -> list[tuple[Part
 
 
 class PartitionedReplicator(Replicator):
-    _store: PartitionedStore
+    """Call `tick` and `receive`, commit the store, then send what `flush` returns."""
 
     def __init__(self, store: PartitionedStore) -> None:
         super().__init__(store)
@@ -110,6 +108,7 @@ class PartitionedReplicator(Replicator):
         return any(trimmer.is_due(now) for trimmer in self._trimmers.values())
 
     def reset(self) -> None:
+        """Drop all streams, whose positions are invalid after a failed transaction."""
         for streams in self._streams.values():
             streams.close()
         self._streams.clear()
@@ -124,17 +123,12 @@ class PartitionedReplicator(Replicator):
 
     # -- ownership
 
-    def protocols(self) -> dict[str, int]:
-        candidates = self.leases.candidates.values() if self.leases is not None else ()
-        return {candidate.name: candidate.protocol for candidate in candidates}
-
     def use_leases(self, leases: Leases) -> None:
         """Call after each renewal, in a fresh batch."""
         store = self._store
         self.leases = leases
         if leases.replica and leases.replica != store.id and store.query("SELECT id FROM @replica") != [(store.id,)]:
             raise StorageError("another agent found that the database has lost writes, and gave the replica a new ID")
-        store.may_share_with_older = min(self.protocols().values()) < READS_OLDEST_RELEASE
         store.lease = leases.own
         store.lease_until = leases.valid_until
         store.adopt()
@@ -196,8 +190,6 @@ class PartitionedReplicator(Replicator):
 
     def _archive_sources(self) -> list[str]:
         """Return the linked leaders from which this replica could copy the archive of erasures."""
-        if min(self.protocols().values(), default=0) < COPIES_ARCHIVE:
-            return []
         sources = (known.progress.replica for known in self.roster.active() if is_source(known.progress))
         return [self.links[replica].names[0] for replica in sources if replica in self.links]
 
@@ -235,9 +227,6 @@ class PartitionedReplicator(Replicator):
         self._relayed = {name: self._relayed.get(name, {}) for name in leaders}
         self._reports_due = sorted(leaders)
         self._state_due = True
-
-    def _received_clocks(self) -> Clocks:
-        return self._store.view.combined()
 
     def _readable_clocks(self) -> Clocks:
         """What counts towards being in sync with the other replicas."""
@@ -301,6 +290,7 @@ class PartitionedReplicator(Replicator):
             yield number, messages
 
     def flush(self) -> list[tuple[str, bytes]]:
+        """The messages to send, by peer. Call again while `has_work`."""
         self._record_lag()
         self._follow_ownership()
         envelopes: dict[str, list[list[tuple[int, Raw]]]] = defaultdict(lambda: [[]])

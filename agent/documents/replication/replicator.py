@@ -1,32 +1,32 @@
-"""What the replication protocols of both formats share: the leader's roster of the other replicas, and this replica's progress.
+"""The leader's roster of the other replicas, and this replica's progress.
 
 A replicator does no network I/O: the agent or a simulation carries its messages.
 """
 
-from abc import ABC, abstractmethod
-from collections.abc import Collection, Iterable
-from typing import Any, Final
+from collections.abc import Iterable
+from typing import Final
 
 from msgspec.msgpack import Decoder, encode
 
 from agent.core.clocks.vector import descends
 from agent.documents import stale_destinations
+from agent.documents.partitions.store import PartitionedStore
 from agent.documents.replication.core.clock import EMPTY
 from agent.documents.replication.core.messages import PROTOCOL, Progress
-from agent.documents.replication.core.positions import Clocks, combine
+from agent.documents.replication.core.positions import Clocks
 from agent.documents.replication.core.roster import DATABASE_PREFIX, KnownReplica, Roster
 from agent.documents.replication.sender import Sender
-from agent.documents.store import JOINING, RECOVERING, UNDECIDED, Store
+from agent.documents.store import JOINING, RECOVERING
 from agent.documents.stored_names import FlagPrefix
 
 HEARTBEAT_S: Final = 0.2
 _decode_roster = Decoder(dict[str, KnownReplica]).decode
 
 
-class Replicator(ABC):
-    """Call `tick` and `receive`, commit the store, then send what `flush` returns."""
+class Replicator:
+    """The part of `PartitionedReplicator` that concerns the replica as a whole."""
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: PartitionedStore) -> None:
         self.roster = Roster({})
         self.active = False
         """This agent is the replica's leader."""
@@ -46,35 +46,13 @@ class Replicator(ABC):
     def name(self) -> str:
         return f"{DATABASE_PREFIX}{self._store.lineage}" if self._store.database.shared else self._store.environment.agent
 
-    @property
-    @abstractmethod
-    def has_work(self) -> bool: ...
-
-    @abstractmethod
-    def reset(self) -> None:
-        """Drop all streams, whose positions are invalid after a failed transaction."""
-
-    @abstractmethod
-    def tick(self, connected: Collection[str]) -> None:
-        """Call every HEARTBEAT_S, with the peers that have a connection to this agent."""
-
-    @abstractmethod
-    def receive(self, name: str, message: Any) -> None: ...
-
-    @abstractmethod
-    def flush(self) -> list[tuple[str, bytes]]:
-        """The messages to send, by peer. Call again while `has_work`."""
-
-    def release(self) -> None:
-        self.reset()
-
     def retire(self, replica_id: str) -> None:
         """Queue the request in the database, because another agent may be the leader."""
         self._store.execute("INSERT INTO @retirements VALUES (?)", replica_id)
 
     def _received_clocks(self) -> Clocks:
         """Of the whole replica."""
-        return combine(self._store.received())
+        return self._store.view.combined()
 
     def _load_roster(self, saved: bytes) -> dict[str, KnownReplica]:
         return _decode_roster(saved) if saved else {}
@@ -108,7 +86,6 @@ class Replicator(ABC):
             if not roster.has_survivor():
                 stale_destinations.mark_all(store)
             store.clear_flag(JOINING)
-            store.clear_flag(UNDECIDED)
             store.clear_flag(FlagPrefix.FROM_BACKUP)
         if RECOVERING in store.flags and self._has_recovered():
             store.clear_flag(RECOVERING)
@@ -127,10 +104,6 @@ class Replicator(ABC):
     def _note_clocks(self) -> None:
         now = self._store.database.now()
         self._store.peer_clock_offset = self.roster.typical_time(now) - now if self.roster.active() else None
-
-    def protocols(self) -> dict[str, int]:
-        """The protocol of each agent that shares this store, as far as it is known."""
-        return {}
 
     def complete_before(self, now: float) -> float:
         """Before which time we hold the other replicas' changes, in every collection that this region may store."""
@@ -197,7 +170,7 @@ class Replicator(ABC):
             joining=JOINING in store.flags,
             leaving=self.leaving,
             holds=[progress.replica for progress in others if progress.leaving and self._holds(progress, clocks)],
-            protocol=min(self.protocols().values(), default=PROTOCOL),
+            protocol=PROTOCOL,
             behind_s=now - self.complete_before(now) if is_complete else None,
             safety_copies=store.database.safety_copies,
             stale_destinations=stale_destinations.causes(store.flags, store.config),

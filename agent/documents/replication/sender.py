@@ -23,6 +23,9 @@ BATCH_BYTES: Final = 256 * 1024
 BATCH_ROWS: Final = 256
 SNAPSHOTS_MAX: Final = 4
 """How many snapshots an agent sends at once. Each holds a database connection."""
+WINDOW_BYTES: Final = 256 * 1024
+"""How much of one partition may be in flight to one peer."""
+DEFLATE_BITS: Final = 12
 
 
 class Transfer:
@@ -70,14 +73,14 @@ class Sender:
         self._snapshotting = snapshotting
         self._needs_snapshot = False
         self._installs = replica.installs
-        self._deflate = zlib.compressobj(3, wbits=replica.deflate_bits, memLevel=replica.deflate_bits - 7)
+        self._deflate = zlib.compressobj(3, wbits=DEFLATE_BITS, memLevel=DEFLATE_BITS - 7)
 
     @property
     def has_work(self) -> bool:
         replica = self._replica
         if self._needs_snapshot:
             return len(self._snapshotting) < SNAPSHOTS_MAX and not replica.is_installing
-        if self._in_flight_bytes >= replica.window_bytes:
+        if self._in_flight_bytes >= WINDOW_BYTES:
             return False
         if self._transfer is not None:
             return self._transfer.is_ready
@@ -193,4 +196,4 @@ class Sender:
             return None  # the next call looks at the log again
         for collection, clock in transfer.cut.clocks.items():
             self.peer_has(collection, clock.seen)
-        return encode(SnapshotEnd(self.stream, self.number + 1, transfer.cut.clocks, transfer.cut.stamp, transfer.causes))
+        return encode(SnapshotEnd(self.stream, self.number + 1, transfer.cut.clocks, 0, transfer.causes))

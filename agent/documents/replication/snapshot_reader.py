@@ -73,7 +73,7 @@ class SnapshotReader:
     def _archived_erasures(self, reader: Database, ours: Vector) -> Iterator[list[RawDocumentState]]:
         """Records are small, so they travel whole. The peer ignores the entries that it has seen."""
         seen = self._seen.get(ERASURES, {})
-        partition = self._replica.partition or 0
+        partition = self._replica.partition
         on_damage = partial(damage.report, self._replica)
         pages = archive.pages(reader.query, partition, seen, on_damage)
         if partition and (subjects := self._logged_erasures(reader, seen, ours)):

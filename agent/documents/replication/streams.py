@@ -11,7 +11,7 @@ from agent.documents.replication import forks
 from agent.documents.replication.core.clock import EMPTY
 from agent.documents.replication.core.messages import Changes, Heartbeat, LogSample, Message, Progress, StreamMessage, Subscribe
 from agent.documents.replication.receiver import Receiver
-from agent.documents.replication.sender import Sender
+from agent.documents.replication.sender import WINDOW_BYTES, Sender
 
 CONGESTED_ACK_S: Final = 2.0
 """A full inbox delays acknowledgements by this much, times its congestion. Stopping its senders could withhold the changes for which
@@ -142,7 +142,7 @@ class Streams:
         if not peer.receiver.receive(message):
             self._resubscribe(peer)
             return
-        acknowledge_after = self.replica.window_bytes // 8
+        acknowledge_after = WINDOW_BYTES // 8
         peer.unacknowledged_bytes += len(message.data) if isinstance(message, Changes) else acknowledge_after
         peer.heartbeat_due |= peer.unacknowledged_bytes >= acknowledge_after
         if peer.sender is not None:

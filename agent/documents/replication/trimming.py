@@ -27,10 +27,6 @@ class LogTrimmer:
         """A busy log ends its pause early, which keeps its steps small."""
         return self.due <= now and (self._pause_until <= now or self.replica.log_end - self._log_end >= ROWS_MIN)
 
-    def step(self, rows_min: int = ROWS_MIN) -> None:
-        self.find_oldest()
-        self.remove_expired(rows_min)
-
     def find_oldest(self) -> None:
         """Begin a step by reading when the log's first change expires."""
         replica = self.replica
@@ -40,14 +36,14 @@ class LogTrimmer:
             self._start, stored_at = oldest[0]
         self.due = stored_at + replica.config.history
 
-    def remove_expired(self, rows_min: int = ROWS_MIN) -> None:
+    def remove_expired(self) -> None:
         """End the step. Its statement travels with the batch's next query or its commit."""
         replica = self.replica
         now = self.stepped_at
         gained = replica.log_end - self._log_end
         self._log_end = replica.log_end
         if self.due < now:
-            rows = min(rows_min + 2 * gained, ROWS_MAX)
+            rows = min(ROWS_MIN + 2 * gained, ROWS_MAX)
             end = min(self._start + rows, replica.waiting_from)
             delete = "DELETE FROM $changes WHERE {scope} AND revision >= ? AND revision < ? AND stored < ?"
             replica.execute(delete, self._start, end, now - replica.config.history)

@@ -1,4 +1,4 @@
-"""The rows of the partitioned format, as one statement reads or writes them for many documents."""
+"""The partitions' rows, as one statement reads or writes them for many documents."""
 
 from collections.abc import Iterable
 from enum import IntEnum

@@ -6,35 +6,15 @@ from typing import Any, ClassVar, Final, Literal
 
 from agent.documents.storage.batches import Lookup, Rows
 
-UNPARTITIONED: Final = 1
-PARTITIONED: Final = 2
-"""The storage formats."""
 READ_ONLY: Final = "PostgreSQL is read-only, which may mean that its disk is nearly full; reads still work"
 Row = tuple[Any, ...]
 
 REPLICA_SCHEMA: Final = """
-CREATE TABLE @replica (format BIGINT, id {text}, lineage {text}, region {text}, location {text}, created FLOAT8, revision BIGINT,
-    stamp BIGINT);
-CREATE TABLE @replicator (holder {text}, expires FLOAT8, term BIGINT, roster {blob});
+CREATE TABLE @replica (format BIGINT, id {text}, lineage {text}, region {text}, location {text}, created FLOAT8);
+CREATE TABLE @replicator (term BIGINT, roster {blob});
 CREATE TABLE @retirements (replica {text})
 """
 FLAGS_SCHEMA: Final = "CREATE TABLE @flags (name {text} PRIMARY KEY, value {text})"
-"""Version 0.2 ignores this table."""
-UNPARTITIONED_SCHEMA: Final = """
-CREATE TABLE @clocks (collection {text} PRIMARY KEY, data {blob});
-CREATE TABLE @documents (revision {serial}, collection {text}, id {text}, version {blob}, conflicts BIGINT, UNIQUE (collection, id));
-CREATE INDEX documents_feed ON @documents (collection, revision);
-CREATE INDEX documents_conflicts ON @documents (collection, revision) WHERE conflicts > 0;
-CREATE TABLE @entries (collection {text}, document {text}, origin {text}, sequence BIGINT, item BIGINT, subject {text}, data {blob},
-    PRIMARY KEY (collection, document, origin, sequence, item));
-CREATE INDEX entries_subject ON @entries (subject) WHERE subject IS NOT NULL;
-CREATE TABLE @changes (revision {serial}, collection {text}, document {text}, origin {text}, sequence BIGINT, request {text},
-    subject {text}, stored FLOAT8, data {blob});
-CREATE INDEX changes_origin ON @changes (collection, origin, sequence);
-CREATE INDEX changes_request ON @changes (document, request);
-CREATE INDEX changes_subject ON @changes (subject) WHERE subject IS NOT NULL;
-CREATE TABLE @snapshot_chunks (stream BIGINT, number BIGINT, data {blob}, PRIMARY KEY (stream, number))
-"""
 PARTITIONED_SCHEMA: Final = """
 CREATE TABLE @positions (part BIGINT, number BIGINT, data {blob}, PRIMARY KEY (part, number));
 CREATE TABLE @leases (id {text} PRIMARY KEY, expires FLOAT8, data {blob});
@@ -55,11 +35,11 @@ CREATE INDEX partition_changes_subject ON @partition_changes (subject, part) WHE
 CREATE TABLE @partition_snapshot_chunks (part BIGINT, stream BIGINT, number BIGINT, data {blob}, PRIMARY KEY (part, stream, number))
 """
 TERMS_SCHEMA: Final = """
-CREATE TABLE @$terms (part BIGINT, collection {text}, document {text}, name BIGINT, key {blob}, data {blob});
-CREATE INDEX $terms_order ON @$terms (name, key, document, part);
-CREATE INDEX $terms_document ON @$terms (document)
+CREATE TABLE @partition_terms (part BIGINT, collection {text}, document {text}, name BIGINT, key {blob}, data {blob});
+CREATE INDEX partition_terms_order ON @partition_terms (name, key, document, part);
+CREATE INDEX partition_terms_document ON @partition_terms (document)
 """
-"""The rows of secondary indexes, derived from the documents. `$` is each format's prefix. Version 0.2 ignores this table."""
+"""The rows of secondary indexes, derived from the documents."""
 
 
 class StorageError(OSError):
@@ -97,8 +77,16 @@ class ConfigurationError(StorageError):
     """The database works, but not with this agent's settings."""
 
 
+class RefusedError(ConfigurationError):
+    """This agent cannot work beside another that uses the database. The message names the remedy."""
+
+
 class FormatChangedError(ReopenError):
-    """The tables are those of another format."""
+    """A table or column is missing, as after a restore under a running agent."""
+
+
+class OutdatedError(StorageError):
+    """The store must be migrated before it can be opened."""
 
 
 class Database(ABC):
@@ -113,6 +101,7 @@ class Database(ABC):
         self.in_transaction = False
         self.is_read_only = False
         """As of the latest connection."""
+        self.is_patient = True
         self.started = 0.0
         """When the server started, or 0 without a server. Behind a pooler, nothing else reveals a failover."""
         self.safety_copies: list[str] = []
@@ -129,7 +118,7 @@ class Database(ABC):
 
     def set_patience(self, *, patient: bool) -> None:
         """Let statements run for a minute, or only until a healthy server would have answered a batch."""
-        return
+        self.is_patient = patient
 
     def now(self) -> float:
         """Unix time that never jumps, and on which all agents of this database agree."""
@@ -155,14 +144,11 @@ class Database(ABC):
             self.execute(statement)
 
     def create_partitioned(self) -> None:
-        """Create whatever the partitioned format needs and this database lacks."""
+        """Create whatever the partitions need and this database lacks."""
         if not self.has_table("positions"):
             self.create(PARTITIONED_SCHEMA)
-        self.create_terms("partition_")
-
-    def create_terms(self, prefix: str = "") -> None:
-        if not self.has_table(f"{prefix}terms"):
-            self.create(TERMS_SCHEMA.replace("$", prefix))
+        if not self.has_table("partition_terms"):
+            self.create(TERMS_SCHEMA)
 
     @abstractmethod
     def read_batch(self, lookup: Lookup) -> list[Row]:
@@ -182,10 +168,6 @@ class Database(ABC):
     @abstractmethod
     def begin(self, *, write: bool) -> None:
         """A reader sees one point in time."""
-
-    def lock(self) -> None:
-        """Exclude the other write transactions that call this, until the commit."""
-        return
 
     @abstractmethod
     def commit(self) -> None:

@@ -3,13 +3,12 @@
 Through a pooler, nothing here outlives a transaction on the server, so applications can share that pooler.
 """
 
-import asyncio
 import logging
 import re
 import time
 from collections import deque
 from collections.abc import Callable
-from contextlib import nullcontext, suppress
+from contextlib import nullcontext
 from functools import lru_cache
 from itertools import count
 from typing import ClassVar, Final, TypeVar
@@ -172,14 +171,13 @@ class PostgresDatabase(Database):
 
     engine = "postgres"
     shared = True
-    column_types: ClassVar = {"text": 'TEXT COLLATE "C"', "blob": "BYTEA", "serial": "BIGINT PRIMARY KEY"}
+    column_types: ClassVar = {"text": 'TEXT COLLATE "C"', "blob": "BYTEA"}
 
     def __init__(self, dsn: str | Hosts, password_file: str = "") -> None:
         super().__init__()
         self.hosts = Hosts(with_defaults(dsn), password_file) if isinstance(dsn, str) else dsn
         self._host = 0
         self._socket: WatchedSocket | None = None
-        self._is_patient = True
         self._deadline = Backoff(DEADLINE_S, PATIENT_DEADLINE_S)
         self._missed_at = 0.0
         self._cursor: psycopg.Cursor[Row] | None = None
@@ -227,14 +225,11 @@ class PostgresDatabase(Database):
         kind = ConfigurationError if _REFUSAL.search(detail) else StorageError
         raise kind(f"PostgreSQL: {detail}")
 
-    def set_patience(self, *, patient: bool) -> None:
-        self._is_patient = patient
-
     def open(self) -> str:
         self.connect()
         history = self._history()
         self.begin(write=True)
-        self.lock()
+        self.execute(f"SELECT pg_advisory_xact_lock({WRITE_LOCK})")
         if not self.query("SELECT 1 FROM pg_namespace WHERE nspname = ?", NAMESPACE):
             self.execute(f"CREATE SCHEMA {NAMESPACE}")
         return history
@@ -282,7 +277,7 @@ class PostgresDatabase(Database):
         self.waiting_since = time.monotonic()
         if self.waiting_since - self._missed_at > 2 * PATIENT_DEADLINE_S:
             self._deadline.reset()
-        deadline_s = PATIENT_DEADLINE_S if self._is_patient else self._deadline.delay_s
+        deadline_s = PATIENT_DEADLINE_S if self.is_patient else self._deadline.delay_s
         socket.start(deadline_s)
         try:
             return call(*arguments)
@@ -346,10 +341,6 @@ class PostgresDatabase(Database):
         self.execute(TRANSACTION_SETUP, idle_timeout)
         self.in_transaction = True
 
-    def lock(self) -> None:
-        self.execute(f"SELECT pg_advisory_xact_lock({WRITE_LOCK})")
-        self.execute(f"NOTIFY {NAMESPACE}")  # delivered at commit
-
     def commit(self) -> None:
         self.query("COMMIT")
         self.in_transaction = False
@@ -380,22 +371,3 @@ class PostgresDatabase(Database):
             self._cursor.connection.close()
             self._cursor = None
         self._calls = None
-
-
-async def listen(hosts: Hosts, on_commit: Callable[[], None]) -> None:
-    """Report the commits that took the lock, until cancelled. Polling covers missed notifications, and connections through a pooler."""
-
-    def current_dsn() -> str:
-        _, dsn = hosts.in_order()[0]
-        return through_mesh(dsn)
-
-    while True:
-        with suppress(psycopg.Error, StorageError):
-            dsn = await asyncio.to_thread(current_dsn)
-            async with await psycopg.AsyncConnection.connect(dsn, autocommit=True) as connection:
-                if await (await connection.execute("SELECT pg_backend_pid()")).fetchone() != (connection.info.backend_pid,):
-                    return  # a pooler would pass our subscription on to its other clients
-                await connection.execute(f"LISTEN {NAMESPACE}")
-                async for _ in connection.notifies():
-                    on_commit()
-        await asyncio.sleep(1.0)

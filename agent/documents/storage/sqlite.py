@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import BinaryIO, ClassVar, Final
 
 from agent.documents.storage.batches import PREFETCH_BYTES_MAX, Found, Lookup, Rows
-from agent.documents.storage.database import PARTITIONED, UNPARTITIONED, Database, FencedError, RejectedError, Row, StorageError
-from agent.documents.storage.formats import FormatNumber
+from agent.documents.storage.database import Database, FencedError, RejectedError, Row, StorageError
+from agent.documents.storage.formats import format_of
 from agent.documents.storage.reserve import Reserve
 from agent.documents.stored_names import FlagPrefix
 from agent.runtime import scratch
@@ -51,7 +51,7 @@ class SqliteDatabase(Database):
 
     engine = "sqlite"
     shared = False
-    column_types: ClassVar = {"text": "TEXT", "blob": "BLOB", "serial": "INTEGER PRIMARY KEY"}
+    column_types: ClassVar = {"text": "TEXT", "blob": "BLOB"}
 
     def __init__(self, directory: Path, owner: str, *, read_only: bool = False) -> None:
         """`owner` is the agent's name. Raises OSError, also if another agent uses the directory."""
@@ -217,7 +217,7 @@ class SqliteDatabase(Database):
             self._script(f"PRAGMA incremental_vacuum({step_bytes // page_bytes})")
             self.purge()
         elif not shrinks and is_worth_rebuilding and not self.is_full:
-            self._script("PRAGMA auto_vacuum = INCREMENTAL; VACUUM")  # version 0.2 created this file
+            self._script("PRAGMA auto_vacuum = INCREMENTAL; VACUUM")  # only a rebuild can enable it
             self.purge()
         elif self.is_full:
             self.purge()
@@ -315,9 +315,9 @@ def _copy(source: Path, target: Path) -> None:
             with closing(sqlite3.connect(partial, isolation_level=None)) as copy:
                 if copy.execute("PRAGMA quick_check").fetchall() != [("ok",)]:
                     raise StorageError(f"{source} is corrupt")
-                formats = [FormatNumber.decode(number).format for (number,) in copy.execute("SELECT format FROM replica")]
-                if formats not in ([UNPARTITIONED], [PARTITIONED]):
-                    raise StorageError(f"{source} is not in storage format {UNPARTITIONED} or {PARTITIONED}")
+                numbers = copy.execute("SELECT format FROM replica").fetchall()
+                if len(numbers) != 1 or not format_of(numbers[0][0]):
+                    raise StorageError(f"{source} is not a document store")
                 # Without a location, the copy takes a new replica ID and cannot reuse the original's sequence numbers.
                 copy.executescript("PRAGMA journal_mode=DELETE; UPDATE replica SET location = ''")
                 if copy.execute("SELECT 1 FROM sqlite_master WHERE name = 'flags'").fetchall():

@@ -1,7 +1,7 @@
 """Keeps the recent erasures in the memory of an agent with a browser listener, so that checking a token needs no read.
 
 Every partition holds each erasure request. The agent therefore long-polls the owner of one partition, whatever the number of its users.
-While that fails, as with an owner of version 0.4, the table stays as it is.
+While that fails, the table stays as it is.
 """
 
 import asyncio
@@ -33,7 +33,6 @@ PAGE_RECORDS: Final = 128
 HOLD_S: Final = 20.0
 FIND_OWNER_S: Final = 4.0
 RETRY_S: Final = (0.05, 1.0)
-OLD_OWNER_RETRY_S: Final = 10.0
 REMOVAL_S: Final = 5.0
 """For this long after an erasure has arrived, `wait_removed` waits for the other partitions."""
 REMOVAL_POLL_S: Final = 0.05
@@ -104,9 +103,7 @@ class ErasedUsers:
                 await self._follow()
                 backoff.reset()
                 continue
-            except ApiError as error:
-                delay_s = OLD_OWNER_RETRY_S if error.code == "not_implemented" else backoff.next_s()
-            except TimeoutError:
+            except (ApiError, TimeoutError):
                 delay_s = backoff.next_s()
             except Exception:
                 self._log.error("documents_request_failed", text=traceback.format_exc())
@@ -199,8 +196,8 @@ def _read_page(query: ErasuresQuery, replica: Replica) -> ErasuresPage:
 
 def _start_of_recent(replica: Replica, since: float) -> int:
     """The revision before the records that the table can hold."""
-    latest = f"SELECT revision, {replica.time_column} AS changed_at {_RECORDS} ORDER BY revision DESC LIMIT ?"
-    select = f"SELECT min(revision) FROM ({latest}) AS latest WHERE changed_at IS NULL OR CAST(changed_at AS FLOAT8) > ?"
+    latest = f"SELECT revision, stored {_RECORDS} ORDER BY revision DESC LIMIT ?"
+    select = f"SELECT min(revision) FROM ({latest}) AS latest WHERE stored > ?"
     ((first,),) = replica.query(select, ERASURES, USERS_MAX, since)
     return replica.revision if first is None else int(first) - 1
 

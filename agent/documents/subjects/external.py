@@ -140,7 +140,7 @@ def _owed(replica: Replica, subject: str, store: ExternalStore, since: float, ch
 
 def pending_stores(replica: Replica, subject: str, regions: Collection[str]) -> list[str]:
     """The stores that have yet to erase the subject. Those of regions that no longer have a replica are not awaited."""
-    if replica.partition not in (None, 0):
+    if replica.partition != 0:
         return []
     stores = _registered(replica, regions)
     return [store.name for store, since in stores.items() if _owed(replica, subject, store, since, Checkpoint())]

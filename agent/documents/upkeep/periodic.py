@@ -12,20 +12,18 @@ from agent.documents import stale_destinations
 from agent.documents.engine import backfill
 from agent.documents.engine.jobs import Phase
 from agent.documents.erasure import sweeper
-from agent.documents.partitions.leases import RENEW_S, Candidate, LeaseKeeper, Leases, sole_lease
+from agent.documents.migrations import peers
+from agent.documents.partitions.leases import LEASE_S, NO_ADDRESS, RENEW_S, Candidate, LeaseKeeper, Leases, sole_lease
 from agent.documents.replica import ERASURES
-from agent.documents.replication.core.messages import PROTOCOL
 from agent.documents.replication.network import Advertisement
-from agent.documents.replication.partitioned import PartitionedReplicator
 from agent.documents.replication.replicator import HEARTBEAT_S
 from agent.documents.replication.streams import peer_name
 from agent.documents.service import DocumentService
 from agent.documents.status import Status
-from agent.documents.storage.database import ReadOnlyError, StorageError
-from agent.documents.storage.formats import has_partitions
+from agent.documents.storage.database import ReadOnlyError, RefusedError, StorageError
+from agent.documents.storage.formats import FORMAT
 from agent.documents.store import DEPARTURE, FAILOVER, JOINING, NotOwnerError
 from agent.documents.stored_names import FlagPrefix
-from agent.documents.upkeep.format_choice import FormatChoice
 from agent.documents.upkeep.size import stored_bytes
 from agent.runtime.api.errors import ApiError
 from agent.runtime.ticks import IDLE_TICK_S, until_tick
@@ -42,6 +40,8 @@ REMOVAL_PAUSE_S: Final = 0.003
 FAILED_WORK_PAUSE_S: Final = 2.0
 """Each failed attempt reopens the store."""
 DEPARTURE_S: Final = 10.0
+RIVAL_WAIT_S: Final = 2 * LEASE_S
+"""A lease that lasts this long is being renewed, unlike the one that this agent has left behind in a crash."""
 
 
 class Upkeep:
@@ -54,11 +54,14 @@ class Upkeep:
 
     def __init__(self, service: DocumentService, status: Status) -> None:
         self.accepts_partitions = True
-        self.format_choice = FormatChoice(service, status, on_upgraded=self.renew)
+        self.refused_since: float | None = None
+        """Since when the lease of an agent with which this one cannot share the database has been in the way."""
         self._service = service
         self._status = status
         self._worker = service.worker
         self._engine = service.worker.engine
+        self._engine.migration.may_begin = service.network is None
+        self._checks_peers = service.network is not None
         self._loop = asyncio.get_running_loop()
         self._keeper = LeaseKeeper(service.database, SystemRandom()) if service.database.shared else None
         self._renewing = asyncio.Lock()
@@ -79,15 +82,16 @@ class Upkeep:
 
     def advertisement(self) -> Advertisement:
         state = self._service.state
-        return Advertisement(state.format, state.id, JOINING in state.flags, self.format_choice.is_upgrade_ordered)
+        has_store = state.is_open or self._service.migrated is not None  # an empty replica must wait for one that is being migrated
+        return Advertisement(FORMAT if has_store else 0, state.id, JOINING in state.flags, peers.has_converted(state.flags))
 
     async def start(self) -> None:
-        """Open the store. Raises ApiError."""
+        """Open the store. Raises ApiError, also if that takes a migration, which continues in the background."""
         with suppress(NotOwnerError):
             await self._service.refresh()
-            if self.format_choice.is_undecided:  # an unfinished upgrade resumes in the background
-                await self._advance()
             await self.renew()
+            if self._service.state.flags.get(JOINING) == "":  # a new store without a cluster serves at once
+                await self._advance()
             await self.tick()
 
     async def run(self) -> None:
@@ -126,7 +130,7 @@ class Upkeep:
         service = self._service
         state = service.state
         connected = frozenset(service.network.connected) if service.network is not None else None
-        situation = connected, state.owned, state.protocols, state.flags, state.id_verified, state.replicas, state.links
+        situation = connected, state.owned, state.flags, state.id_verified, state.replicas, state.links
         is_linked = service.network is not None and bool(service.network.leaders())
         self._is_quiet = not (self._needs_heartbeats or is_linked) and situation == self._situation
         if not self._is_quiet or self._loop.time() >= self._lone_tick_at:
@@ -141,11 +145,8 @@ class Upkeep:
 
         def tick() -> bool:
             replicator = self._engine.replicator
-            if isinstance(replicator, PartitionedReplicator):
-                replicator.tick(connected, leaders)
-                return replicator.needs_heartbeats
-            replicator.tick(leaders)
-            return True
+            replicator.tick(connected, leaders)
+            return replicator.needs_heartbeats
 
         # A leader's progress must be read after the beats that it echoes were received. Those arrive before the batch reads.
         self._needs_heartbeats = True  # if the batch fails
@@ -154,14 +155,14 @@ class Upkeep:
     async def renew(self) -> None:
         """Renew this agent's lease, and hand the current leases to the replicator."""
         service = self._service
-        if not service.state.has_partitions or service.database.is_read_only:
+        if not service.state.is_open or service.database.is_read_only:
             return
-        place = service.network.place if service.network is not None else ("", 0)
+        place = service.network.place if service.network is not None else NO_ADDRESS
         name = peer_name(service.region, service.agent)
         gave_way = self._gives_way
         self._gives_way = self._should_give_way(name)
         accepts = self.accepts_partitions and not self._gives_way
-        candidate = Candidate(name, place, len(service.config.servers), accepts, PROTOCOL)
+        candidate = Candidate(name, place, len(service.config.servers), accepts)
         if self._keeper is None:
             self._leases = sole_lease(candidate)
             if not service.state.owned or service.state.owners.addresses != {candidate.name: place}:
@@ -178,13 +179,27 @@ class Upkeep:
                 service.health.on_renewal("")
                 await self._worker.submit(self._engine.reopen, Phase.ALONE)
                 return
+            except RefusedError as error:
+                self._on_rival(error)
+                return
             except StorageError as error:
                 service.health.on_renewal(str(error))
                 return
+        self.refused_since = None
         service.health.on_renewal("")
         if self._lease_job is None or self._lease_job.done():  # a long batch must not delay the next renewal
             self._lease_job = self._worker.submit(self._use_leases, Phase.WRITE, fresh=True)
             self._lease_job.add_done_callback(lambda job: job.cancelled() or job.exception())
+
+    def _on_rival(self, error: RefusedError) -> None:
+        """A starting agent exits. One that has served keeps its proxy running, and takes a lease again when it can."""
+        if self.refused_since is None:
+            self.refused_since = self._loop.time()
+        if self._loop.time() - self.refused_since < RIVAL_WAIT_S:
+            return
+        self._service.health.on_renewal(str(error))
+        if self._leases is None:
+            self._service.on_refused(str(error))
 
     def _should_give_way(self, name: str) -> bool:
         """An owner with a slow path to the database can renew its lease, but not serve under it. It leaves the partitions to others."""
@@ -194,7 +209,7 @@ class Upkeep:
         return others_accept and (self._gives_way or self._service.is_replaced)
 
     def _use_leases(self) -> None:
-        if isinstance(self._engine.replicator, PartitionedReplicator) and self._leases is not None:
+        if self._leases is not None:
             self._engine.replicator.use_leases(self._leases)
 
     async def _retry_servers(self) -> None:
@@ -219,29 +234,39 @@ class Upkeep:
 
     def _is_settling(self) -> bool:
         was_joining = self._joining_since is not None
-        return self.format_choice.may_change or JOINING in self._service.state.flags or was_joining
+        return self._checks_peers or JOINING in self._service.state.flags or was_joining
 
     async def _advance(self) -> None:
-        """Settle the store's format, and end the joining state when that is due."""
+        """Check the peers of a starting agent, and end the joining state when that is due."""
         service = self._service
         flags = service.state.flags
         self._note_joining(flags.get(JOINING))
-        if not self.format_choice.may_change and JOINING not in flags:
+        if self._checks_peers:
+            self._check_peers()
+        if JOINING not in flags:
             return
         agents = service.network.agents if service.network is not None else {}
         stores = [agent.store for agent in agents.values() if agent.store.format]
         is_first = all(store.joining for store in stores) and self._may_bootstrap(stores)
-        await self.format_choice.advance(stores, is_first=is_first)
-        if JOINING not in service.state.flags:
-            return
         has_failed_over = service.state.flags[JOINING] == FAILOVER
-        if (has_failed_over and self._has_waited_enough()) or self._shares_with_old_agents():
+        if has_failed_over and self._has_waited_enough():
             await self._worker.submit(partial(self._join, set()), Phase.WRITE)
         elif is_first:
             # Another starting replica may have been restored. An empty one never serves without knowing.
             gives_up = bool(service.state.flags[JOINING]) and self._has_waited_enough()
             awaited = set() if gives_up else {store.replica for store in stores}
             await self._worker.submit(partial(self._join, awaited), Phase.WRITE)
+
+    def _check_peers(self) -> None:
+        """Once gossip has shown the other replicas, either refuse to run beside them, or allow the store's migration."""
+        service = self._service
+        assert service.network is not None
+        if service.network.has_settled and self.advertisement().format:
+            refusal = peers.refusal(service.network.agents, service.state.flags)
+            self._engine.migration.may_begin = not refusal
+            self._checks_peers = bool(refusal) or not service.has_joined
+            if refusal:
+                service.on_refused(refusal)
 
     def _join(self, awaited: set[str]) -> None:
         """End the joining state if the store has these replicas' data. It runs on the storage thread."""
@@ -276,17 +301,6 @@ class Upkeep:
         """A store that has data must not stop its region for as long as a partition lasts."""
         since = self._joining_since
         return since is not None and self._loop.time() - since > FAILOVER_WAIT_S
-
-    def _shares_with_old_agents(self) -> bool:
-        """Version 0.2 does not advertise its database. Its agents in this region are taken to use ours if none has reported."""
-        service = self._service
-        network = service.network
-        if network is None or not network.has_settled:
-            return False
-        if not service.database.shared or service.replicas or network.regions:
-            return False
-        stores = [agent.store for agent in network.agents.values() if agent.store.format]
-        return all(store.is_old or store.joining for store in stores)
 
     # -- maintenance
 
@@ -342,7 +356,7 @@ class Upkeep:
         """Count the conflicts, purge erased data from the database's files, and give back free space."""
         store = self._engine.store
         applied = store.applied()
-        if has_partitions(store.format) and not self._engine.replicator.active:  # the leader counts for all owners
+        if not self._engine.replicator.active:  # the leader counts for all owners
             store.stats.conflicts = 0
             self._counted = None
         elif applied != self._counted:

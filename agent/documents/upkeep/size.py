@@ -4,7 +4,6 @@ from typing import Final
 
 from agent.documents.partitions.store import PartitionedStore
 from agent.documents.storage.database import Database
-from agent.documents.store import Store
 
 _SQLITE: Final = "SELECT page_count * page_size FROM pragma_page_count, pragma_page_size"
 _POSTGRES: Final = """
@@ -14,10 +13,8 @@ WHERE relation.relnamespace = (SELECT relnamespace FROM pg_class WHERE oid = to_
 """
 
 
-def stored_bytes(store: Store) -> int:
+def stored_bytes(store: PartitionedStore) -> int:
     """The size of the tables and indexes on the servers that work. Call it on the storage thread."""
-    if not isinstance(store, PartitionedStore):
-        return _size_of(store.database)
     return sum(_size_of(server.database) for index, server in enumerate(store.servers) if index not in store.down)
 
 

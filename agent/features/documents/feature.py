@@ -3,7 +3,6 @@
 import asyncio
 import sys
 from collections.abc import Coroutine
-from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -23,7 +22,7 @@ from agent.documents.service import DocumentService
 from agent.documents.stats import DocumentStats, ReplicaStatus
 from agent.documents.status import Status, client_status
 from agent.documents.storage.database import Database
-from agent.documents.store import JOINING, NotOwnerError
+from agent.documents.store import JOINING
 from agent.events import endpoints as events
 from agent.features.access.spec import MEMBER_GUARD
 from agent.features.api.spec import API
@@ -45,7 +44,8 @@ SWITCH_INTERVAL_S: Final = 0.0005
 HAND_OVER_S: Final = 5.0
 RELEASE_S: Final = 1.0
 NOT_READY_MAX_S: Final = 60.0
-"""A replica that cannot catch up must not keep the pod's other traffic away for good. Document requests go on failing."""
+"""A long migration, or a replica that cannot catch up, must not keep the pod's other traffic away or fail its startup probe.
+Document requests go on failing."""
 
 
 class DocumentsFeature(Feature):
@@ -111,17 +111,16 @@ class DocumentsFeature(Feature):
         sys.setswitchinterval(SWITCH_INTERVAL_S)
         status = self._status = Status(service)
         self._scanner = scanner
+        service.on_refused = agent.refuse_to_run
         self._upkeep = Upkeep(service, status)
         try:
             await self._upkeep.start()
         except ApiError as error:
-            # A database outage or a full disk may pass, and must not stop the proxy.
-            if config.data and error.code != "full":
+            # A database outage or a full disk may pass, and must not stop the proxy. A migration continues.
+            if config.data and error.code not in ("full", "catching_up"):
                 await self.stop()
                 raise OSError(f"documents.data: {error}") from None
         self._spawn(self._upkeep.run())
-        if config.servers:
-            self._spawn(self._follow_commits(service))
         if global_state := agent.get(GLOBAL_STATE):
             from agent.consensus.state.retired_regions import RetiredRegions
             from agent.documents.upkeep.retirement import RegionRetirement
@@ -143,7 +142,7 @@ class DocumentsFeature(Feature):
         subjects = SubjectApi(requests, scanner, EXTENSIONS)
         self._spawn(subjects.resume_erasures())
         return {
-            "documents": DocumentApi(requests, self._upkeep),
+            "documents": DocumentApi(requests),
             "queries": QueryApi(requests, scanner),
             "subjects": subjects,
             "webhooks": ResendApi(requests, scanner),
@@ -168,23 +167,6 @@ class DocumentsFeature(Feature):
         except OSError as error:
             raise OSError(f"documents.data: {error}") from None
 
-    async def _follow_commits(self, service: DocumentService) -> None:
-        """Only the unpartitioned format lets several agents write one document."""
-        from agent.documents.storage.postgres import PostgresDatabase, listen
-
-        assert isinstance(service.database, PostgresDatabase)
-        committed = asyncio.Event()
-        listening = asyncio.create_task(listen(service.database.hosts, committed.set))
-        try:
-            while not service.state.has_partitions:
-                with suppress(ApiError, NotOwnerError, TimeoutError):
-                    async with asyncio.timeout(1.0):
-                        await committed.wait()
-                    committed.clear()
-                    await service.refresh()
-        finally:
-            listening.cancel()
-
     def _registers(self) -> tuple[Registers | None, Takeover | None]:
         state = self.agent.get(STATE)
         if state is None:
@@ -202,10 +184,18 @@ class DocumentsFeature(Feature):
 
     def not_ready(self) -> str:
         """A database outage must not take the pod out of service, but wrong settings must stop a rollout."""
-        if self.service is not None and self.service.is_misconfigured:
+        service = self.service
+        if service is None:
+            return ""
+        if service.is_misconfigured:
             return "the documents database refuses this agent's settings; see `pilotfish documents status`"
-        is_joining = self.service is not None and JOINING in self.service.state.flags
-        return "the document replica is catching up" if is_joining and self.agent.loop.time() - self._started_at < NOT_READY_MAX_S else ""
+        if self.agent.loop.time() - self._started_at >= NOT_READY_MAX_S:
+            return ""
+        if service.migrated is not None:
+            return f"the document store is being converted, and {service.migrated:.0%} is done"
+        if self._upkeep.refused_since is not None:
+            return "another agent's lease on the documents database has yet to end"
+        return "the document replica is catching up" if JOINING in service.state.flags else ""
 
     def _report(self) -> ReplicaStatus:
         if self.service is not None:

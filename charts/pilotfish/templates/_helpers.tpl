@@ -99,7 +99,7 @@ imagePullSecrets: {{- toYaml . | nindent 2 }}
 {{- prepend (include "pilotfish.liveNamespaces" (list . .Values.fleet.namespaces) | fromJsonArray) .Release.Namespace | uniq | toJson -}}
 {{- end }}
 
-{{- /* The mTLS mode, or nothing if it is disabled. `helm upgrade --reuse-values` from an older release has no `mtls`. */}}
+{{- /* The mTLS mode, or nothing if it is disabled. The values may have no `mtls`. */}}
 {{- define "pilotfish.mtls" -}}
 {{- $mode := (.Values.mtls | default dict).mode | default "disabled" }}
 {{- if ne $mode "disabled" }}{{ $mode }}{{ end }}

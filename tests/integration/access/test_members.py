@@ -26,7 +26,6 @@ from agent.documents.changes.subscriptions import Follow, Topic
 from agent.documents.forwarding import relay
 from agent.documents.forwarding.forwarder import Notification, Operation, Outcome
 from agent.documents.replication.network import Broadcast
-from agent.documents.storage.database import PARTITIONED
 from agent.runtime.api.declaration import Api
 from agent.runtime.peers.transport import PeerTransport
 from pilotfish import AccessDenied
@@ -314,7 +313,7 @@ def test_every_message_from_a_member_without_grants_is_refused_or_listed_in_the_
             for name in notifications:
                 peer.rpc.notify(peer.owner, name, encode([]))
             peer.network.broadcast({peer.owner}, Broadcast(1, "rooms", "ann/chat", b""))
-            peer.network.send(peer.owner, PARTITIONED, b"")
+            peer.network.send(peer.owner, b"")
             await until(lambda: "replicate" in refusals(cell, "bare"))
         return statuses
 

@@ -37,7 +37,6 @@ from agent.documents.replica import Write
 from agent.documents.replication.core.partitions import partition_of
 from agent.documents.scanner import Scanner
 from agent.documents.status import Status
-from agent.documents.storage.database import PARTITIONED
 from agent.documents.storage.postgres import PostgresDatabase
 from agent.documents.storage.sqlite import SqliteDatabase
 from agent.features.documents.extensions import EXTENSIONS
@@ -96,7 +95,7 @@ class Chats:
 
     async def stores(self, word):
         """Whether any page of the index has the word's hash."""
-        table = "partition_terms" if self._service.state.format == PARTITIONED else "terms"
+        table = "partition_terms"
         select = f"SELECT data FROM @{table} WHERE length(key) > 0"
         rows = await self._service.worker.submit(lambda: self._service.database.query(select))
         return any(words.query_words(word)[0].stems[0].to_bytes(4, "little") in (data or b"") for (data,) in rows)
@@ -176,7 +175,7 @@ def test_removed_text_leaves_the_index(engine, tmp_path):
     if engine == "sqlite":
         asyncio.run(scenario(SqliteDatabase(tmp_path, "agent")))
         return
-    with PostgresServer() as server:  # without a cluster, it has storage format 1
+    with PostgresServer() as server:
         asyncio.run(scenario(PostgresDatabase(server.url())))
 
 

@@ -278,26 +278,22 @@ def test_a_long_import_does_not_hold_up_another_user(tmp_path, server):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("is_partitioned", [True, False])
-def test_postgres_stores_and_removes_vectors(tmp_path, server, is_partitioned):
+def test_postgres_stores_and_removes_vectors(tmp_path, server):
     with ExitStack() as stack:
         database = stack.enter_context(PostgresServer())
         sections = {"documents": {"postgres": database.url()}}
-        if is_partitioned:
-            sections["cluster"] = {"name": "search", "bind": "127.0.0.1:0", "keys": ["A" * 43 + "="]}
         owner = stack.enter_context(running(tmp_path, server, sections))
         owner.import_chat("ann/1", [*(f"Line {number}" for number in range(1100)), CHANGE])
         owner.import_chat("ann/2", ["A fine vessel"])
         owner.mira.remember("Has a brother", user="ann")
         owner.settle()
-        assert owner.agent.get("/status")["documents"]["format"] == 1 + is_partitioned
         assert owner.found("ann", "home") == [CHANGE]
         assert owner.quoted("ann", "boat") == ["A fine vessel"]
-        assert bool(owner.mira.recall(query="family", user="ann")) == is_partitioned
+        assert owner.mira.recall(query="family", user="ann")
         owner.mira.delete_message("ann/1", "1100")
         owner.settle()
         assert not owner.found("ann", "home")
-        assert owner.status()["embedded"] == 1102 + is_partitioned
+        assert owner.status()["embedded"] == 1103
         assert not owner.agent.get("/status")["documents"]["failures"]
 
 

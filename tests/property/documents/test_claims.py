@@ -136,8 +136,6 @@ async def two_regions(folder, registers):
 def impatient(monkeypatch):
     """Timeouts that expire at once or never must be as safe as any others."""
     monkeypatch.setattr(claims, "REVOKE_AFTER_S", 0.02)
-    monkeypatch.setattr(claims, "UNFENCED_WRITE_WITHIN_S", 600)
-    monkeypatch.setattr(claims, "UNFENCED_REVOKE_AFTER_S", 600)
     monkeypatch.setattr(upkeep, "HEARTBEAT_S", 0.02)
 
 
@@ -188,6 +186,7 @@ def test_late_write_sells_it_again_without_the_fence(tmp_path, monkeypatch):
 
 def test_claim_of_version_0_3_is_taken_over_only_after_its_own_timeout(tmp_path, monkeypatch):
     key = DocumentKey("items", "sword")
+    monkeypatch.setattr(claims, "REVOKE_AFTER_S", 600)
     registers = {f"{_register_name(key)}/claim": ("0123456789abcdef", 1)}
 
     async def scenario():
@@ -196,7 +195,7 @@ def test_claim_of_version_0_3_is_taken_over_only_after_its_own_timeout(tmp_path,
             purchase = asyncio.create_task(eu.buy(key, on_sale))
             await until(lambda: eu.delay.steps.count("read") > 5)
             assert "replace" not in eu.delay.steps
-            monkeypatch.setattr(claims, "UNFENCED_REVOKE_AFTER_S", 0)
+            monkeypatch.setattr(claims, "REVOKE_AFTER_S", 0)
             await purchase
             on_sale.assert_called_once()
 

@@ -13,7 +13,6 @@ from agent.documents.crdt.partial import Selection
 from agent.documents.engine.jobs import Job, Phase
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import Write
-from agent.documents.storage.database import PARTITIONED
 from agent.documents.store import Need
 from pilotfish import Update
 from tests.harness.budget import examples
@@ -42,7 +41,7 @@ def random_update(random):
 @pytest.mark.parametrize("seed", range(examples(25)))
 def test_batches_equal_edits_of_the_whole_document(tmp_path, seed):
     random, whole = Random(seed), Document()
-    with World(tmp_path, seed, format=PARTITIONED) as world:
+    with World(tmp_path, seed) as world:
         node = world.start("eu/1")
         for step in range(40):
             updates = [random_update(random) for _ in range(random.randint(1, 3))]
@@ -68,7 +67,7 @@ def test_batches_equal_edits_of_the_whole_document(tmp_path, seed):
 
 
 def test_append_reads_the_same_at_any_length(tmp_path):
-    with World(tmp_path, format=PARTITIONED) as world:
+    with World(tmp_path) as world:
         writer, follower = world.start("eu/1"), world.start("us/1")
         world.run(1)
         rows = []
@@ -100,7 +99,7 @@ def test_concurrent_versions_need_no_whole_log(tmp_path, seed):
     def edit(editor, name):
         editor.replace_event(editor.document.find_event(log, name)[0], random.random(), "")
 
-    with World(tmp_path, seed, format=PARTITIONED) as world:
+    with World(tmp_path, seed) as world:
         eu, us = world.start("eu/1"), world.start("us/1")
         world.run(1)
         eu.write(KEY, partial(append, names=list(map(str, range(300)))))
@@ -155,7 +154,7 @@ def test_the_cached_part_of_a_log_follows_every_change(tmp_path, seed):
 
         return node.transact(lambda: node.replica(KEY).inspect(KEY, view), Phase.READ, need(name))
 
-    with World(tmp_path, seed, format=PARTITIONED) as world:
+    with World(tmp_path, seed) as world:
         node = world.start("eu/1")
         node.write(KEY, lambda editor: [put(editor, name, 0) for name in values])
         node.store.documents.clear()
@@ -182,7 +181,7 @@ def test_a_removal_in_steps_does_not_look_up_its_earlier_steps_again(tmp_path):
         replica.write(KEY, Write(partial(Editor.drop, entries=[document.entries[one] for one in entry_ids])))
         return len(document.selection.ids)
 
-    with World(tmp_path, format=PARTITIONED) as world:
+    with World(tmp_path) as world:
         node = world.start("eu/1")
         node.write(KEY, lambda editor: [editor.append(("log",), number, str(number)) for number in range(200)])
         stored = list(node.replica(KEY).document(KEY).entries)

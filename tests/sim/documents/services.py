@@ -16,11 +16,10 @@ from agent.documents.forwarding.forwarder import Forwarder
 from agent.documents.replication.core.messages import PartitionMessages
 from agent.documents.service import DocumentService
 from agent.documents.status import Status
-from agent.documents.storage.database import PARTITIONED
 from agent.documents.storage.sqlite import SqliteDatabase
 from agent.documents.upkeep.periodic import Upkeep
 from agent.tools.sim.delays import straggler_delay_s
-from tests.sim.documents.world import DECODERS
+from tests.sim.documents.world import decode_message
 
 EPOCH = 1e9
 LATENCY_S = 0.02
@@ -158,7 +157,7 @@ class Region:
         if isinstance(message, PartitionMessages) and loop.time() < stalled_until:
             loop.call_at(stalled_until + LATENCY_S, self.receive, source, message)
         else:
-            self.service._on_message(source, PARTITIONED, message)
+            self.service._on_message(source, message)
 
 
 class Simulation:
@@ -180,7 +179,6 @@ class Simulation:
         await asyncio.sleep(3.0)
         assert all(len(region.service.replicas) == len(self.regions) - 1 for region in self.regions.values())
 
-    def send(self, source, target, format, message):
-        if format == PARTITIONED:
-            delay_s = LATENCY_S + self.delays.draw_s("message")
-            asyncio.get_running_loop().call_later(delay_s, self.regions[target].receive, source, DECODERS[format](message))
+    def send(self, source, target, message):
+        delay_s = LATENCY_S + self.delays.draw_s("message")
+        asyncio.get_running_loop().call_later(delay_s, self.regions[target].receive, source, decode_message(message))

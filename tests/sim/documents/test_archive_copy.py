@@ -6,8 +6,7 @@ import pytest
 
 from agent.documents.erasure import archive, recent
 from agent.documents.replication import archive_copy
-from agent.documents.replication.core.messages import COPIES_ARCHIVE, PROTOCOL
-from agent.documents.storage.database import PARTITIONED, StorageError
+from agent.documents.storage.database import StorageError
 from agent.documents.store import JOINING
 from pilotfish import Update
 from tests.sim.documents.test_collection import run
@@ -24,7 +23,7 @@ def world(tmp_path, monkeypatch):
     monkeypatch.setattr(archive, "PAGE_ROWS", 1)
     monkeypatch.setattr(archive, "DELETE_ROWS", 1)
     monkeypatch.setattr(archive_copy, "CHANGES_MIN", 1)
-    with World(tmp_path, format=PARTITIONED, shared=("ap",), history=1.0) as world:
+    with World(tmp_path, shared=("ap",), history=1.0) as world:
         eu, us = (start(world, name, joining=False) for name in ("eu/1", "us/1"))
         world.run(1)
         world.cut = {frozenset(("us/1", other)) for other in ("eu/1", "ap/1", "ap/2")}
@@ -39,9 +38,7 @@ def world(tmp_path, monkeypatch):
 
 
 def start(world, name, *, joining=True):
-    node = world.start(name, joining=joining)
-    node.protocol = PROTOCOL
-    return node
+    return world.start(name, joining=joining)
 
 
 def run_until(world, condition):
@@ -123,14 +120,6 @@ def test_the_rows_of_a_lost_source_are_deleted(world):
     world.crash("eu/1")
     run_until(world, lambda: archive_copy.FLAG not in new.store.flags)
     assert row_counts(new) == (0, 0)
-
-
-@pytest.mark.parametrize("older", ["eu/1", "ap/1"])
-def test_an_older_version_uses_snapshots(world, older):
-    new = start(world, "ap/1")
-    world.nodes[older].protocol = COPIES_ARCHIVE - 1
-    await_joining(world, new)
-    assert row_counts(new) == (4 * 32, 0) and records(new) == records(world.nodes["eu/1"])
 
 
 def test_damage_costs_only_its_own_row(world):

@@ -5,7 +5,6 @@ import pytest
 from agent.documents.crdt import expiry
 from agent.documents.crdt.editor import Editor
 from agent.documents.keys import DocumentKey
-from agent.documents.storage.database import PARTITIONED
 from agent.documents.stored_names import FORMER_EPHEMERAL_PREFIX
 from pilotfish import Update
 from tests.harness.documents.edits import edit_of
@@ -16,7 +15,7 @@ KEY = DocumentKey("sessions", "ann")
 
 @pytest.fixture
 def world(tmp_path, request):
-    with World(tmp_path, getattr(request, "param", 0), format=PARTITIONED, history=1.0) as world:
+    with World(tmp_path, getattr(request, "param", 0), history=1.0) as world:
         for name in ("eu/1", "us/1"):
             world.start(name)
         world.run(1)

@@ -6,7 +6,6 @@ from agent.documents.config import DocumentCollection
 from agent.documents.crdt.editor import Editor
 from agent.documents.keys import DocumentKey
 from agent.documents.replication.comparison import checksums, findings
-from agent.documents.storage.database import PARTITIONED
 from pilotfish import Update
 from tests.harness.budget import sampled_seeds
 from tests.harness.documents.edits import random_edit
@@ -25,7 +24,7 @@ VALUE = {"events": ["one", "two"], "count": 3}
 def world(tmp_path, request, monkeypatch):
     monkeypatch.setattr(checksums, "PAGE_DOCUMENTS", 3)
     settings = {"history": 1.0, "compare_interval": 0.1, "collections": {"private": DocumentCollection(regions=("eu",))}}
-    with World(tmp_path, getattr(request, "param", 0), format=PARTITIONED, **settings) as world:
+    with World(tmp_path, getattr(request, "param", 0), **settings) as world:
         eu = world.start("eu/1")
         world.start("us/1")
         for key in (*KEYS, DocumentKey("private", "ann")):

@@ -8,7 +8,6 @@ from agent.documents.keys import DocumentKey
 from agent.documents.partitions.partition import INBOX_BYTES_WANTED
 from agent.documents.replication.core.messages import PartitionMessages
 from agent.documents.replication.core.partitions import partition_of
-from agent.documents.storage.database import PARTITIONED
 from agent.documents.store import JOINING
 from pilotfish import Update
 from tests.sim.documents.world import DECODERS, World
@@ -31,7 +30,7 @@ def withhold_partition(patch, node, withheld):
 
 
 def test_a_full_inbox_slows_its_sender_without_stopping_it(tmp_path, monkeypatch):
-    with World(tmp_path, format=PARTITIONED) as world:
+    with World(tmp_path) as world:
         eu, us = world.start("eu/1"), world.start("us/1", joining=True)
         # Random, because the sender's window counts compressed bytes.
         texts = {key: b85encode(world.random.randbytes(TEXT_BYTES)).decode()[:TEXT_BYTES] for key in (CAUSE, *EFFECTS)}

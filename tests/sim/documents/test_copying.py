@@ -8,7 +8,6 @@ from agent.documents.keys import DocumentKey
 from agent.documents.partitions import store
 from agent.documents.replication import snapshot_reader
 from agent.documents.replication.snapshot_reader import RANGE_DOCUMENTS, stored_entries
-from agent.documents.storage.database import PARTITIONED
 from agent.documents.store import JOINING
 from pilotfish import Update
 from tests.harness.budget import sampled_seeds
@@ -24,7 +23,7 @@ def world(tmp_path, request, monkeypatch):
     monkeypatch.setattr(snapshot_reader, "PAGE_ENTRIES", 4)
     monkeypatch.setattr(snapshot_reader, "CHUNK_BYTES", 300)
     monkeypatch.setattr(store, "INSTALL_ROWS", 8)
-    with World(tmp_path, getattr(request, "param", 0), format=PARTITIONED, shared=("us",), history=1.0) as world:
+    with World(tmp_path, getattr(request, "param", 0), shared=("us",), history=1.0) as world:
         eu = world.start("eu/1")
         for key in KEYS:
             update = Update().increment("count")
@@ -86,7 +85,7 @@ def test_half_installed_replica_sends_no_snapshot(world):
 
 
 def test_a_range_of_documents_is_read_without_scanning_the_others(tmp_path):
-    with World(tmp_path, format=PARTITIONED) as world:
+    with World(tmp_path) as world:
         node = world.start("eu/1")
         names = [f"ann/m{number:03}" for number in range(RANGE_DOCUMENTS)]
         replica = node.replica(DocumentKey("notes", "ann"))

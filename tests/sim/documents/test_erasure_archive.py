@@ -9,8 +9,6 @@ from agent.backup import store_reader
 from agent.documents.erasure import archive, recent
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import ERASURES, Write
-from agent.documents.replication.core.messages import PROTOCOL, READS_ARCHIVE
-from agent.documents.storage.database import PARTITIONED
 from agent.documents.storage.sqlite import FILE_NAME
 from agent.documents.stored_names import FlagPrefix
 from agent.documents.subjects import external
@@ -26,9 +24,9 @@ KEY = DocumentKey("notes", "tavern")
 @pytest.fixture
 def world(tmp_path, monkeypatch):
     monkeypatch.setattr(archive, "PAGE_ROWS", 1)
-    with World(tmp_path, format=PARTITIONED, shared=("us",), history=1.0) as world:
+    with World(tmp_path, shared=("us",), history=1.0) as world:
         for name in ("eu/1", "us/1"):
-            world.start(name).protocol = PROTOCOL
+            world.start(name)
         world.run(1)
         yield world
 
@@ -116,28 +114,24 @@ def test_page_keeps_only_its_own_partitions_copy_in_memory(world):
     assert max(trace.size for trace in held.traces) < 2 * own_bytes
 
 
-def test_owners_wait_for_an_older_one_and_read_each_others_rows(world):
+def test_owners_read_each_others_rows(world):
     eu, us = world.nodes.values()
-    second = world.start("us/2")
-    second.protocol = READS_ARCHIVE - 1
+    world.start("us/2")
+    world.run(1)
     erase(eu, "zoe")
     run(world, 4)
-    assert row_counts(us) == (32, 0)
-    second.protocol = PROTOCOL
-    run(world, 1)
     assert row_counts(us) == (1, 2)
     world.crash("us/2")
     world.run(5)
     assert records(us) == records(eu)
 
 
-def test_store_of_an_earlier_release_can_still_be_rolled_back(world):
+def test_store_archives_without_an_operators_order(world):
     eu = world.nodes["eu/1"]
     eu.transact(lambda: eu.store.clear_flag(FlagPrefix.ARCHIVES_ERASURES))
     erase(eu, "zoe")
     run(world, 2)
-    assert row_counts(eu) == (32, 0)
-    assert eu.database.query("SELECT format FROM replica") == [(2,)]
+    assert row_counts(eu) == (1, 1)
 
 
 def test_restoring_a_backup_does_not_repeat_an_archived_erasure(world):

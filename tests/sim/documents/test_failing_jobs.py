@@ -9,7 +9,6 @@ from agent.documents.erasure import deletion, records
 from agent.documents.keys import DocumentKey
 from agent.documents.partitions.partition import RETRY_FAILED_S, Partition
 from agent.documents.replica import Write
-from agent.documents.storage.database import PARTITIONED, UNPARTITIONED
 from agent.documents.store import Need, NotOwnerError
 from pilotfish import Update
 from tests.sim.documents.world import World
@@ -20,9 +19,9 @@ BOB = DocumentKey("notes", "bob")
 
 
 @pytest.fixture
-def world(tmp_path, request):
+def world(tmp_path):
     collections = {"notes": DocumentCollection(indexes=("count",))}
-    with World(tmp_path, format=getattr(request, "param", PARTITIONED), collections=collections) as world:
+    with World(tmp_path, collections=collections) as world:
         world.expects_failures = True
         for name in ("eu/1", "us/1"):
             world.start(name)
@@ -62,7 +61,6 @@ def run_with_retries(engine, jobs):
     return results
 
 
-@pytest.mark.parametrize("world", [UNPARTITIONED, PARTITIONED], indirect=True)
 @pytest.mark.parametrize("failing", [fail_in_edit, fail_after_write, fail_in_database])
 def test_only_the_failing_job_fails(world, failing):
     eu = world.nodes["eu/1"]

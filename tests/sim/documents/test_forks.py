@@ -6,7 +6,6 @@ from agent.documents.crdt.editor import Editor
 from agent.documents.erasure.records import request_erasure, unconfirmed
 from agent.documents.keys import DocumentKey
 from agent.documents.replication.core.partitions import partition_of
-from agent.documents.storage.database import PARTITIONED, UNPARTITIONED
 from pilotfish import Update
 from tests.harness.budget import sampled_seeds
 from tests.harness.documents.edits import random_edit
@@ -14,7 +13,6 @@ from tests.sim.documents.world import World
 
 CHAT = DocumentKey("c", "ann/chat")
 NOTE = DocumentKey("c", "ann/note")
-FORMATS = pytest.mark.parametrize("format", [UNPARTITIONED, PARTITIONED])
 
 
 def start(world, *names):
@@ -40,10 +38,9 @@ def assert_equal(world):
     assert others == [first] * len(others)
 
 
-@FORMATS
 @pytest.mark.parametrize(("lost", "reused"), [(3, 1), (3, 3), (1, 3), (0, 2), (2, 0)])
-def test_both_branches_survive(tmp_path, format, lost, reused):
-    with World(tmp_path, format=format, shared=("eu",)) as world:
+def test_both_branches_survive(tmp_path, lost, reused):
+    with World(tmp_path, shared=("eu",)) as world:
         eu, us = start(world, "eu/1", "us/1")
         eu.write(CHAT, Update().append("events", "shared"))
         restore = world.take_standby("eu", keeps_timeline=True)
@@ -68,9 +65,8 @@ def test_both_branches_survive(tmp_path, format, lost, reused):
         assert world.stats.reissued_changes == 2 * min(lost, reused), "a repaired fork is not repaired again"
 
 
-@FORMATS
-def test_removals_of_both_branches_hold(tmp_path, format):
-    with World(tmp_path, format=format, shared=("eu",)) as world:
+def test_removals_of_both_branches_hold(tmp_path):
+    with World(tmp_path, shared=("eu",)) as world:
         eu, us = start(world, "eu/1", "us/1")
         eu.write(CHAT, Update().add("tags", "a").add("tags", "b").add("tags", "c"))
         eu.write(NOTE, Update().set("text", "secret"))
@@ -88,7 +84,7 @@ def test_removals_of_both_branches_hold(tmp_path, format):
 
 def test_erasures_of_both_branches_are_carried_out(tmp_path):
     partition = partition_of(CHAT.id)
-    with World(tmp_path, format=PARTITIONED, shared=("eu",)) as world:
+    with World(tmp_path, shared=("eu",)) as world:
         eu, us = start(world, "eu/1", "us/1")
 
         def erase(subject):
@@ -107,11 +103,10 @@ def test_erasures_of_both_branches_are_carried_out(tmp_path):
                 assert unconfirmed(node.store.replica(partition), subject, node.replicator.roster.active()) == []
 
 
-@FORMATS
 @pytest.mark.parametrize("seed", sampled_seeds(range(12)))
-def test_three_regions_converge_under_faults(tmp_path, format, seed):
+def test_three_regions_converge_under_faults(tmp_path, seed):
     keys = [CHAT, NOTE, DocumentKey("c", "bob/chat")]
-    with World(tmp_path, seed, format=format, shared=("eu",)) as world:
+    with World(tmp_path, seed, shared=("eu",)) as world:
         random = world.random
         start(world, "eu/1", "us/1", "ap/1")
         kept = []

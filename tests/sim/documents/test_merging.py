@@ -8,7 +8,6 @@ from agent.documents.keys import DocumentKey
 from agent.documents.partitions import store
 from agent.documents.replica import Write
 from agent.documents.replication import snapshot_reader
-from agent.documents.storage.database import PARTITIONED
 from pilotfish import Update
 from tests.harness.documents.edits import edit_of, random_edit
 from tests.sim.documents.test_copying import is_installing
@@ -26,7 +25,7 @@ def world(tmp_path, request, monkeypatch):
     monkeypatch.setattr(snapshot_reader, "CHUNK_BYTES", 500)
     monkeypatch.setattr(store, "MERGE_ROWS", 1)
     monkeypatch.setattr(store, "MERGE_SLICE_S", 0.0)
-    with World(tmp_path, getattr(request, "param", 0), format=PARTITIONED, history=1.0) as world:
+    with World(tmp_path, getattr(request, "param", 0), history=1.0) as world:
         eu, us, _ = map(world.start, ("eu/1", "us/1", "ap/1"))
         world.run(1)
         world.isolate("us/1")

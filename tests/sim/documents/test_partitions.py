@@ -4,11 +4,8 @@ import sqlite3
 
 import pytest
 
-from agent.documents.engine.jobs import Phase
 from agent.documents.keys import DocumentKey
-from agent.documents.legacy import upgrade
 from agent.documents.replication.core.partitions import PARTITIONS, assign, partition_of, place
-from agent.documents.storage.database import PARTITIONED
 from pilotfish import Update
 from tests.harness.budget import sampled_seeds
 from tests.sim.documents.world import World
@@ -85,7 +82,7 @@ def pause(world, node):
 
 @pytest.fixture
 def fleet(tmp_path, request):
-    with World(tmp_path, getattr(request, "param", 0), format=PARTITIONED, shared=("eu", "us"), history=2.0) as world:
+    with World(tmp_path, getattr(request, "param", 0), shared=("eu", "us"), history=2.0) as world:
         for name in NAMES:
             world.start(name)
         world.run(2)
@@ -161,32 +158,6 @@ def test_database_that_is_rolled_back_in_place_gets_a_new_id(fleet):
     assert fleet.owner("eu", key).write(key, Update().increment("count", 10)).origin != first.origin
     fleet.run(1)
     assert [fleet.owner(region, key).read(key) for region in REGIONS] == [{"count": 11}] * 3
-
-
-@pytest.mark.parametrize("seed", sampled_seeds(range(6)))
-def test_replicas_upgrade_at_different_times(tmp_path, monkeypatch, seed):
-    monkeypatch.setattr(upgrade, "STEP_ROWS", 3)
-    with World(tmp_path, seed, shared=("eu", "us")) as world:
-        for name in NAMES:
-            world.start(name)
-        world.run(1)
-        clients, starts = Clients(world), {name: world.random.randrange(10, 35) for name in ("eu/1", "us/2", "ap/1")}
-        world.commit_failures = 0.01
-        for step in range(55):
-            for name in (name for name, start in starts.items() if step >= start):
-                node = world.nodes[name]
-                node.transact(node.engine.upgrade_step, Phase.ALONE)
-                if step < 40 and world.random.random() < 0.1:
-                    world.crash(name)
-                    world.start(name)
-            world.run(0.2)
-            clients.step()
-        world.heal()
-        assert {node.store.format for node in world.nodes.values()} == {PARTITIONED}
-        assert len(clients.acknowledged) > 30 and clients.acknowledged.keys() <= clients.converged()
-        (key, number), region = next(iter(clients.acknowledged.items()))
-        world.owner(region, key).write(key, Update().append("events", number).increment("count"), request=str(number))
-        assert clients.read(region, key)["events"].count(number) == 1
 
 
 def test_assignment_is_even_and_stable():

@@ -9,7 +9,6 @@ from agent.documents.crdt.partial import Selection
 from agent.documents.erasure import deletion, recent, records, scrubbing, sweeper
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import Write
-from agent.documents.storage.database import PARTITIONED
 from pilotfish import Update
 from tests.sim.documents.world import World
 
@@ -21,7 +20,7 @@ EVENTS = 800
 
 @pytest.fixture
 def world(tmp_path):
-    with World(tmp_path, format=PARTITIONED) as world:
+    with World(tmp_path) as world:
         for name in ("eu/1", "us/1"):
             world.start(name)
         world.run(1)

@@ -11,7 +11,6 @@ from agent.documents.keys import DocumentKey
 from agent.documents.replica import ERASURES
 from agent.documents.replication import sender
 from agent.documents.storage import sqlite
-from agent.documents.storage.database import PARTITIONED, UNPARTITIONED
 from pilotfish import Update
 from tests.harness.budget import examples, sampled_seeds
 from tests.harness.documents.edits import random_edit
@@ -47,21 +46,16 @@ def inject_fault(world):
             world.nodes[name].skew = random.uniform(-3600, 3600)
 
 
-@pytest.fixture(params=[UNPARTITIONED, PARTITIONED], ids=["unpartitioned", "partitioned"])
-def format(request):
-    return request.param
-
-
 @pytest.mark.parametrize("seed", sampled_seeds(range(16)))
-def test_faults_lose_no_acknowledged_write(tmp_path, monkeypatch, seed, format):
+def test_faults_lose_no_acknowledged_write(tmp_path, monkeypatch, seed):
     monkeypatch.setattr(sender, "BATCH_BYTES", 2000)
-    with World(tmp_path, seed, format=format, history=2.0, collections={"private": DocumentCollection(regions=("eu", "us"))}) as world:
+    with World(tmp_path, seed, history=2.0, collections={"private": DocumentCollection(regions=("eu", "us"))}) as world:
         random, acknowledged, causes, last_read = world.random, {}, {}, {}
         for name in NAMES:
             world.start(name)
         world.message_faults, world.commit_failures = 0.03, 0.01
         world.stragglers = 0.02
-        for number in range(120 if format == UNPARTITIONED else 50):
+        for number in range(50):
             inject_fault(world)
             world.run(0.2)
             node = world.nodes[random.choice(NAMES)]
@@ -92,8 +86,8 @@ def test_faults_lose_no_acknowledged_write(tmp_path, monkeypatch, seed, format):
 
 
 @pytest.mark.parametrize("seed", sampled_seeds(range(6)))
-def test_erasure_under_faults_spares_later_writes(tmp_path, seed, format):
-    with World(tmp_path, seed, format=format, history=1.0) as world:
+def test_erasure_under_faults_spares_later_writes(tmp_path, seed):
+    with World(tmp_path, seed, history=1.0) as world:
         for name in NAMES:
             world.start(name)
         world.run(1)
@@ -115,8 +109,8 @@ def test_erasure_under_faults_spares_later_writes(tmp_path, seed, format):
 
 
 @pytest.fixture
-def world(tmp_path, format):
-    with World(tmp_path, format=format, history=1.0, retire_after=2.0) as world:
+def world(tmp_path):
+    with World(tmp_path, history=1.0, retire_after=2.0) as world:
         world.start("eu/1")
         world.start("us/1")
         world.run(1)
@@ -239,9 +233,9 @@ def test_copy_of_a_store_carries_out_an_erasure_itself(world):
 
 
 @pytest.mark.parametrize("regions", [("eu", "us"), ("eu", "us", "ap")])
-def test_request_retried_in_other_regions_has_one_effect(tmp_path, format, regions):
+def test_request_retried_in_other_regions_has_one_effect(tmp_path, regions):
     update = Update().increment("gold", 100).increment("mood", 0.7, max=1).append("log", "paid").splice_text("story", insert="Paid😀 ")
-    with World(tmp_path, format=format) as world:
+    with World(tmp_path) as world:
         nodes = [world.start(f"{region}/1") for region in regions]
         nodes[0].write(LEDGER, Update().increment("mood", 0.7, max=1).splice_text("story", insert="Once. "))
         world.run(2)

@@ -5,8 +5,6 @@ import pytest
 from agent.documents.erasure.records import Extent, extents_of, replay_erasure, request_erasure
 from agent.documents.keys import DocumentKey
 from agent.documents.partitions import store
-from agent.documents.replication.core.messages import PROTOCOL
-from agent.documents.storage.database import PARTITIONED
 from agent.documents.store import JOINING
 from agent.documents.stored_names import FlagPrefix
 from pilotfish import Update
@@ -19,9 +17,9 @@ KEY = DocumentKey("notes", "tavern")
 
 @pytest.fixture
 def world(tmp_path):
-    with World(tmp_path, format=PARTITIONED, history=1.0) as world:
+    with World(tmp_path, history=1.0) as world:
         for name in ("eu/1", "us/1"):
-            world.start(name).protocol = PROTOCOL
+            world.start(name)
         world.run(1)
         yield world
 

@@ -11,7 +11,6 @@ from agent.documents.engine.jobs import Job, Phase
 from agent.documents.interface import ranked
 from agent.documents.replica import Write
 from agent.documents.scanner import Reader
-from agent.documents.storage.database import PARTITIONED
 from agent.documents.store import Need
 from tests.sim.documents.world import World
 
@@ -44,7 +43,7 @@ def time_of_last_message(node):
 
 @pytest.fixture
 def world(tmp_path):
-    with World(tmp_path, format=PARTITIONED) as world:
+    with World(tmp_path) as world:
         eu = world.start("eu/1")
         world.start("us/1")
         eu.write(CHAT, say("first", "Hello", 100.0), subject="ann")

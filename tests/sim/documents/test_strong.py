@@ -6,7 +6,6 @@ from unittest.mock import AsyncMock, patch
 
 import pytest
 
-from agent.documents.consistency.claims import FenceUnsupportedError
 from agent.documents.consistency.fences import Fences
 from agent.documents.consistency.levels import Requirement
 from agent.documents.crdt.editor import EditError
@@ -74,7 +73,7 @@ def test_no_item_is_sold_twice(tmp_path, seed):
 
 @pytest.mark.slow
 def test_simulation_finds_the_double_sale_without_fences(tmp_path, monkeypatch):
-    """A claim then ends by its timeout alone, as in version 0.3."""
-    monkeypatch.setattr(Fences, "fence", AsyncMock(side_effect=FenceUnsupportedError))
+    """A claim then ends by its timeout alone."""
+    monkeypatch.setattr(Fences, "fence", AsyncMock())
     runs = (simulate(tmp_path, seed) for seed in range(SEEDS_MAX))
     assert any(len(sales) > len(set(sales)) for sales in runs)

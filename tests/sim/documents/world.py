@@ -16,21 +16,21 @@ from agent.documents.engine.jobs import Engine, Job, Phase
 from agent.documents.erasure import sweeper
 from agent.documents.partitions.leases import LEASE_S, Candidate, Leases, sole_lease
 from agent.documents.replica import ERASURES, Write
-from agent.documents.replication.core.messages import Message, PartitionMessages, Report
+from agent.documents.replication.core.messages import PartitionMessages, Report
 from agent.documents.replication.core.partitions import partition_of
 from agent.documents.replication.core.roster import RegionState
 from agent.documents.replication.replicator import HEARTBEAT_S
 from agent.documents.replication.streams import region_of
 from agent.documents.stats import DocumentStats
 from agent.documents.storage.batches import Found
-from agent.documents.storage.database import PARTITIONED, UNPARTITIONED, StorageError
+from agent.documents.storage.database import StorageError
 from agent.documents.storage.sqlite import FILE_NAME, SqliteDatabase
-from agent.documents.store import JOINING, UNDECIDED, Environment, Need
+from agent.documents.store import JOINING, Environment, Need
 from agent.features.documents.extensions import EXTENSIONS
 from agent.tools.sim.delays import straggler_delay_s
 from tests.harness.documents.edits import edit_of, rendered, selection_of
 
-DECODERS = {UNPARTITIONED: Decoder(Message).decode, PARTITIONED: Decoder(PartitionMessages | Report | RegionState).decode}
+decode_message = Decoder(PartitionMessages | Report | RegionState).decode
 
 
 class SimulatedDatabase(SqliteDatabase):
@@ -81,7 +81,6 @@ class Node:
         arguments = world.config, name.partition("/")[2], self.region, world.random, lambda: world.now + self.skew, world.stats
         self.engine = Engine(Environment([self.database], *arguments, lambda: world.now, extensions=EXTENSIONS), lambda keys: None)
         self.lease, self.accepts, self.paused = "", True, False
-        self.protocol = 0
 
     @property
     def store(self):
@@ -104,7 +103,7 @@ class Node:
         failures = self.world.stats.failures.take_unlogged()
         assert self.world.expects_failures or not failures, failures[0]
         for peer, message in outcome.messages:
-            self.world.send(self.name, peer, self.store.format, message)
+            self.world.send(self.name, peer, message)
 
     def replica(self, key):
         return self.store.replica(partition_of(key.id))
@@ -116,18 +115,12 @@ class Node:
     def read(self, key):
         return self.transact(lambda: rendered(self.replica(key).document(key))[0] or {}, Phase.READ, Need(key))
 
-    def upgrade(self):
-        while self.store.format != PARTITIONED or not self.store.is_open:
-            self.transact(self.engine.upgrade_step, Phase.ALONE)
-
     def tick(self):
         connected = {name for name in self.world.nodes if self.world.linked(self.name, name)}
         others = {name for name in connected if not (self.database.shared and region_of(name) == self.region)}
         leaders = {name for name in others if self.world.nodes[name].replicator.active}
 
         def tick():
-            if self.store.format == UNPARTITIONED:
-                return self.replicator.tick(others)
             self.replicator.use_leases(self._renew())
             return self.replicator.tick(connected, leaders)
 
@@ -136,7 +129,7 @@ class Node:
             self.transact(lambda: sweeper.step(self.store))
 
     def _renew(self):
-        world, candidate = self.world, Candidate(self.name, ("", 0), 1, self.accepts, self.protocol)
+        world, candidate = self.world, Candidate(self.name, ("", 0), 1, self.accepts)
         if not self.database.shared:
             return sole_lease(candidate)
         leases = world.leases[self.region] = {
@@ -147,19 +140,17 @@ class Node:
         leases[self.lease] = world.now + LEASE_S, candidate
         return Leases(self.lease, {name: held[1] for name, held in leases.items()}, world.now, world.now + LEASE_S)
 
-    def receive(self, source, format, message):
-        if format == self.store.format:
-            self.transact(lambda: self.store.format == format and self.replicator.receive(source, DECODERS[format](message)), Phase.RECEIVE)
+    def receive(self, source, message):
+        self.transact(lambda: self.replicator.receive(source, decode_message(message)), Phase.RECEIVE)
 
     def rows(self):
-        table = "entries" if self.store.format == UNPARTITIONED else "partition_entries"
-        return sorted(self.database.query(f"SELECT collection, document, data FROM {table} WHERE collection != ?", ERASURES))
+        return sorted(self.database.query("SELECT collection, document, data FROM partition_entries WHERE collection != ?", ERASURES))
 
 
 class World:
-    def __init__(self, directory, seed=0, *, format=UNPARTITIONED, shared=(), **settings):
+    def __init__(self, directory, seed=0, *, shared=(), **settings):
         self.directory, self.random, self.config = directory, Random(seed), DocumentsConfig(**settings)
-        self.format, self.shared = format, shared
+        self.shared = shared
         self.stats = DocumentStats()
         self.now = 1e9
         self.nodes, self.leases, self.timelines = {}, {}, {}
@@ -179,9 +170,7 @@ class World:
 
     def start(self, name, *, joining=False):
         node = self.nodes[name] = Node(self, name)
-        if self.format == PARTITIONED:
-            node.upgrade()
-        node.transact(lambda: [node.store.clear_flag(flag) for flag in (JOINING, UNDECIDED) if not joining])
+        node.transact(lambda: joining or node.store.clear_flag(JOINING))
         node.tick()
         return node
 
@@ -193,7 +182,7 @@ class World:
     def owner(self, region, key):
         """A running node that believes it owns the document, or None."""
         nodes = [node for node in self.nodes.values() if node.region == region and not node.paused]
-        return next((node for node in nodes if node.store.format == UNPARTITIONED or partition_of(key.id) in node.store.owned), None)
+        return next((node for node in nodes if partition_of(key.id) in node.store.owned), None)
 
     def take_standby(self, region, *, keeps_timeline=False):
         """Returns a function that fails the region over to its database as it is now."""
@@ -218,13 +207,13 @@ class World:
     def linked(self, a, b):
         return a != b and b in self.nodes and not self.nodes[b].paused and frozenset((a, b)) not in self.cut
 
-    def send(self, source, target, format, message):
+    def send(self, source, target, message):
         """A fault drops, reorders or duplicates the message."""
         self.sent_bytes += len(message)
         is_faulty = self.random.random() < self.message_faults
         for delay in self.random.choice(((), (0.5,), (0.02, 0.7))) if is_faulty else (self.delay(source, target),):
             due = self.now + delay + straggler_delay_s(self.random, self.stragglers, HEARTBEAT_S)
-            heapq.heappush(self._in_flight, (due, next(self._order), source, target, format, message))
+            heapq.heappush(self._in_flight, (due, next(self._order), source, target, message))
 
     def run(self, seconds):
         for _ in range(round(seconds / HEARTBEAT_S)):
@@ -233,10 +222,10 @@ class World:
                 if not node.paused:
                     node.tick()
             while self._in_flight and self._in_flight[0][0] <= end:
-                due, _, source, target, format, message = heapq.heappop(self._in_flight)
+                due, _, source, target, message = heapq.heappop(self._in_flight)
                 self.now = max(self.now, due)  # a pause may have run time past it
                 if self.linked(source, target):
-                    self.nodes[target].receive(source, format, message)
+                    self.nodes[target].receive(source, message)
             self.now = max(self.now, end)
 
     def heal(self, seconds=5):

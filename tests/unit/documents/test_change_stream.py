@@ -6,7 +6,7 @@ from unittest.mock import Mock
 import pytest
 from msgspec.structs import replace
 
-from agent.documents.changes.streams import ChangeStream, ChangeStreams, OwnerTooOldError
+from agent.documents.changes.streams import ChangeStream, ChangeStreams
 from agent.documents.changes.subscriptions import HOLD_S, News, Notice, Topic
 from agent.runtime.api.errors import NO, ApiError
 from tests.sim.loop import SimulatedLoop
@@ -166,17 +166,6 @@ def test_a_failure_reaches_only_new_watchers(rig, error, delay_s, status):
     rig.error = None
     rig.delay_s = 29.5
     assert rig.watch(BOB) == [None]
-
-
-def test_an_owner_without_change_streams_wakes_every_watcher_once(rig):
-    rig.error = ApiError(501, "not_implemented", "", NO)
-    (outcome,) = rig.watch(BOB)
-    rig.wait(5)
-    assert isinstance(outcome, OwnerTooOldError)
-    assert rig.noticed == [ANN]
-    rig.error = None
-    rig.wait(5)
-    assert rig.watch(ANN, BOB) == [None, None]
 
 
 @pytest.mark.parametrize(("search_s", "outcome"), [(3.5, None), (4.5, 504)])

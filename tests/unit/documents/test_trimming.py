@@ -29,8 +29,10 @@ def test_busy_partitions_take_turns():
 def test_a_step_is_small_but_keeps_up_with_the_log():
     replica = busy_log([1000.0])
     trimmer = LogTrimmer(replica)
-    trimmer.step()
+    trimmer.find_oldest()
+    trimmer.remove_expired()
     replica.log_end += 500
-    trimmer.step()
+    trimmer.find_oldest()
+    trimmer.remove_expired()
     ranges = [call.args[1:3] for call in replica.execute.call_args_list]
     assert ranges == [(7, 7 + ROWS_MIN), (7, 7 + ROWS_MIN + 1000)]

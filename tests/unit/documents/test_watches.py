@@ -10,7 +10,6 @@ import pytest
 from agent.documents.api import watches
 from agent.documents.api.requests import sender_of
 from agent.documents.api.watches import Watcher, Watches
-from agent.documents.changes.streams import OwnerTooOldError
 from agent.documents.changes.subscriptions import Notice
 from agent.documents.replication.core.partitions import PARTITIONS, partition_of
 from agent.documents.residency import HELD_WATCH
@@ -125,11 +124,10 @@ def test_any_news_ends_a_long_poll(news):
     assert (page["cursor"], seconds) == ("2", 6)
 
 
-@pytest.mark.parametrize(("error", "wait"), [(OwnerTooOldError(), b"30s"), (ApiError(409, HELD_WATCH, "", NO), b"29.000s")])
-def test_an_owner_without_a_change_stream_does_the_waiting(error, wait):
-    owner = Owner(error)
+def test_a_cell_that_holds_the_watch_does_the_waiting():
+    owner = Owner(ApiError(409, HELD_WATCH, "", NO))
     owner.watch()
-    assert owner.reads[1]["wait"] == wait
+    assert owner.reads[1]["wait"] == b"29.000s"
 
 
 @pytest.mark.parametrize("code", ["forbidden", "timeout"])

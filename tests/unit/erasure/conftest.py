@@ -5,32 +5,19 @@ import time
 import pytest
 
 from agent.documents.partitions.leases import LEASE_S
-from agent.documents.storage.database import PARTITIONED, UNPARTITIONED
 from tests.sim.documents.world import World
 from tests.unit.erasure.agents import Agent
 
 
 @pytest.fixture
 def world(tmp_path):
-    with World(tmp_path / "current", format=PARTITIONED) as world:
+    with World(tmp_path / "current") as world:
         yield world
 
 
 @pytest.fixture
 def node(world):
     return world.start("eu/1")
-
-
-@pytest.fixture
-def old_node(tmp_path):
-    """Its store has format 1."""
-    with World(tmp_path / "old", format=UNPARTITIONED) as world:
-        yield world.start("eu/1")
-
-
-@pytest.fixture(params=["node", "old_node"])
-def any_node(request):
-    return request.getfixturevalue(request.param)
 
 
 @pytest.fixture
@@ -56,7 +43,7 @@ def agent(serve, node):
 @pytest.fixture
 def replaced_agent(serve, tmp_path):
     """It has not noticed yet that another agent has taken over its partitions."""
-    with World(tmp_path / "shared", format=PARTITIONED, shared=("eu",)) as world:
+    with World(tmp_path / "shared", shared=("eu",)) as world:
         agent = serve(world.start("eu/1"))
         agent.wait(1)
         agent.node.paused = True

@@ -94,27 +94,27 @@ def test_an_export_names_the_collections_that_only_other_regions_hold(serve, tmp
     assert (page["complete"], page["pending"], page["restricted"]) == (False, [], {"health": ["us"]})
 
 
-def test_an_export_waits_for_what_another_region_has_just_written(serve, old_node):
-    peer = start_peer(old_node)
+def test_an_export_waits_for_what_another_region_has_just_written(serve, node):
+    peer = start_peer(node)
     put(peer, OWN, text="hello")
-    agent = serve(old_node)
+    agent = serve(node)
     page = agent.export()
     assert (ids_of(page), page["complete"]) == ([OWN.id], True)
     assert agent.took_s < 2
 
 
 @pytest.mark.parametrize(("query", "wait_s"), [("", 2.5), ("?wait=1s", 1.0)])
-def test_an_export_names_an_unreachable_region_within_its_timeout(serve, old_node, query, wait_s):
-    start_peer(old_node)
-    old_node.world.isolate("us/1")
-    agent = serve(old_node)
+def test_an_export_names_an_unreachable_region_within_its_timeout(serve, node, query, wait_s):
+    start_peer(node)
+    node.world.isolate("us/1")
+    agent = serve(node)
     page = agent.export(f"ann{query}")
     assert (page["complete"], page["pending"]) == (False, ["us/1"])
     assert agent.took_s == pytest.approx(wait_s, abs=0.1)
 
 
-def test_an_export_waits_for_an_owner_until_its_timeout(serve, old_node):
-    agent = serve(old_node)
+def test_an_export_waits_for_an_owner_until_its_timeout(serve, node):
+    agent = serve(node)
     agent.lose_owners(4)
     assert agent.export()["complete"]
     agent.lose_owners(6)
@@ -142,13 +142,13 @@ def test_a_subjects_latest_write_is_found_to_the_millisecond(agent, node):
 # -- erasure
 
 
-def test_an_erasure_reaches_every_partition(serve, any_node):
-    put_each(any_node, EVERYWHERE, "ann")
-    agent = serve(any_node)
+def test_an_erasure_reaches_every_partition(serve, node):
+    put_each(node, EVERYWHERE, "ann")
+    agent = serve(node)
     assert agent.erase() == COMPLETE
     assert agent.took_s < 0.1
-    assert count_rows(any_node, "entries") == 0
-    assert run(any_node, lambda: intents.read(any_node.store)) == []
+    assert count_rows(node, "entries") == 0
+    assert run(node, lambda: intents.read(node.store)) == []
 
 
 def test_an_erasure_lets_other_requests_run_between_partitions(agent, node):
@@ -162,14 +162,14 @@ def test_an_erasure_lets_other_requests_run_between_partitions(agent, node):
     assert len(set(requested)) > PARTITIONS / 4
 
 
-def test_only_a_retry_spares_what_was_written_since(serve, old_node):
-    agent = serve(old_node)
+def test_only_a_retry_spares_what_was_written_since(serve, node):
+    agent = serve(node)
     agent.erase(key="first")
-    put(old_node, OWN, text="again")
+    put(node, OWN, text="again")
     assert agent.erase(key="first") == {**COMPLETE, "complete": False, "written_again": True}
     for _ in range(2):
         assert agent.erase() == COMPLETE
-        put(old_node, OWN, text="again")
+        put(node, OWN, text="again")
 
 
 def test_new_data_at_one_owner_is_reported(agent, node):
@@ -181,8 +181,8 @@ def test_new_data_at_one_owner_is_reported(agent, node):
 
 
 @pytest.mark.parametrize("code", ["internal", "storage_unavailable"])
-def test_an_erasure_is_not_called_complete_if_the_search_for_new_data_fails(serve, old_node, code):
-    agent = serve(old_node)
+def test_an_erasure_is_not_called_complete_if_the_search_for_new_data_fails(serve, node, code):
+    agent = serve(node)
     agent.owners.errors = {"subject.has_data": ApiError(503, code, "failed")}
     with refused(503):
         agent.erase()
@@ -203,11 +203,11 @@ def test_an_unfinished_removal_is_reported_as_pending_within_the_timeout(agent, 
     assert agent.took_s < 0.1
 
 
-def test_an_erasure_is_pending_until_the_other_regions_confirm_it(serve, old_node):
-    world = old_node.world
-    start_peer(old_node)
+def test_an_erasure_is_pending_until_the_other_regions_confirm_it(serve, node):
+    world = node.world
+    start_peer(node)
     world.isolate("us/1")
-    agent = serve(old_node)
+    agent = serve(node)
     waiting = {"complete": False, "confirmed": ["eu/1"], "pending": ["us/1"], **LIMITS}
     assert agent.erase() == waiting
     assert agent.took_s < 0.1
@@ -218,14 +218,14 @@ def test_an_erasure_is_pending_until_the_other_regions_confirm_it(serve, old_nod
     assert agent.took_s < 10
 
 
-def test_an_erasure_is_pending_while_a_region_is_undiscovered(serve, old_node):
-    agent = serve(old_node)
+def test_an_erasure_is_pending_while_a_region_is_undiscovered(serve, node):
+    agent = serve(node)
     agent.status.undiscovered = lambda collection: ["region us"]
     assert agent.erase() == {"complete": False, "confirmed": ["eu/1"], "pending": ["region us"], **LIMITS}
 
 
-def test_an_erasure_is_pending_until_an_external_index_has_followed(serve, old_node):
-    agent = serve(old_node)
+def test_an_erasure_is_pending_until_an_external_index_has_followed(serve, node):
+    agent = serve(node)
     agent.service.copies_are_current = lambda partitions: asyncio.sleep(0, result=False)
     assert agent.erase() == INCOMPLETE
     assert agent.took_s < 0.1
@@ -233,8 +233,8 @@ def test_an_erasure_is_pending_until_an_external_index_has_followed(serve, old_n
     assert agent.erasure_status() == COMPLETE
 
 
-def test_an_erasure_that_was_never_requested_is_not_found(serve, old_node):
-    agent = serve(old_node)
+def test_an_erasure_that_was_never_requested_is_not_found(serve, node):
+    agent = serve(node)
     agent.erase("bob")
     with refused(404):
         agent.erasure_status()
@@ -256,10 +256,10 @@ def test_an_erasure_is_known_as_soon_as_one_partition_has_it(agent, node):
 
 
 @pytest.fixture
-def leader(serve, old_node):
+def leader(serve, node):
     """An agent that resumes erasures, and has a document of `ann`."""
-    agent = serve(old_node)
-    put(old_node, OWN, text="secret")
+    agent = serve(node)
+    put(node, OWN, text="secret")
     agent.resuming = agent.loop.create_task(agent.api.resume_erasures())
     return agent
 
@@ -349,8 +349,8 @@ def test_a_repeat_that_another_replica_must_start_is_pending_until_a_later_erasu
     assert leader.erase() == COMPLETE
 
 
-def test_an_erasure_can_be_repeated_after_a_day_at_most(serve, old_node):
-    agent = serve(old_node)
+def test_an_erasure_can_be_repeated_after_a_day_at_most(serve, node):
+    agent = serve(node)
     assert agent.erase("ann?repeat_after=86400s") == INCOMPLETE
     with refused(400):
         agent.erase("ann?repeat_after=86401s")

@@ -51,9 +51,9 @@ def test_a_persona_owns_its_documents_in_every_partition(node):
     assert documents_of(node, f"inn/relationships/{users[0]}") == {ids.relationship_key("inn", users[0])}
 
 
-def test_conversations_of_the_first_layout_are_found(any_node):
-    put_each(any_node, [UNMOVED, DocumentKey(COLLECTION, "inn/conversations/ann2/1"), DocumentKey("chats", UNMOVED.id)])
-    assert documents_of(any_node, "ann") == {UNMOVED}
+def test_conversations_of_the_first_layout_are_found(node):
+    put_each(node, [UNMOVED, DocumentKey(COLLECTION, "inn/conversations/ann2/1"), DocumentKey("chats", UNMOVED.id)])
+    assert documents_of(node, "ann") == {UNMOVED}
 
 
 @pytest.mark.parametrize(

@@ -5,9 +5,7 @@ from itertools import count
 
 from agent.documents.erasure.scrubbing import scrub_document
 from agent.documents.keys import DocumentKey
-from agent.documents.replication.core.messages import PROTOCOL
 from agent.documents.replication.core.partitions import PARTITIONS
-from agent.documents.stored_names import FlagPrefix
 from tests.unit.erasure.stores import HOME, erase, name_in, put, put_each, run
 
 OTHER_CHANGES = 500
@@ -31,17 +29,17 @@ def test_cost_does_not_grow_with_earlier_erasures(agent):
     assert min(costs[-3:]) < min(costs[2:5]) + 2 * PARTITIONS
 
 
-def test_scrubbing_reads_no_changes_of_other_documents(any_node):
+def test_scrubbing_reads_no_changes_of_other_documents(node):
     def scrub():
-        erase(any_node)
-        run(any_node, lambda: scrub_document(any_node.store.replica(HOME), "ann/1"))
+        erase(node)
+        run(node, lambda: scrub_document(node.store.replica(HOME), "ann/1"))
 
     other = DocumentKey("chats", name_in(HOME))
-    put_each(any_node, [other])
+    put_each(node, [other])
     scrub()
-    before = instructions_of(any_node, scrub)
-    put_each(any_node, [other] * OTHER_CHANGES)
-    assert instructions_of(any_node, scrub) < before + OTHER_CHANGES
+    before = instructions_of(node, scrub)
+    put_each(node, [other] * OTHER_CHANGES)
+    assert instructions_of(node, scrub) < before + OTHER_CHANGES
 
 
 def test_statements_of_all_partitions_stay_compiled(agent):
@@ -59,8 +57,6 @@ def test_statements_of_all_partitions_stay_compiled(agent):
 
 
 def test_young_records_are_not_read_at_every_collection(agent, node):
-    node.protocol = PROTOCOL
-    run(node, lambda: node.store.set_flag(FlagPrefix.ARCHIVES_ERASURES, "1"))
     costs = []
     for user in ("ann", "bob", "cid"):
         erase_user(agent, user)

@@ -28,12 +28,6 @@ def test_a_short_document_is_deleted_at_once(node, events):
     assert [entry.path for entry in stored_entries(node)] == [()]
 
 
-def test_a_store_of_format_1_deletes_a_long_document_at_once(old_node):
-    append(old_node, OWN, ["secret"] * 2 * STEP_EVENTS)
-    delete(old_node)
-    assert count_rows(old_node, "entries") == 0
-
-
 def test_a_long_document_disappears_at_once_and_ends_as_one_tombstone(node):
     put(node, OWN, title="secret")
     append(node, OWN, ["secret"] * (3 * STEP_EVENTS + 9))

@@ -24,8 +24,8 @@ def follow(agent):
     return agent.run(start())
 
 
-def test_only_earlier_tokens_of_the_user_are_revoked(serve, any_node):
-    agent, world = serve(any_node), any_node.world
+def test_only_earlier_tokens_of_the_user_are_revoked(serve, node):
+    agent, world = serve(node), node.world
     table, reported = follow(agent), []
     table.listeners.append(reported.append)
     for _ in range(2):
@@ -51,14 +51,13 @@ def test_the_table_holds_a_bounded_number_of_recent_erasures(agent, node, monkey
     assert not running.revokes("g", 1.0) and not follow(agent).revokes("g", 1.0)
 
 
-@pytest.mark.parametrize("error", [ApiError(503, "storage_unavailable", ""), ApiError(501, "not_implemented", "")])
-def test_it_catches_up_after_a_failure(agent, error):
+def test_it_catches_up_after_a_failure(agent):
     agent.erase("ann")
-    agent.owners.errors = {"erasures.follow": error}
+    agent.owners.errors = {"erasures.follow": ApiError(503, "storage_unavailable", "")}
     table = follow(agent)
     assert not table.revokes("ann", 1.0)
     agent.owners.errors = None
-    agent.wait(erased_users.OLD_OWNER_RETRY_S + 1)
+    agent.wait(erased_users.RETRY_S[1] + 1)
     assert table.revokes("ann", 1.0)
 
 

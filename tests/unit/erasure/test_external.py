@@ -55,8 +55,8 @@ def extended(agent, page=PAGE):
     return json.loads(agent.run(agent.external.extend_export("ann", first_page, 5.0)))
 
 
-def test_an_erasure_is_pending_until_the_store_acknowledges_it(serve, any_node):
-    agent = serve(any_node)
+def test_an_erasure_is_pending_until_the_store_acknowledges_it(serve, node):
+    agent = serve(node)
     assert report(agent) == []
     assert agent.erase()["pending"] == [SCENES.name]
     due = report(agent)
@@ -151,17 +151,17 @@ def test_an_acknowledgement_does_not_renew_the_registration(agent, node):
     assert report(agent, erased=[first]) == [second]
 
 
-def test_the_earlier_of_two_concurrent_registrations_counts(serve, old_node):
-    world = old_node.world
+def test_the_earlier_of_two_concurrent_registrations_counts(serve, node):
+    world = node.world
     peer = world.start("us/1")
     world.run(1)
     world.isolate("us/1")
-    report(serve(old_node), GLOBAL_SCENES)
-    erase(old_node, "ann")
+    report(serve(node), GLOBAL_SCENES)
+    erase(node, "ann")
     world.now += 2 * external.EARLIER_S
     report(serve(peer), GLOBAL_SCENES)
     world.heal()
-    assert pending(old_node) == pending(peer) == [GLOBAL_SCENES.name]
+    assert pending(node) == pending(peer) == [GLOBAL_SCENES.name]
 
 
 def test_the_register_needs_only_partition_0(agent):
@@ -225,8 +225,8 @@ def test_an_export_names_the_stores_that_it_has_not_read(agent):
     assert extended(agent) == {**PAGE, "complete": False, "pending": [GLOBAL_SCENES.name], "restricted": {SCENES.name: ["eu"]}}
 
 
-def test_an_export_waits_for_the_register_until_its_timeout(serve, old_node):
-    agent = serve(old_node)
+def test_an_export_waits_for_the_register_until_its_timeout(serve, node):
+    agent = serve(node)
     agent.lose_owners(4)
     assert extended(agent) == PAGE
     agent.lose_owners(6)

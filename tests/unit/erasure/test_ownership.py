@@ -12,19 +12,19 @@ OWNED = [DocumentKey("chats", "ann"), OWN, DocumentKey("notes", "ann/a/b")]
 FOREIGN = [DocumentKey("chats", name) for name in ("an", "ann.1", "ann0", "ann2/1", "bob/ann")]
 
 
-def test_a_subject_owns_the_documents_with_and_below_its_name(any_node):
-    request_erasure(any_node)  # its record has the subject's name too
-    put_each(any_node, OWNED + FOREIGN)
-    replica = any_node.store.replica(HOME)
-    assert run(any_node, lambda: owned_documents(replica, "ann")) == OWNED
+def test_a_subject_owns_the_documents_with_and_below_its_name(node):
+    request_erasure(node)  # its record has the subject's name too
+    put_each(node, OWNED + FOREIGN)
+    replica = node.store.replica(HOME)
+    assert run(node, lambda: owned_documents(replica, "ann")) == OWNED
     assert [key for key in OWNED + FOREIGN if owns(replica, "ann", key)] == OWNED
 
 
-def test_an_application_can_name_further_documents(old_node):
+def test_an_application_can_name_further_documents(node):
     conversation = DocumentKey("personas", "inn/conversations/ann/1")
-    put_each(old_node, [conversation])
-    replica = old_node.store.replica(HOME)
-    assert run(old_node, lambda: owned_documents(replica, "ann")) == [conversation]
+    put_each(node, [conversation])
+    replica = node.replica(conversation)
+    assert run(node, lambda: owned_documents(replica, "ann")) == [conversation]
     assert owns(replica, "ann", conversation)
 
 
@@ -40,6 +40,6 @@ def test_an_application_can_name_further_documents(old_node):
     ],
     ids=["value", "event", "empty document", "tombstone", "time to live", "marker"],
 )
-def test_bookkeeping_entries_are_not_content(old_node, edit, expected):
-    (entry,) = old_node.write(OWN, edit).adds
+def test_bookkeeping_entries_are_not_content(node, edit, expected):
+    (entry,) = node.write(OWN, edit).adds
     assert is_content(entry) == expected

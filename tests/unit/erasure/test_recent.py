@@ -10,12 +10,12 @@ def erased_since(node, subject, time):
     return run(node, lambda: recent.erased_since(node.store.replica(HOME), subject, time))
 
 
-def test_an_erasure_counts_from_the_time_of_its_request(any_node):
-    now = any_node.world.now
+def test_an_erasure_counts_from_the_time_of_its_request(node):
+    now = node.world.now
     for subject in ("ann", "bob"):
-        assert erased_since(any_node, subject, 1.0) is None
-        request_erasure(any_node, subject)
-        assert [erased_since(any_node, subject, now + offset) for offset in (-1, 0, 1)] == [now, now, None]
+        assert erased_since(node, subject, 1.0) is None
+        request_erasure(node, subject)
+        assert [erased_since(node, subject, now + offset) for offset in (-1, 0, 1)] == [now, now, None]
 
 
 @pytest.mark.parametrize("skew_s", [0, 50])

@@ -49,8 +49,8 @@ class Record:
 
 
 @pytest.fixture
-def record(old_node):
-    return Record(old_node)
+def record(node):
+    return Record(node)
 
 
 def test_a_request_concerns_the_stores_that_it_lists_or_that_existed():
@@ -119,8 +119,8 @@ def test_the_acknowledgement_of_a_release_that_lists_no_copies_counts(record):
     assert record.unconfirmed("a") == []
 
 
-def test_a_retried_request_erases_nothing(old_node):
-    request_erasure(old_node, key="key")
-    put(old_node, OWN, text="again")
-    request_erasure(old_node, key="key")
-    assert old_node.read(OWN) == {"text": "again"}
+def test_a_retried_request_erases_nothing(node):
+    request_erasure(node, key="key")
+    put(node, OWN, text="again")
+    request_erasure(node, key="key")
+    assert node.read(OWN) == {"text": "again"}

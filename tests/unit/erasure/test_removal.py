@@ -59,23 +59,16 @@ def erase_in_steps(node):
     return [number for number in removed if number]
 
 
-def test_a_small_erasure_removes_exactly_the_subjects_data_at_once(any_node):
+def test_a_small_erasure_removes_exactly_the_subjects_data_at_once(node):
     for subject in ("", "abe", "ann", "bob"):
-        put(any_node, OWN, subject, **{f"by_{subject}": "secret"})
-        put(any_node, TAVERN, subject, **{f"by_{subject}": "secret" if subject == "ann" else "kept"})
-    request_erasure(any_node)
-    assert any_node.read(OWN) == {}
-    assert any_node.read(TAVERN) == {"by_": "kept", "by_abe": "kept", "by_bob": "kept"}
-    assert is_acknowledged(any_node)
-    finish(any_node)
-    assert count_rows(any_node, "changes") == 0
-
-
-def test_a_store_of_format_1_erases_everything_at_once(old_node):
-    append(old_node, OWN, LONG)
-    append(old_node, TAVERN, LONG, "ann")
-    request_erasure(old_node)
-    assert count_rows(old_node, "entries") == count_rows(old_node, "changes") == 0
+        put(node, OWN, subject, **{f"by_{subject}": "secret"})
+        put(node, TAVERN, subject, **{f"by_{subject}": "secret" if subject == "ann" else "kept"})
+    request_erasure(node)
+    assert node.read(OWN) == {}
+    assert node.read(TAVERN) == {"by_": "kept", "by_abe": "kept", "by_bob": "kept"}
+    assert is_acknowledged(node)
+    finish(node)
+    assert count_rows(node, "changes") == 0
 
 
 @pytest.mark.parametrize(("key", "subject"), [(OWN, ""), (TAVERN, "ann")], ids=["own", "shared"])
@@ -306,12 +299,12 @@ def test_an_erasure_that_starts_again_is_not_acknowledged_twice(node):
     assert replica.clock(ERASURES) == before
 
 
-def test_each_of_many_requests_is_acknowledged(old_node):
+def test_each_of_many_requests_is_acknowledged(node):
     for _ in range(7):
-        old_node.world.now += 1
-        request_erasure(old_node)
-        state = run(old_node, lambda: records.erasure_state(old_node.store.replica(HOME), "ann"))
-        assert state.done_at == old_node.world.now
+        node.world.now += 1
+        request_erasure(node)
+        state = run(node, lambda: records.erasure_state(node.store.replica(HOME), "ann"))
+        assert state.done_at == node.world.now
 
 
 def test_a_request_from_before_the_store_existed_only_scrubs_its_log(node):
@@ -325,26 +318,26 @@ def test_a_request_from_before_the_store_existed_only_scrubs_its_log(node):
     assert count_rows(node, "changes") == 0
 
 
-def test_applications_learn_of_each_change_that_erases(old_node, monkeypatch):
+def test_applications_learn_of_each_change_that_erases(node, monkeypatch):
     monkeypatch.setattr(removal, "REMOVES_PER_CHANGE", 3)
-    append(old_node, OWN, range(8))
+    append(node, OWN, range(8))
     listener = Listener()
-    old_node.store.extensions = [listener]
-    erase(old_node)
-    assert listener.erased == [(OWN, count, old_node.world.now) for count in (3, 3, 2)]
-    assert old_node.read(OWN) == {}
+    node.store.extensions = [listener]
+    erase(node)
+    assert listener.erased == [(OWN, count, node.world.now) for count in (3, 3, 2)]
+    assert node.read(OWN) == {}
 
 
-def test_an_application_may_add_to_an_erasure_beyond_the_size_limit(old_node):
+def test_an_application_may_add_to_an_erasure_beyond_the_size_limit(node):
     class Marker(StorageHooks):
         def on_erased(self, editor, key, entries, time):
             editor.put(Kind.REGISTER, ("erased",), "", b'"%b"' % (b"x" * 1000), editor.stamp)
 
-    put(old_node, TAVERN, "ann", text="secret")
-    old_node.store.replica(HOME).config = DocumentsConfig(document_bytes_max=500)
-    old_node.store.extensions = [Marker()]
-    erase(old_node)
-    assert old_node.read(TAVERN).keys() == {"erased"}
+    put(node, TAVERN, "ann", text="secret")
+    node.store.replica(HOME).config = DocumentsConfig(document_bytes_max=500)
+    node.store.extensions = [Marker()]
+    erase(node)
+    assert node.read(TAVERN).keys() == {"erased"}
 
 
 def test_an_index_is_dropped_in_steps_before_the_events(node):

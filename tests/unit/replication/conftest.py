@@ -1,6 +1,7 @@
 import pytest
 
 from agent.documents.config import DocumentCollection
+from agent.documents.replication.core import partitions
 from tests.sim.documents.world import World
 
 
@@ -20,3 +21,9 @@ def eu(world):
 @pytest.fixture
 def us(world):
     return world.start("us/1")
+
+
+@pytest.fixture
+def one_partition(monkeypatch):
+    """Puts every document into the partition that `stores.partition` returns."""
+    monkeypatch.setattr(partitions, "crc32", lambda name: 0)

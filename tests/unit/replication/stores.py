@@ -9,18 +9,23 @@ from agent.documents.replication.core.messages import Changes, Message
 from pilotfish import Update
 
 
+def partition(node):
+    """With the fixture `one_partition`, it holds every document."""
+    return node.store.replica(0)
+
+
 def write(node, document="a", value=1, *, collection="notes", field="value", **options):
     return node.write(DocumentKey(collection, document), Update().set(field, value), **options)
 
 
 def drop_from_log(node, *positions):
     for position in positions:
-        node.store.whole.execute("DELETE FROM $changes WHERE revision = ?", position)
+        partition(node).execute("DELETE FROM $changes WHERE revision = ?", position)
     node.store.commit()
 
 
 def staged_chunks(node):
-    return node.store.whole.query("SELECT stream, number FROM $snapshot_chunks ORDER BY stream, number")
+    return partition(node).query("SELECT stream, number FROM $snapshot_chunks ORDER BY stream, number")
 
 
 def decode_message(data):

@@ -6,8 +6,6 @@ from msgspec.msgpack import decode, encode
 
 from agent.documents.replication.core.messages import (
     PROTOCOL,
-    READS_OLDEST_RELEASE,
-    SPREADS_PERSONAS,
     ArchivePage,
     ArchiveRequest,
     Changes,
@@ -29,8 +27,8 @@ from tests.unit.replication.builders import clock, known, progress
 
 OWNERS = Owners(["eu/1"], {"eu/1": ("host", 7)})
 OWNERS_SENT = [["eu/1"], {"eu/1": ["host", 7]}]
-PROGRESS_OF_0_2 = ["a", "agent-a", "ap", "a", 0.0, [1, 0.0], {}, {}, {}, {}]
-PROGRESS_SENT = [*PROGRESS_OF_0_2, False, False, False, None, 0, None, [], {}, 0]
+SHORTEST_PROGRESS = ["a", "agent-a", "ap", "a", 0.0, [1, 0.0], {}, {}, {}, {}]
+PROGRESS_SENT = [*SHORTEST_PROGRESS, False, False, False, None, 0, None, [], {}, 0]
 FORMATS = [
     (clock(a=1), [{"a": 1}, {"a": 1}]),
     (progress("a"), PROGRESS_SENT),
@@ -64,11 +62,10 @@ def test_message_that_threads_share_cannot_be_changed(message):
         setattr(message, message.__struct_fields__[0], None)
 
 
-def test_progress_of_version_0_2_claims_nothing():
-    old = convert(PROGRESS_OF_0_2, Progress)
-    assert to_builtins(old)[len(PROGRESS_OF_0_2) :] == [False, False, False, None, 0, None, [], {}, 0]
+def test_stored_progress_without_the_optional_fields_claims_nothing():
+    old = convert(SHORTEST_PROGRESS, Progress)
+    assert to_builtins(old)[len(SHORTEST_PROGRESS) :] == [False, False, False, None, 0, None, [], {}, 0]
 
 
-@pytest.mark.parametrize(("reported", "abilities"), [(0, (False, False)), (1, (True, False)), (2, (True, True)), (PROTOCOL, (True, True))])
-def test_protocol_numbers_keep_the_meaning_that_released_agents_give_them(reported, abilities):
-    assert (reported >= SPREADS_PERSONAS, reported >= READS_OLDEST_RELEASE) == abilities
+def test_protocol_is_the_level_at_which_the_last_release_uses_every_feature():
+    assert PROTOCOL == 4

@@ -9,9 +9,9 @@ from msgspec.msgpack import encode
 from agent.core.gossip.facts import RegionEndpoint
 from agent.documents.config import DocumentCollection, DocumentsConfig
 from agent.documents.replication import network as network_module
-from agent.documents.replication.core.messages import Owners, PartitionMessages, Report, Subscribe
+from agent.documents.replication.core.messages import Owners, PartitionMessages, Report
 from agent.documents.replication.network import CONGESTED_BYTES, DIRECTORY, Advertisement, Broadcast, GossipedAgent, Network
-from agent.documents.storage.database import PARTITIONED, UNPARTITIONED
+from agent.documents.storage.formats import FORMAT
 from agent.runtime.peers.wire import REPLICA, SERVICE, Frame, PeerError
 
 REPORT = Report("a", Owners([], {}), [])
@@ -56,20 +56,19 @@ def transport(monkeypatch):
     monkeypatch.setattr(network_module, "PeerTransport", Transport)
 
 
-def network_of(name="eu/1", format=PARTITIONED):
+def network_of(name="eu/1"):
     config = DocumentsConfig(collections={"private": DocumentCollection(regions=("eu", "us"))})
     network = Network(config, "cluster", name, Mock(), tuple, None)
-    network.format = format
     for callback in ("on_message", "on_broadcast", "on_forwarded", "on_lost"):
         setattr(network, callback, Mock())
     return network
 
 
-def endpoint(format=PARTITIONED, *, leads=True):
+def endpoint(format=FORMAT, *, leads=True):
     return Advertisement(format).endpoint(("gossiped", 7), leads)
 
 
-def leaders(names, format=PARTITIONED):
+def leaders(names, format=FORMAT):
     return {name: endpoint(format) for name in names}
 
 
@@ -96,25 +95,16 @@ def test_advertisement_keeps_its_wire_format(store, state):
     assert Advertisement.of(RegionEndpoint(state, 31)) == named
 
 
-def test_agent_that_advertises_nothing_runs_version_0_2():
-    assert Advertisement.of(RegionEndpoint()) == (UNPARTITIONED, "", False, False, True)
-
-
-def test_only_newer_agents_with_a_store_handle_forwarded_requests():
-    stores = [Advertisement(), Advertisement.of(RegionEndpoint()), Advertisement(UNPARTITIONED)]
-    assert [store.forwards for store in stores] == [False, False, True]
-
-
-def test_new_network_has_no_format_and_has_not_settled():
+def test_new_network_has_not_settled():
     network = Network(DocumentsConfig(), "cluster", "eu/1", Mock(), tuple, None)
-    assert (network.format, network.has_settled, network.place) == (0, False, ("", 0))
+    assert (network.has_settled, network.place) == (False, ("", 0))
 
 
 def test_gossip_shows_the_other_agents_and_the_other_regions_with_a_store():
     network = network_of()
     network.connect({"eu": leaders("12"), "us": leaders("1"), "ap": {"client": endpoint(0, leads=False)}})
     assert network.agents.keys() == {"eu/2", "us/1", "ap/client"}
-    assert network.agents["us/1"] == GossipedAgent(Advertisement(PARTITIONED, "0" * 12), ("gossiped", 7), True)
+    assert network.agents["us/1"] == GossipedAgent(Advertisement(FORMAT, "0" * 12), ("gossiped", 7), True)
     assert network.regions == {"us"}
 
 
@@ -128,17 +118,15 @@ def test_leaders_connect_to_their_hubs_and_hubs_to_their_counterparts(name, remo
     assert network.transport.wanted.keys() == {"eu/1", "eu/2", *remote}
 
 
-@pytest.mark.parametrize(("format", "wanted"), [(PARTITIONED, set()), (UNPARTITIONED, {"eu/2"})])
-def test_follower_connects_to_hubs_only_if_it_shares_their_log(format, wanted):
-    network = network_of(format=format)
-    network.connect({"eu": {"1": endpoint(format, leads=False), "2": endpoint(format)}})
-    assert network.transport.wanted.keys() == wanted
+def test_follower_connects_to_no_hub():
+    network = network_of()
+    network.connect({"eu": {"1": endpoint(leads=False), "2": endpoint()}})
+    assert not network.transport.wanted
 
 
-@pytest.mark.parametrize(("format", "other"), [(PARTITIONED, UNPARTITIONED), (UNPARTITIONED, PARTITIONED)])
-def test_hubs_have_the_same_format(format, other):
-    network = network_of(format=format)
-    network.connect({"eu": leaders("1", format), "us": {"1": endpoint(other), "2": endpoint(format)}, "ap": leaders("1", other)})
+def test_hubs_have_the_same_format():
+    network = network_of()
+    network.connect({"eu": leaders("1"), "us": {"1": endpoint(1), "2": endpoint()}, "ap": leaders("1", 1)})
     assert network.transport.wanted.keys() == {"eu/1", "us/2"}
 
 
@@ -182,7 +170,7 @@ def test_peer_stays_connected_if_only_frames_were_lost():
     network.on_lost.assert_called_once_with("eu/2")
 
 
-def test_leaders_of_partitioned_replicas_are_the_connected_hubs_and_reporters():
+def test_leaders_are_the_connected_hubs_and_reporters():
     network = network_of()
     network.connect({"eu": leaders("1"), "us": leaders("1"), "ap": leaders("1")})
     network.transport.accept("us/1", "us/2", "us/3")
@@ -195,14 +183,6 @@ def test_leaders_of_partitioned_replicas_are_the_connected_hubs_and_reporters():
     assert network.leaders() == {"us/1"}
 
 
-def test_leaders_of_unpartitioned_replicas_exclude_only_the_followers_of_this_region():
-    network = network_of(format=UNPARTITIONED)
-    follower = endpoint(UNPARTITIONED, leads=False)
-    network.connect({"eu": {**leaders("12", UNPARTITIONED), "3": follower}, "ap": {"1": follower}, "us": {"1": follower}})
-    network.transport.accept("eu/2", "eu/3", "ap/1", "us/1")
-    assert network.leaders() == {"eu/2", "ap/1", "us/1"}
-
-
 def test_only_regions_that_may_store_the_shared_collections_relay():
     relays = network_of().transport.relays
     assert (relays("us/1"), relays("ap/1")) == ({"eu", "us"}, None)
@@ -211,23 +191,19 @@ def test_only_regions_that_may_store_the_shared_collections_relay():
 # -- frames
 
 
-@pytest.mark.parametrize(
-    ("format", "group", "message"), [(PARTITIONED, "documents.2", REPORT), (UNPARTITIONED, "documents.1", Subscribe(9, {}, []))]
-)
-def test_message_travels_compressed_in_the_protocol_of_its_format(format, group, message):
-    network = network_of(format=format)
-    network.send("us/1", format, encode(message))
+def test_message_travels_compressed():
+    network = network_of()
+    network.send("us/1", encode(REPORT))
     ((peer, frame),) = network.transport.sent
-    assert (peer, frame) == ("us/1", Frame(group, REPLICA, 0, 0, frame.payload))
-    assert zstandard.decompress(frame.payload) == encode(message)
+    assert (peer, frame) == ("us/1", Frame("documents.2", REPLICA, 0, 0, frame.payload))
+    assert zstandard.decompress(frame.payload) == encode(REPORT)
     network.transport.receive("us/1", [frame])
-    network.on_message.assert_called_once_with("us/1", format, message)
+    network.on_message.assert_called_once_with("us/1", REPORT)
 
 
-@pytest.mark.parametrize(("format", "group"), [(PARTITIONED, "documents.1"), (UNPARTITIONED, "documents.2"), (0, "documents.2")])
-def test_message_for_another_format_is_ignored(format, group):
-    network = network_of(format=format)
-    network.transport.receive("us/1", [frame_of(REPORT, group)])
+def test_message_for_another_format_is_ignored():
+    network = network_of()
+    network.transport.receive("us/1", [frame_of(REPORT, "documents.1")])
     network.on_message.assert_not_called()
 
 

@@ -9,7 +9,6 @@ from agent.documents.replica import Write
 from agent.documents.replication import partitioned
 from agent.documents.replication.core.messages import (
     PROTOCOL,
-    READS_OLDEST_RELEASE,
     Changes,
     Heartbeat,
     Owners,
@@ -29,7 +28,7 @@ from agent.documents.replication.partitioned import (
     split_by_size,
 )
 from agent.documents.replication.replicator import HEARTBEAT_S
-from agent.documents.storage.database import PARTITIONED, StorageError
+from agent.documents.storage.database import StorageError
 from agent.documents.store import JOINING
 from pilotfish import Update
 from tests.harness.documents.edits import edit_of
@@ -40,12 +39,6 @@ PEER = "us/1"
 PEER_OWNERS = Owners([PEER] * PARTITIONS, {})
 MIRA = 23
 """The partition of the document `mira`."""
-
-
-@pytest.fixture
-def world(world):
-    world.format = PARTITIONED
-    return world
 
 
 @pytest.fixture
@@ -122,14 +115,8 @@ def test_new_replicator_knows_and_sends_nothing(eu, follower):
     follower.tick([PEER], [PEER])
     assert follower.flush() == []
     assert follower.owners == Owners([""] * PARTITIONS, {})
-    assert follower.protocols() == {}
     assert not any((follower.active, follower.knows_roster, follower.has_work))
     assert eu.store.synced_before("notes") == 0.0
-
-
-def test_agents_of_a_later_protocol_do_not_count_as_older(eu):
-    eu.replicator.use_leases(leases_with(Candidate("eu/1", ("", 0), 1, True, READS_OLDEST_RELEASE + 1)))
-    assert not eu.store.may_share_with_older
 
 
 def test_follower_sends_no_state_to_the_other_agents(follower):
@@ -147,15 +134,6 @@ def test_owners_follow_the_leases_and_are_otherwise_kept(eu):
     eu.replicator.use_leases(leases_with(Candidate("eu/1", ("moved", 7), 1)))
     flush(eu)
     assert eu.replicator.owners.addresses == {"eu/1": ("moved", 7)}
-
-
-@pytest.mark.parametrize("protocol", [0, READS_OLDEST_RELEASE - 1, READS_OLDEST_RELEASE, PROTOCOL + 1])
-def test_oldest_agent_sets_the_protocol_of_the_replica(eu, protocol):
-    eu.replicator.use_leases(leases_with(bystander("eu/2", protocol)))
-    assert eu.replicator.protocols() == {"eu/1": PROTOCOL, "eu/2": protocol}
-    assert eu.store.may_share_with_older == (protocol < READS_OLDEST_RELEASE)
-    _, report = tick(eu, leaders=[PEER])[0]
-    assert report.progress[0].protocol == min(protocol, PROTOCOL)
 
 
 @pytest.mark.parametrize("other_id", ["000000000000", "ffffffffffff"])

@@ -55,11 +55,6 @@ def test_session_of_an_unpartitioned_origin_waits_for_every_partition():
     assert unapplied(applied, "notes", {REPLICA: 1}) == {REPLICA: 1}
 
 
-def test_unpartitioned_replica_checks_every_origin_against_its_one_clock():
-    origin = origin_of(REPLICA, 5)
-    assert unapplied([{"notes": clock(a=1)}], "notes", {"a": 1, "b": 0, origin: 1}) == {origin: 1}
-
-
 def test_partitions_have_no_owner_without_agents():
     assert assign(frozenset()) == ("",) * PARTITIONS
 

@@ -35,10 +35,6 @@ def test_received_clocks_are_the_applied_ones_except_where_changes_wait():
     assert Position(applied=applied, ahead={"notes": clock(a=3)}).received() == {"notes": clock(a=3), "saves": clock(a=2)}
 
 
-def test_origins_of_an_unpartitioned_replica_stay_unqualified():
-    assert combine([{"notes": clock(a=1)}]) == {"notes": clock(a=1)}
-
-
 def test_combined_clocks_keep_the_partitions_apart():
     first = {"notes": CausalClock({"a": 1, "b": 2}, {"b": 2})}
     second = {"notes": clock(a=3), "saves": clock(a=4)}

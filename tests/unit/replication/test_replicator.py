@@ -1,26 +1,31 @@
-"""The leader's roster and its own progress, which both storage formats share."""
+"""The leader's roster and its own progress."""
 
 import pytest
 from msgspec.structs import replace
 
-from agent.documents.legacy.replicator import UnpartitionedReplicator
-from agent.documents.replication.core.messages import PROTOCOL, Heartbeat, Progress
-from agent.documents.store import JOINING, UNDECIDED
+from agent.documents.replication.core.messages import PROTOCOL, Progress, Report
+from agent.documents.replication.partitioned import NO_OWNERS
+from agent.documents.replication.replicator import Replicator
+from agent.documents.store import JOINING
+from tests.sim.documents.world import decode_message
 from tests.unit.replication.builders import known, progress
-from tests.unit.replication.stores import decode_message, write
+from tests.unit.replication.stores import partition, write
+
+pytestmark = pytest.mark.usefixtures("one_partition")
 
 PEER = "ap/1"
 
 
 def tick(node):
     """The progress that the node reports, its own first."""
-    node.replicator.tick([PEER])
+    node.replicator.tick([], [])  # forgets what the peer has been told
+    node.replicator.tick([PEER], [PEER])
     node.store.commit()
     return decode_message(node.replicator.flush()[-1][1]).progress
 
 
 def hear(node, *reports):
-    node.replicator.receive(PEER, Heartbeat((0, 0), (0, 0), 0, list(reports)))
+    node.replicator.receive(PEER, Report("peer", NO_OWNERS, list(reports)))
 
 
 def set_roster(node, *replicas):
@@ -33,7 +38,7 @@ def restart(world, node):
 
 
 def test_new_replicator_neither_leads_nor_leaves(eu):
-    replicator = UnpartitionedReplicator(eu.store)
+    replicator = Replicator(eu.store)
     assert not any((replicator.active, replicator.leaving, replicator.left))
 
 
@@ -50,14 +55,15 @@ def test_progress_describes_the_store(world, eu):
     other = known("a", beat=(3, 4.0), synced_at=world.now - 7.0)
     set_roster(eu, other)
     beat = int(world.now), world.now
-    own = Progress(store.id, "1", "eu", store.lineage, store.created, beat, {"a": (3, 4.0)}, {"notes": {store.id: 2}}, {"notes": 2}, {})
+    heads = {"notes": {partition(eu).origin: 2}}
+    own = Progress(store.id, "1", "eu", store.lineage, store.created, beat, {"a": (3, 4.0)}, heads, {"notes": 2}, {})
     assert tick(eu) == [replace(own, holds=[], protocol=PROTOCOL, behind_s=7.0), other.progress]
 
 
 def test_progress_follows_later_writes(eu):
     for count in (1, 2):
         write(eu)
-        assert tick(eu)[0].heads == {"notes": {eu.store.id: count}}
+        assert tick(eu)[0].heads == {"notes": {partition(eu).origin: count}}
 
 
 def test_term_rises_with_a_restart_even_if_the_clock_goes_back(world, eu):
@@ -103,7 +109,7 @@ def test_store_has_joined_once_it_holds_every_collection_that_it_may(world, othe
     us.store.id_verified = False
     set_roster(us, other)
     assert tick(us)[0].joining is not has_synced
-    assert us.store.flags.keys() & {JOINING, UNDECIDED} == (set() if has_synced else {JOINING, UNDECIDED})
+    assert (JOINING in us.store.flags) is not has_synced
     assert us.store.id_verified == has_synced
 
 
@@ -136,8 +142,8 @@ def test_store_is_complete_up_to_its_oldest_collection(us):
 
 def test_leaving_replica_is_told_when_its_writes_are_held(us):
     write(us)
-    held = known("held", leaving=True, heads={"notes": {us.store.id: 1}, "private": {"a": 1}})
-    missing = known("missing", leaving=True, heads={"notes": {us.store.id: 1}, "saves": {"a": 1}})
+    held = known("held", leaving=True, heads={"notes": {partition(us).origin: 1}, "private": {"a": 1}})
+    missing = known("missing", leaving=True, heads={"notes": {partition(us).origin: 1}, "saves": {"a": 1}})
     set_roster(us, held, missing, known("staying"))
     assert tick(us)[0].holds == ["held"]
 

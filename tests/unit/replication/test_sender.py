@@ -9,19 +9,20 @@ from msgspec.structs import replace
 
 from agent.documents.crdt.entries import Change
 from agent.documents.replication import sender as sender_module
+from agent.documents.replication.core import partitions
 from agent.documents.replication.core.messages import Changes, SnapshotChunk, SnapshotEnd, Subscribe
-from agent.documents.replication.core.partitions import partition_of
 from agent.documents.replication.sender import Sender
-from agent.documents.storage.database import PARTITIONED
 from tests.unit.replication.builders import change, clock
-from tests.unit.replication.stores import decode_message, drop_from_log, write
+from tests.unit.replication.stores import decode_message, drop_from_log, partition, write
+
+pytestmark = pytest.mark.usefixtures("one_partition")
 
 STREAM = 9
 
 
 def sender_of(node, seen=None, *, region="eu", excluded=(), snapshotting=None):
     request = Subscribe(STREAM, seen or {}, list(excluded))
-    return Sender(node.store.whole, region, request, set() if snapshotting is None else snapshotting)
+    return Sender(partition(node), region, request, set() if snapshotting is None else snapshotting)
 
 
 def drain(sender):
@@ -68,19 +69,19 @@ def trimmed(eu):
 def test_peer_gets_exactly_the_changes_that_it_lacks(eu, held):
     changes = write_many(eu, 5)
     drop_from_log(eu, *range(1, held + 1))
-    assert batches(drain(sender_of(eu, {"notes": {eu.store.id: held}}))) == [changes[held:]]
+    assert batches(drain(sender_of(eu, {"notes": {partition(eu).origin: held}}))) == [changes[held:]]
 
 
 @pytest.mark.parametrize("held", [1, 2])
 def test_peer_that_is_not_behind_needs_no_log(trimmed, held):
-    assert drain(sender_of(trimmed, {"notes": {trimmed.store.id: held}})) == []
+    assert drain(sender_of(trimmed, {"notes": {partition(trimmed).origin: held}})) == []
 
 
 def test_every_origin_is_checked_for_missing_changes(eu):
-    eu.store.begin()
+    partition(eu).begin()
     for origin in "abc":
         remote = change(origin, 1)
-        eu.store.whole.accept(remote, encode(remote))
+        partition(eu).accept(remote, encode(remote))
     eu.store.commit()
     assert batches(drain(sender_of(eu, {"notes": {"a": 1, "c": 1}}))) == [[change("b", 1)]]
 
@@ -102,8 +103,8 @@ def test_changes_that_the_peer_has_delivered_are_not_sent_back(eu):
     sender = sender_of(eu)
     drain(sender)
     changes = write_many(eu, 3)
-    sender.peer_has("notes", {eu.store.id: 2})
-    sender.peer_has("notes", {eu.store.id: 1})
+    sender.peer_has("notes", {partition(eu).origin: 2})
+    sender.peer_has("notes", {partition(eu).origin: 1})
     assert batches(drain(sender)) == [changes[2:]]
 
 
@@ -146,7 +147,7 @@ def test_full_window_stops_the_stream_until_it_is_acknowledged(eu, monkeypatch):
         """Whether the sender has exactly this many bytes in flight."""
         outcomes = []
         for window in (in_flight - 1, in_flight, in_flight + 1):
-            monkeypatch.setattr(type(eu.store.whole), "window_bytes", window)
+            monkeypatch.setattr(sender_module, "WINDOW_BYTES", window)
             outcomes.append(sender.has_work)
         return outcomes == [False, False, True]
 
@@ -162,7 +163,7 @@ def test_full_window_stops_the_stream_until_it_is_acknowledged(eu, monkeypatch):
 def test_any_gap_in_the_log_needs_a_snapshot(eu, missing):
     write_many(eu, 4)
     drop_from_log(eu, missing)
-    assert kinds(drain(sender_of(eu, {"notes": {eu.store.id: 1}}))) == [SnapshotChunk, SnapshotEnd]
+    assert kinds(drain(sender_of(eu, {"notes": {partition(eu).origin: 1}}))) == [SnapshotChunk, SnapshotEnd]
 
 
 def test_stream_stops_before_a_gap_that_appears_later(eu):
@@ -181,7 +182,7 @@ def test_log_takes_over_after_a_snapshot(trimmed):
     sender = sender_of(trimmed, snapshotting=snapshotting)
     chunk, end = drain(sender)
     assert (chunk.stream, chunk.number, [state.document for state in chunk.documents]) == (STREAM, 1, ["a"])
-    assert end == SnapshotEnd(STREAM, 2, trimmed.store.whole.clocks, trimmed.store.whole.stamp)
+    assert end == SnapshotEnd(STREAM, 2, partition(trimmed).clocks, 0, {"notes": {partition(trimmed).origin: 1}})
     assert snapshotting == set()
     later = write(trimmed)
     assert batches(drain(sender)) == [[later]]
@@ -191,9 +192,10 @@ def test_log_takes_over_after_a_snapshot(trimmed):
 def test_snapshot_that_this_replica_installs_is_passed_on(eu, later_writes):
     sender = sender_of(eu)
     drain(sender)
-    eu.store.begin()
-    eu.store.whole.accept_snapshot(SnapshotEnd(1, 1, {"saves": clock(a=7)}, 0), [])
+    partition(eu).begin()
+    partition(eu).accept_snapshot(SnapshotEnd(1, 1, {"saves": clock(a=7)}, 0), [])
     eu.store.commit()
+    eu.tick()
     write_many(eu, later_writes)
     assert drain(sender)[-1].clocks["saves"] == clock(a=7)
 
@@ -212,13 +214,13 @@ def test_snapshot_waits_for_a_free_connection(trimmed, monkeypatch):
 
 
 def test_half_installed_replica_begins_no_snapshot(trimmed, monkeypatch):
-    monkeypatch.setattr(type(trimmed.store.whole), "is_installing", True)
+    monkeypatch.setattr(type(partition(trimmed)), "is_installing", True)
     assert drain(sender_of(trimmed)) == []
 
 
 def test_snapshot_that_cannot_be_read_is_tried_again(trimmed, monkeypatch):
     with monkeypatch.context() as patch:
-        patch.setattr(trimmed.store.whole, "cut", lambda reader: None)
+        patch.setattr(partition(trimmed), "cut", lambda reader: None)
         sender = in_snapshot(trimmed, set())
         assert sender.next_message() is None
     assert kinds(drain(sender)) == [SnapshotChunk, SnapshotEnd]
@@ -235,7 +237,7 @@ def test_sender_has_no_work_while_the_background_thread_reads(trimmed, monkeypat
 
 @pytest.mark.parametrize("is_in_memory", [False, True])
 def test_reading_the_stored_log_is_catching_up(eu, monkeypatch, is_in_memory):
-    monkeypatch.setattr(eu.store.whole, "has_in_memory", lambda after: is_in_memory)
+    monkeypatch.setattr(partition(eu), "has_in_memory", lambda after: is_in_memory)
     sender = sender_of(eu)
     assert sender.is_catching_up
     drain(sender)
@@ -253,36 +255,35 @@ def test_sending_a_snapshot_is_not_catching_up(trimmed):
 
 @pytest.mark.parametrize("applied", [0, 1, 2, 3])
 def test_partition_relays_changes_that_still_wait_for_their_causes(world, applied):
-    world.format = PARTITIONED
     node = world.start("eu/1")
-    partition = node.store.owned[partition_of("a")]
+    replica = partition(node)
     for value in range(applied):
         write(node, value=value)
     waiting = replace(change("b", 1), after={"missing": 1})
-    partition.begin()
-    partition.accept(waiting, encode(waiting))
+    replica.begin()
+    replica.accept(waiting, encode(waiting))
     node.store.commit()
-    sender = Sender(partition, "eu", Subscribe(STREAM, {"notes": {partition.origin: applied}}, []), set())
+    sender = Sender(replica, "eu", Subscribe(STREAM, {"notes": {replica.origin: applied}}, []), set())
     assert batches(drain(sender)) == [[waiting]]
 
 
-def test_snapshot_of_a_partition_names_its_causes_in_the_others(world):
-    world.format = PARTITIONED
+def test_snapshot_of_a_partition_names_its_causes_in_the_others(world, monkeypatch):
+    monkeypatch.setattr(partitions, "crc32", lambda name: int(name == b"mira"))
     node = world.start("eu/1")
     cause = write(node, "mira")
     written = write(node)
-    partition = node.store.owned[partition_of("a")]
-    partition.execute("DELETE FROM $changes WHERE {scope}")
+    replica = partition(node)
+    replica.execute("DELETE FROM $changes WHERE {scope}")
     node.store.commit()
-    _, end = drain(Sender(partition, "eu", Subscribe(STREAM, {}, []), set()))
-    assert end == SnapshotEnd(STREAM, 2, partition.clocks, 0, {"notes": {cause.origin: 1, written.origin: 1}})
+    _, end = drain(Sender(replica, "eu", Subscribe(STREAM, {}, []), set()))
+    assert end == SnapshotEnd(STREAM, 2, replica.clocks, 0, {"notes": {cause.origin: 1, written.origin: 1}})
 
 
 def test_log_that_is_longer_than_one_batch_is_sent_completely(eu):
     changes = [change("a", sequence) for sequence in range(1, sender_module.BATCH_ROWS + 10)]
-    eu.store.begin()
+    partition(eu).begin()
     for item in changes:
-        eu.store.whole.accept(item, encode(item))
+        partition(eu).accept(item, encode(item))
     eu.store.commit()
     first, second = batches(drain(sender_of(eu)))
     assert first + second == changes

@@ -11,12 +11,14 @@ from agent.documents.replication import snapshot_reader
 from agent.documents.replication.core.messages import DocumentState
 from agent.documents.replication.snapshot_reader import ENTRY_ID_BYTES, SnapshotReader
 from pilotfish import Update
-from tests.unit.replication.stores import write
+from tests.unit.replication.stores import partition, write
+
+pytestmark = pytest.mark.usefixtures("one_partition")
 
 
 def read(node, seen=None, excluded=()):
     """The cut and the chunks."""
-    cut, *chunks = SnapshotReader(node.store.whole, seen or {}, frozenset(excluded)).read()
+    cut, *chunks = SnapshotReader(partition(node), seen or {}, frozenset(excluded)).read()
     return cut, [decode(chunk, type=list[DocumentState]) for chunk in chunks]
 
 
@@ -34,8 +36,8 @@ def write_fields(node, document, count):
 def test_snapshot_leaves_out_collections_that_are_current_or_excluded(eu):
     for collection in ("notes", "private", "saves"):
         write(eu, collection=collection)
-    cut, chunks = read(eu, {"saves": {eu.store.id: 1}}, ["private"])
-    assert cut.clocks == {"notes": eu.store.whole.clocks["notes"]}
+    cut, chunks = read(eu, {"saves": {partition(eu).origin: 1}}, ["private"])
+    assert cut.clocks == {"notes": partition(eu).clocks["notes"]}
     assert [state.collection for chunk in chunks for state in chunk] == ["notes"]
 
 
@@ -56,8 +58,8 @@ def test_freed_memory_is_returned_once_for_a_whole_snapshot(eu, monkeypatch):
 
 def test_nothing_is_read_without_a_cut(eu, monkeypatch):
     write(eu)
-    monkeypatch.setattr(eu.store.whole, "cut", lambda reader: None)
-    assert list(SnapshotReader(eu.store.whole, {}, frozenset()).read()) == []
+    monkeypatch.setattr(partition(eu), "cut", lambda reader: None)
+    assert list(SnapshotReader(partition(eu), {}, frozenset()).read()) == []
 
 
 def test_entries_that_the_peer_has_are_only_named(eu):
@@ -65,7 +67,7 @@ def test_entries_that_the_peer_has_are_only_named(eu):
     old = [write(eu, field=field).adds[0].id for field in ("first", "second")]
     new = write(eu, field="third")
     other = write(eu, "A")
-    _, chunks = read(eu, {"notes": {eu.store.id: 3}})
+    _, chunks = read(eu, {"notes": {partition(eu).origin: 3}})
     assert chunks == [[DocumentState("notes", "A", other.adds, []), DocumentState("notes", "a", new.adds, old)]]
 
 
@@ -92,7 +94,7 @@ def test_pages_cover_every_entry_once(eu, monkeypatch, page_entries):
 
 def test_document_without_entries_is_sent_so_that_the_peer_removes_its_own(eu):
     changes = [write(eu, name) for name in "abc"]
-    eu.store.whole.execute("DELETE FROM $entries WHERE document = 'b'")
+    partition(eu).execute("DELETE FROM $entries WHERE document = 'b'")
     eu.store.commit()
     (chunk,) = read(eu)[1]
     assert [(state.document, state.entries) for state in chunk] == [("a", changes[0].adds), ("b", []), ("c", changes[2].adds)]
@@ -109,7 +111,7 @@ def test_named_entries_count_towards_the_size_of_a_chunk(eu, monkeypatch, spare,
     monkeypatch.setattr(snapshot_reader, "CHUNK_BYTES", 2 * ENTRY_ID_BYTES + spare)
     write_fields(eu, "a", 5)
     write(eu)
-    _, chunks = read(eu, {"notes": {eu.store.id: 1}})
+    _, chunks = read(eu, {"notes": {partition(eu).origin: 1}})
     assert [len(state.unchanged) for (state,) in chunks] == counts
 
 

@@ -10,7 +10,9 @@ from agent.documents.partitions.snapshots import StagedDocuments, install
 from agent.documents.replica import ERASURES
 from agent.documents.replication.core.messages import DocumentState, SnapshotEnd
 from tests.unit.replication.builders import clock
-from tests.unit.replication.stores import staged_chunks, write
+from tests.unit.replication.stores import partition, staged_chunks, write
+
+pytestmark = pytest.mark.usefixtures("one_partition")
 
 STREAM = 9
 
@@ -26,7 +28,7 @@ def state(document, collection="notes", *, entries=(), unchanged=()):
 def stage(node, *chunks):
     """Returns their numbers."""
     for number, states in enumerate(chunks, 1):
-        node.store.whole.execute("INSERT INTO $snapshot_chunks VALUES (?, ?, ?)", STREAM, number, encode(states))
+        partition(node).execute("INSERT INTO $snapshot_chunks VALUES ({part}?, ?, ?)", STREAM, number, encode(states))
     return list(range(1, len(chunks) + 1))
 
 
@@ -35,13 +37,13 @@ def end_of(*collections):
 
 
 def documents_of(node):
-    return [name for (name,) in node.store.whole.query("SELECT id FROM $documents ORDER BY id")]
+    return [name for (name,) in partition(node).query("SELECT id FROM $documents ORDER BY id")]
 
 
 @pytest.fixture
 def erasure_steps(us, monkeypatch):
     steps = []
-    monkeypatch.setattr(us.store.whole, "on_erasure", lambda subject, before: steps.append(("erase", subject, before)))
+    monkeypatch.setattr(partition(us), "on_erasure", lambda subject, before: steps.append(("erase", subject, before)))
     monkeypatch.setattr(snapshots, "scrub_log", lambda replica, subject: steps.append(("scrub", subject)))
     return steps
 
@@ -51,7 +53,7 @@ def test_parts_of_a_document_are_joined(us):
     second = state("a", entries=[entry(4)], unchanged=[entry(2).id])
     chunks = stage(us, [first], [second, state("a", "saves")])
     whole = state("a", entries=[entry(3), entry(4)], unchanged=[entry(1).id, entry(2).id])
-    assert list(StagedDocuments(us.store.whole, STREAM, chunks, None)) == [whole, state("a", "saves")]
+    assert list(StagedDocuments(partition(us), STREAM, chunks, None)) == [whole, state("a", "saves")]
 
 
 @pytest.mark.parametrize(
@@ -69,7 +71,7 @@ def test_parts_of_a_document_are_joined(us):
 )
 def test_installation_pauses_neither_within_a_document_nor_within_the_erasures(us, last, following, may_pause):
     chunks = stage(us, [state("x", "first"), state("y", "first"), last], [following, state("z", "last")])
-    staged = StagedDocuments(us.store.whole, STREAM, chunks, 3)
+    staged = StagedDocuments(partition(us), STREAM, chunks, 3)
     list(staged)
     assert (staged.chunks_read, staged.next_collection) == ((1, following.collection) if may_pause else (1, "last"))
 
@@ -77,18 +79,18 @@ def test_installation_pauses_neither_within_a_document_nor_within_the_erasures(u
 @pytest.mark.parametrize(("limit", "remaining"), [(0, [3, 4]), (1, [3, 4]), (2, [3, 4]), (3, [4]), (4, []), (None, [])])
 def test_step_ends_at_the_first_pause_after_its_limit(us, limit, remaining):
     chunks = stage(us, [state("a")], [state("a")], [state("b")], [state("c")])
-    assert install(us.store.whole, end_of("notes"), chunks, limit=limit) == remaining
+    assert install(partition(us), end_of("notes"), chunks, limit=limit) == remaining
     assert staged_chunks(us) == [(STREAM, number) for number in remaining]
 
 
 def test_step_that_ends_within_a_chunk_leaves_only_whole_documents(us):
     chunks = stage(us, [state("a")], [state("a"), state("b")], [state("b")])
-    remaining = install(us.store.whole, end_of("notes"), chunks, limit=1)
-    assert list(StagedDocuments(us.store.whole, STREAM, remaining, None)) == [state("b")]
+    remaining = install(partition(us), end_of("notes"), chunks, limit=1)
+    assert list(StagedDocuments(partition(us), STREAM, remaining, None)) == [state("b")]
 
 
 def test_clock_advances_with_the_last_document_of_its_collection(world, us):
-    replica = us.store.whole
+    replica = partition(us)
     end = end_of("chats", "notes", "saves", "unchanged")
     chunks = stage(us, [state("a", "chats"), state("b")], [state("c"), state("d", "saves")])
     remaining = install(replica, end, chunks, limit=2)
@@ -103,35 +105,35 @@ def test_clock_advances_with_the_last_document_of_its_collection(world, us):
 
 def test_clock_of_a_finished_collection_advances_whatever_its_name(us):
     chunks = stage(us, [state("a", "saves")], [state("b")])
-    install(us.store.whole, end_of("saves", "notes"), chunks, limit=1)
-    assert us.store.whole.clocks == {"saves": clock(a=7)}
+    install(partition(us), end_of("saves", "notes"), chunks, limit=1)
+    assert partition(us).clocks == {"saves": clock(a=7)}
 
 
 def test_collection_that_has_caught_up_meanwhile_is_skipped(us):
-    install(us.store.whole, end_of("notes"), [])
+    install(partition(us), end_of("notes"), [])
     chunks = stage(us, [state("a"), state("b", "saves")])
-    install(us.store.whole, end_of("notes", "saves"), chunks)
+    install(partition(us), end_of("notes", "saves"), chunks)
     assert documents_of(us) == ["b"]
 
 
 def test_documents_beyond_one_prefetch_are_installed(us, monkeypatch):
     monkeypatch.setattr(snapshots, "PREFETCH_DOCUMENTS", 2)
     chunks = stage(us, [state(name, entries=[entry(1)]) for name in "abc"])
-    install(us.store.whole, end_of("notes"), chunks)
-    assert [list(us.store.whole.document(DocumentKey("notes", name)).entries) for name in "abc"] == [[entry(1).id]] * 3
+    install(partition(us), end_of("notes"), chunks)
+    assert [list(partition(us).document(DocumentKey("notes", name)).entries) for name in "abc"] == [[entry(1).id]] * 3
 
 
 def test_new_erasures_are_carried_out_and_then_scrubbed_from_the_log(us, erasure_steps):
     write(us, "earlier", collection=ERASURES)
     chunks = stage(us, [state("zoe", ERASURES), state("a", "Archive"), state("b")])
-    install(us.store.whole, end_of(ERASURES, "Archive", "notes"), chunks)
-    assert erasure_steps == [("erase", "zoe", {us.store.id: 1}), ("scrub", "zoe")]
+    install(partition(us), end_of(ERASURES, "Archive", "notes"), chunks)
+    assert erasure_steps == [("erase", "zoe", {partition(us).origin: 1}), ("scrub", "zoe")]
 
 
 def test_last_step_scrubs_the_erasures_of_earlier_steps(us, erasure_steps):
     end = end_of(ERASURES, "notes")
     chunks = stage(us, [state("zoe", ERASURES)], [state("a")])
-    remaining = install(us.store.whole, end, chunks, limit=1)
+    remaining = install(partition(us), end, chunks, limit=1)
     assert erasure_steps == [("erase", "zoe", {})]
-    install(us.store.whole, end, remaining, began_at=0)
+    install(partition(us), end, remaining, began_at=0)
     assert erasure_steps[1:] == [("scrub", "zoe")]

@@ -2,10 +2,14 @@
 
 import pytest
 
+from agent.documents.replication import sender as sender_module
+from agent.documents.replication import streams as streams_module
 from agent.documents.replication.core.messages import Changes, DocumentState, Heartbeat, SnapshotChunk, Subscribe
 from agent.documents.replication.streams import CONGESTED_ACK_S, Streams, peer_name, region_of
 from tests.unit.replication.builders import change, progress
-from tests.unit.replication.stores import decode_message, drop_from_log, first_changes, staged_chunks, write
+from tests.unit.replication.stores import decode_message, drop_from_log, first_changes, partition, staged_chunks, write
+
+pytestmark = pytest.mark.usefixtures("one_partition")
 
 PEER = "us/1"
 OUTGOING = 9
@@ -18,7 +22,7 @@ class Link:
     def __init__(self, node):
         self.node = node
         self.snapshotting = set()
-        self.streams = Streams(node.store.whole, self.snapshotting)
+        self.streams = Streams(partition(node), self.snapshotting)
         self.streams.tick([PEER])
         self.greeting = self.flush()
         self.incoming = self.greeting[0].stream
@@ -46,8 +50,9 @@ def link(eu):
     link.streams.close()
 
 
-def set_window(link, monkeypatch, size):
-    monkeypatch.setattr(type(link.streams.replica), "window_bytes", size)
+def set_window(monkeypatch, size):
+    for module in (sender_module, streams_module):
+        monkeypatch.setattr(module, "WINDOW_BYTES", size)
 
 
 def test_peer_name_starts_with_its_region():
@@ -93,7 +98,7 @@ def test_catching_up_can_be_postponed(eu, link):
 
 
 def test_change_in_memory_is_sent_without_catching_up(eu, link, monkeypatch):
-    monkeypatch.setattr(eu.store.whole, "has_in_memory", lambda after: True)
+    monkeypatch.setattr(partition(eu), "has_in_memory", lambda after: True)
     link.deliver(Subscribe(OUTGOING, {}, []))
     write(eu)
     assert [type(message) for message in link.flush(catch_up=False)] == [Changes]
@@ -113,7 +118,7 @@ def test_replica_takes_a_new_id_if_the_peer_has_more_of_its_writes(world, eu, li
     for value in range(written):
         write(eu, value=value)
     old_id = eu.store.id
-    link.deliver(Subscribe(OUTGOING, {"notes": {old_id: held} if held else {"other": 5}}, []))
+    link.deliver(Subscribe(OUTGOING, {"notes": {partition(eu).origin: held} if held else {"other": 5}}, []))
     assert (eu.store.id != old_id, world.stats.identity_changes) == (bool(changes), changes)
 
 
@@ -132,7 +137,7 @@ def test_received_change_is_not_sent_back(link):
     ("received", "is_open"), [((OUTGOING, 1), True), ((OUTGOING, 0), False), ((OUTGOING - 1, 1), False), ((OUTGOING + 1, 1), False)]
 )
 def test_only_an_acknowledgement_of_the_current_stream_opens_the_window(eu, link, monkeypatch, received, is_open):
-    set_window(link, monkeypatch, 1)
+    set_window(monkeypatch, 1)
     link.deliver(Subscribe(OUTGOING, {}, []))
     write(eu)
     link.flush()
@@ -171,13 +176,13 @@ def test_subscription_is_lost_only_if_a_later_heartbeat_has_arrived(link, offset
 @pytest.mark.parametrize(("spare", "replies"), [(-1, 1), (0, 1), (1, 0)])
 @pytest.mark.parametrize("follows_acknowledgement", [False, True])
 def test_an_eighth_of_the_window_is_acknowledged_at_once(eu, monkeypatch, spare, replies, follows_acknowledgement):
-    streams = Streams(eu.store.whole, set())
+    streams = Streams(partition(eu), set())
     streams.receive(PEER, Heartbeat((0, 0), (0, 0), 0, []))
     if follows_acknowledgement:
         streams.tick([PEER])
     subscription = decode_message(streams.flush()[0][1])
     message = first_changes(subscription.stream, [change("a", 1)])
-    monkeypatch.setattr(type(eu.store.whole), "window_bytes", 8 * (len(message.data) + spare))
+    set_window(monkeypatch, 8 * (len(message.data) + spare))
     streams.receive(PEER, message)
     assert len(streams.flush()) == replies
 

@@ -3,7 +3,7 @@
 import asyncio
 import math
 import time
-from itertools import count, product
+from itertools import count
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
@@ -383,22 +383,12 @@ async def test_an_index_is_loaded_only_if_it_should_fit(tmp_path):
             assert await load(owner) is (capacity == size)
 
 
-@pytest.mark.parametrize(("is_shared", "has_partitions"), list(product([False, True], repeat=2)))
-@in_virtual_time
-async def test_only_an_owner_that_shares_its_documents_reads_the_others_changes_first(is_shared, has_partitions):
-    state = SimpleNamespace(has_partitions=has_partitions, lease_until=0)
-    service = Mock(database=SimpleNamespace(shared=is_shared), state=state, refresh=AsyncMock())
-    cache = word_cache.WordCache(cache_without_chats(service), message_search.MessageSearch(service, None, None, None), 0, Admission())
-    await cache.corpus(ANN, [])
-    assert service.refresh.called is (is_shared and not has_partitions)
-
-
 @pytest.mark.parametrize(
     ("size", "path", "reads"), [(2**14, "messages", False), (2**14 + 1, "messages", True), (99, "events", True), (99, "notes", True)]
 )
 @in_virtual_time
 async def test_only_a_little_text_of_messages_joins_the_index_straight_from_its_commit(size, path, reads):
-    service = Mock(state=SimpleNamespace(has_partitions=True, lease_until=math.inf), change_listeners=[])
+    service = Mock(state=SimpleNamespace(lease_until=math.inf), change_listeners=[])
     segments = AsyncMock(return_value=SimpleNamespace(value=[]))
     cache = word_cache.WordCache(cache_without_chats(service), Mock(segments=segments), 10**6, Admission())
     await cache.corpus(ANN, [])

@@ -257,7 +257,7 @@ def test_a_deletion_drops_its_segment_at_once_and_a_long_chats_edited_ones_in_st
 def test_a_check_drops_only_the_segments_that_have_lost_entries(indexed):
     assert not message_index.drop_removed(indexed, KEY, None) and indexed.is_current()
     indexed.remove(1)
-    assert message_index.drop_invalid(indexed, KEY) and indexed.sizes() == [3, 3, 1]
+    assert not message_index.drop_removed(indexed, KEY, None) and indexed.sizes() == [3, 3, 1]
 
 
 def test_a_removed_chat_loses_one_segment_at_a_time(indexed):

@@ -28,7 +28,6 @@ from agent.documents.storage.database import StorageError
 from agent.documents.store import JOINING
 
 RESPONSE_S: Final = 10.0
-"""Agents before version 0.6 never respond."""
 DIFFERENCES_MAX: Final = 1000
 REPAIRS_PER_TICK: Final = 8
 

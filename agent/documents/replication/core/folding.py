@@ -1,7 +1,7 @@
 """Keeps a cursor short, however many replica IDs have ever written to its partition.
 
 The numbers of former IDs no longer change, so a checksum stands for them, and the next reader fills them in from its own
-clock. A reader whose numbers differ starts the watch again. So does an earlier version, which sees an unknown origin.
+clock. A reader whose numbers differ starts the watch again.
 """
 
 from collections.abc import Container
@@ -35,7 +35,7 @@ def unfold(cursor: dict[str, int], clock: CausalClock, living: Container[str]) -
         return cursor
     listed = {origin: sequence for origin, sequence in cursor.items() if origin != FOLDED}
     former = _former(clock, living, listed)
-    if former and _checksum(former) != cursor[FOLDED]:  # an earlier version's watcher lists them all again
+    if former and _checksum(former) != cursor[FOLDED]:
         return None
     return listed | former
 

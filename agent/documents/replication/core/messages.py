@@ -7,13 +7,8 @@ from msgspec import Struct
 from agent.documents.crdt.entries import Entry, EntryId
 from agent.documents.replication.core.clock import CausalClock
 
-SPREADS_PERSONAS: Final = 1
-READS_OLDEST_RELEASE: Final = 2
-READS_ARCHIVE: Final = 3
-RESPECTS_USER_ONLY: Final = READS_ARCHIVE
-COPIES_ARCHIVE: Final = 4
-PROTOCOL: Final = COPIES_ARCHIVE
-"""What this version understands. Versions before 0.4 report nothing, which reads as 0."""
+PROTOCOL: Final = 4
+"""The level that every lease and report names. Agents of 0.8 switch features off beside a lower one."""
 Beat = tuple[int, float]
 """A replica's term, which rises whenever its replicator starts, and its own clock."""
 
@@ -40,11 +35,10 @@ class Progress(Struct, frozen=True, array_like=True):
     leaving: bool = False
     """It accepts no more writes."""
     holds: list[str] | None = None
-    """The leaving replicas whose writes it has. None from version 0.2."""
+    """The leaving replicas whose writes it has."""
     protocol: int = 0
-    """The lowest `PROTOCOL` among its agents."""
     behind_s: float | None = None
-    """It held every change that any replica had acknowledged this long before its beat. None before version 0.4, or if unknown."""
+    """It held every change that any replica had acknowledged this long before its beat. None if unknown."""
     safety_copies: list[str] = []
     """The directories in which a restore has kept its former store."""
     stale_destinations: dict[str, str] = {}
@@ -78,7 +72,7 @@ class Subscribe(Struct, frozen=True, array_like=True, tag=1):
     seen: dict[str, dict[str, int]]
     excluded: list[str]
     samples: list[LogSample] = []
-    """Of the subscriber's log, to reveal reused sequence numbers. Empty before version 0.6."""
+    """Of the subscriber's log, to reveal reused sequence numbers."""
 
 
 class Changes(Struct, frozen=True, array_like=True, tag=2):
@@ -109,6 +103,7 @@ class SnapshotEnd(Struct, frozen=True, array_like=True, tag=4):
     number: int
     clocks: dict[str, CausalClock]
     stamp: int
+    """Always 0. It keeps the position of the next field."""
     after: dict[str, dict[str, int]] = {}
     """By collection, the positions in other partitions that must be received before the snapshot is installed."""
 
@@ -200,13 +195,13 @@ class PartitionMessages(Struct, frozen=True, array_like=True, tag=6):
 
     messages: list[tuple[int, Message]]
     comparison: ComparisonMessage | None = None
-    """Travels without `messages`. Versions before 0.6 ignore it."""
+    """Travels without `messages`."""
     archive: ArchiveRequest | ArchivePage | None = None
-    """Travels alone too, between replicas with `COPIES_ARCHIVE`."""
+    """Travels alone too."""
 
 
 class Report(Struct, frozen=True, array_like=True, tag=7):
-    """The heartbeat between the leaders of two partitioned replicas."""
+    """The heartbeat between the leaders of two replicas."""
 
     replica: str
     owners: Owners

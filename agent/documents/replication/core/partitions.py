@@ -23,7 +23,7 @@ def origin_of(replica: str, partition: int) -> str:
 
 
 def partition_of_origin(origin: str) -> int | None:
-    """None for an origin of the unpartitioned format, which has written to every partition."""
+    """None for an origin that names no partition. It has written to all of them."""
     return int(origin[REPLICA_ID_LENGTH:], 16) % PARTITIONS if len(origin) == REPLICA_ID_LENGTH + 2 else None
 
 
@@ -35,10 +35,10 @@ def qualify(version: Vector, partition: int) -> dict[str, int]:
 
 
 def unapplied(applied: Sequence[Mapping[str, CausalClock]], collection: str, version: Vector) -> dict[str, int]:
-    """The part of a session's version that is beyond the partitions' clocks. An unpartitioned replica counts as one partition."""
+    """The part of a session's version that is beyond the partitions' clocks."""
     missing = {}
     for origin, sequence in version.items():
-        partition = partition_of_origin(origin) if len(applied) > 1 else 0
+        partition = partition_of_origin(origin)
         for clocks in applied if partition is None else applied[partition : partition + 1]:
             if clocks.get(collection, EMPTY).seen.get(origin, 0) < sequence:
                 missing[origin] = sequence

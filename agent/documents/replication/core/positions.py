@@ -24,14 +24,13 @@ class StagedSnapshot(Struct, frozen=True, array_like=True):
     is_installing: bool = False
     """Some documents have been merged already. `chunks` has the rest."""
     began_at: int = 0
-    """The partition's revision before that. 0 if a version before 0.6 has stored it."""
+    """The partition's revision before that. 0 if it was not recorded."""
 
 
 class Cut(Struct, frozen=True):
     """The state from which a snapshot is read."""
 
     clocks: Clocks
-    stamp: int = 0
     number: int = 0
     """Of the partition's position."""
 
@@ -73,9 +72,7 @@ class Position(Struct, frozen=True, array_like=True):
 
 
 def combine(partitions: Sequence[Clocks]) -> Clocks:
-    """The whole replica's clocks, with qualified origins. An unpartitioned replica counts as one partition."""
-    if len(partitions) == 1:
-        return partitions[0]
+    """The whole replica's clocks, with qualified origins."""
     combined: Clocks = {}
     for partition, clocks in enumerate(partitions):
         for collection, clock in clocks.items():

@@ -36,7 +36,7 @@ class Stability:
 
 
 def _received_before(known: KnownReplica, replicas: set[str]) -> float:
-    """Its report was written after the beat that it echoes. A replica of version 0.3 reports no lag, so nothing becomes stable."""
+    """Its report was written after the beat that it echoes. While a replica reports no lag, nothing becomes stable."""
     progress = known.progress
     knows_all = replicas - {progress.replica} <= progress.echoes.keys()
     if progress.behind_s is None or not knows_all:
