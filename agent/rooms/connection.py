@@ -48,7 +48,7 @@ class RoomConnection(WebSocket):
     _room: Room
 
     def __init__(self, call: Call, hub: RoomHub, authorize: Callable[[], Grant]) -> None:
-        super().__init__(call, INLINE_BYTES_MAX)
+        super().__init__(call, INLINE_BYTES_MAX, limits_binary=True)
         self._hub = hub
         self._authorize = authorize
         self._conceal = call.connection.conceal
@@ -65,7 +65,6 @@ class RoomConnection(WebSocket):
         self._next_flush: bytes | None = None
         self._flushing = False
         self._is_sdk = False
-        self._message_bytes = 0
         self._task: asyncio.Task[Any] | None = None
         """What the paused connection waits for."""
 
@@ -121,6 +120,7 @@ class RoomConnection(WebSocket):
     def _leave(self) -> None:
         self._hub.receiving.pop(self, None)
         self._fragments.clear()
+        self.framing.discard()
         if self._joined:
             self._joined = False
             self._hub.remove_grant(self, self._grant)
@@ -182,10 +182,8 @@ class RoomConnection(WebSocket):
     def on_data(self, data: bytes) -> None:
         self._missed_heartbeats = 0
         self._yield_at = time.monotonic() + TIME_SLICE_S
-        edits, self._message_bytes = self._edits, 0
+        edits = self._edits
         super().on_data(data)
-        if self._backlog is not None and not self.paused:
-            self._add_backlog(max(len(data) - self._message_bytes, 0))  # the rest may be pings, whose replies queue up too
         if self._edits != edits and not (self.paused or self.over):
             self._read_in_batches(self._edits - edits)
 
@@ -200,11 +198,14 @@ class RoomConnection(WebSocket):
     def on_text(self, text: str) -> None:
         self.close(CloseCode.MALFORMED, "expected binary y-websocket messages")
 
+    def on_partial_frame(self, size: int) -> None:
+        received = len(self._fragments) + size
+        if received > min(LARGE_MESSAGE_BYTES, self._hub.config.size_max):
+            self._guarded(partial(self._admit_large_message, received))
+
     def on_binary(self, fragment: bytes, last: bool) -> None:
-        self._message_bytes += len(fragment)
         self._fragments += fragment
-        if len(self._fragments) > min(LARGE_MESSAGE_BYTES, self._hub.config.size_max):
-            self._guarded(self._admit_large_message)
+        self.on_partial_frame(0)
         if last and not self.over:
             message = bytes(self._fragments)
             self._fragments.clear()
@@ -215,9 +216,9 @@ class RoomConnection(WebSocket):
                 self._pause()  # a burst must not hold up other connections
                 self._hub.loop.call_soon(self._resume)
 
-    def _admit_large_message(self) -> None:
+    def _admit_large_message(self, size: int) -> None:
         """A message may repeat the whole room, as an offline copy does."""
-        size, size_max, receiving = len(self._fragments), self._hub.config.size_max, self._hub.receiving
+        size_max, receiving = self._hub.config.size_max, self._hub.receiving
         if size > size_max + self._room.replica.size:
             raise RoomError(CloseCode.TOO_LARGE, f"the message exceeds rooms.size_max ({size_max} bytes)")
         receiving[self] = size

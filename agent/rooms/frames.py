@@ -2,11 +2,9 @@
 
 from typing import Final
 
-from agent.core.http.websocket import BINARY, frame_header
 from agent.documents.yjs.encoding import uints
 from agent.documents.yjs.messages import Kind
-
-_PING: Final = b"\x89\x00"
+from agent.runtime.api.websocket import PING
 
 
 def frame(kind: Kind, payload: bytes) -> bytes:
@@ -17,8 +15,17 @@ def frame_pieces(kind: Kind, pieces: list[bytes]) -> list[bytes]:
     """One frame whose payload is not copied, so that clients that load a large room share its memory."""
     size = sum(map(len, pieces))
     prefix = kind + uints(size)
-    return [frame_header(BINARY, len(prefix) + size) + prefix, *pieces]
+    return [_binary_header(len(prefix) + size) + prefix, *pieces]
 
 
-KEEP_ALIVE: Final = frame(Kind.AWARENESS, b"\0") + _PING
+def _binary_header(size: int) -> bytes:
+    """RFC 6455 section 5.2. `websockets` writes a header only together with a copy of the payload."""
+    if size < 126:
+        return b"\x82" + size.to_bytes(1)
+    if size < 65_536:
+        return b"\x82\x7e" + size.to_bytes(2)
+    return b"\x82\x7f" + size.to_bytes(8)
+
+
+KEEP_ALIVE: Final = frame(Kind.AWARENESS, b"\0") + PING
 """y-websocket reconnects after 30 seconds without a message and cannot see pings, so it also gets an empty presence update."""

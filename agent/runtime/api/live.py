@@ -18,14 +18,13 @@ import msgspec
 from msgspec import Meta, Struct
 
 from agent.core.http.errors import BadMessage
-from agent.core.http.websocket import PING, TEXT, frame_header
 from agent.runtime.api import wire
 from agent.runtime.api.call import Call, RelayWriter
 from agent.runtime.api.declaration import Api, Endpoint, Parameter, needs
 from agent.runtime.api.errors import NO, ApiError
 from agent.runtime.api.openapi import REFUSAL
 from agent.runtime.api.server import ApiServer
-from agent.runtime.api.websocket import WebSocket
+from agent.runtime.api.websocket import PING, WebSocket
 from agent.runtime.timer_wheel import Alarm
 
 HEARTBEAT_S: Final = 25.0
@@ -311,7 +310,7 @@ class LiveConnection(WebSocket):
             flags += b'"continues":true,'
         payload = b'{"id":%d,"status":%d,%b"body":%b}' % (id, status, flags, body or b"null")
         self._read_by = max(self._read_by, self.server.loop.time()) + len(body) / SLOW_LINK_BYTES_PER_S
-        self.transport.write(frame_header(TEXT, len(payload)) + payload)
+        self.write(self.framing.text(payload))
 
     def authorize_again(self) -> None:
         for watch in list(self._watches.values()):
@@ -354,7 +353,7 @@ class LiveConnection(WebSocket):
         if self._probe is None and not self.over and not self.transport.is_closing():
             self._probe = Alarm(lambda now: self.transport.abort())
             self.server.wheel.arm(self._probe, max(self._read_by, self.server.loop.time()) + PROBE_S)
-            self.transport.write(frame_header(PING, 0))
+            self.write(PING)
 
     def _end_probe(self) -> None:
         if self._probe is not None:

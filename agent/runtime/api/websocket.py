@@ -7,25 +7,17 @@ from abc import ABC, abstractmethod
 from typing import Any, Final
 
 from agent.core.http.head import RequestHead
-from agent.core.http.websocket import (
-    BINARY,
-    CLOSE,
-    INVALID_TEXT,
-    PING,
-    PONG,
-    TEXT,
-    TOO_BIG,
-    FrameError,
-    FrameReader,
-    close_payload,
-    frame_header,
-)
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError
 from agent.runtime.api.json_bytes import from_base64
 
 _GUID: Final = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
 """RFC 6455 section 1.3."""
+PING: Final = b"\x89\x00"
+"""A whole frame."""
+INVALID_TEXT: Final = 1007
+TOO_BIG: Final = 1009
+_CHARACTER_BYTES_MAX: Final = 4
 
 
 def wants_websocket(head: RequestHead) -> bool:
@@ -35,8 +27,13 @@ def wants_websocket(head: RequestHead) -> bool:
 class WebSocket(ABC):
     """Base for a `Stream` that speaks WebSocket. Subclasses handle messages, backpressure and timeouts."""
 
-    def __init__(self, call: Call, message_max: int) -> None:
-        """`message_max` limits a text message, in characters. Raises ApiError if the handshake is invalid."""
+    def __init__(self, call: Call, message_max: int, *, limits_binary: bool = False) -> None:
+        """`message_max` limits a text message, in characters. Raises ApiError if the handshake is invalid.
+
+        With `limits_binary`, the subclass sets its own limit for binary messages, and enforces it in `on_partial_frame` too.
+        """
+        from agent.runtime.api.websocket_frames import Framing
+
         head = call.plan.sender.head
         key = head.get(b"sec-websocket-key") or b""
         if call.plan.method != "GET" or head.get(b"sec-websocket-version") != b"13" or len(from_base64(key.decode("latin-1")) or b"") != 16:
@@ -46,7 +43,7 @@ class WebSocket(ABC):
         self.over = False
         self.paused = False
         """While set, received frames stay buffered. Clear it and call `on_data(b"")` to continue."""
-        self._frames = FrameReader()
+        self.framing = Framing(None if limits_binary else message_max * _CHARACTER_BYTES_MAX)
         self._message: list[str] = []
         self._message_size = 0
         self._undecoded = b""
@@ -60,6 +57,9 @@ class WebSocket(ABC):
     @abstractmethod
     def on_binary(self, fragment: bytes, last: bool) -> None:
         """Handle one fragment of a binary message."""
+
+    def on_partial_frame(self, size: int) -> None:  # noqa: B027
+        """Learn how many bytes are buffered of a frame that has not arrived whole."""
 
     @abstractmethod
     def on_closing(self) -> None:
@@ -76,32 +76,37 @@ class WebSocket(ABC):
     def on_data(self, data: bytes) -> None:
         if self.over:
             return
-        self._frames.feed(data)
-        try:
-            while not (self.over or self.paused) and (piece := self._frames.read()) is not None:
-                opcode, payload, is_last = piece
-                if opcode == BINARY:
-                    self.on_binary(payload, is_last)
-                elif opcode == TEXT:
-                    self._on_text_piece(payload, is_last=is_last)
-                elif opcode == PING:
-                    self._send(PONG, payload)
-                elif opcode == CLOSE:
-                    self._send(CLOSE, payload)
-                    self._finish()
-        except FrameError as error:
-            self.close(error.code, error.reason)
+        self.framing.feed(data)
+        while not (self.over or self.paused):
+            event = self.framing.read()
+            if event is None:
+                self.on_partial_frame(self.framing.partial_bytes)
+                return
+            if isinstance(event, bytes):
+                self._reply(event)
+            elif self.framing.is_text:
+                self._on_text_piece(bytes(event.data), is_last=event.fin)
+            else:
+                self.on_binary(bytes(event.data), event.fin)
+
+    def _reply(self, frame: bytes) -> None:
+        if frame:
+            self.write(frame)
+        else:
+            self._finish()
 
     def _on_text_piece(self, payload: bytes, *, is_last: bool) -> None:
         encoded = self._undecoded + payload
         try:
             text, decoded_bytes = codecs.utf_8_decode(encoded, "strict", is_last)
         except UnicodeDecodeError:
-            raise FrameError(INVALID_TEXT, "a text message is not UTF-8") from None
+            self.close(INVALID_TEXT, "a text message is not UTF-8")
+            return
         self._undecoded = encoded[decoded_bytes:]
         self._message_size += len(text)
         if self._message_size > self._message_max:
-            raise FrameError(TOO_BIG, "message too big")
+            self.close(TOO_BIG, "message too big")
+            return
         if text:
             self._message.append(text)
         if is_last:
@@ -111,14 +116,14 @@ class WebSocket(ABC):
             self.on_text(message)
 
     def send_text(self, text: str) -> None:
-        self._send(TEXT, text.encode())
+        self.write(self.framing.text(text.encode()))
 
-    def _send(self, opcode: int, payload: bytes) -> None:
-        self.transport.write(frame_header(opcode, len(payload)) + payload)
+    def write(self, frames: bytes) -> None:
+        self.transport.write(frames)
 
     def close(self, code: int, reason: str) -> None:
         if not self.over:
-            self._send(CLOSE, close_payload(code, reason))
+            self.transport.write(self.framing.close(code, reason))
             self._finish()
 
     def _finish(self) -> None:

@@ -7,7 +7,8 @@ from functools import partial
 from io import BytesIO
 from unittest.mock import Mock
 
-from agent.core.http.websocket import BINARY, CLOSE, PING, frame_header
+from websockets.frames import BINARY, CLOSE, PING, Frame
+
 from agent.documents.yjs.awareness import State, decode_states, encode_states
 from agent.documents.yjs.encoding import Reader, uints
 from agent.documents.yjs.messages import Kind, encode
@@ -40,9 +41,7 @@ def presence(client, clock=1):
 
 
 def client_frame(payload, opcode=BINARY):
-    header = bytearray(frame_header(opcode, len(payload)))
-    header[1] |= 0x80
-    return bytes(header) + bytes(4) + payload
+    return Frame(opcode, payload).serialize(mask=True)
 
 
 class DelayedExecutorLoop(SimulatedLoop):

@@ -1,8 +1,8 @@
 """What a room's clients receive, and when the agent closes their connections."""
 
 import pytest
+from websockets.frames import PING, PONG, TEXT
 
-from agent.core.http.websocket import PING, PONG, TEXT
 from agent.documents.yjs.admission import Admission
 from agent.documents.yjs.encoding import uints
 from agent.documents.yjs.messages import Kind, encode
@@ -222,6 +222,13 @@ def test_only_large_messages_are_refused_while_many_are_arriving(agent, size_max
     assert writer.close_code == close_code
 
 
+def test_an_oversized_message_is_refused_before_its_frame_ends(agent):
+    agent.configure(size_max=100 * KIB)
+    writer = agent.join()
+    writer.send_bytes(message_of(200 * KIB)[: 101 * KIB])
+    assert writer.close_code == CloseCode.TOO_LARGE
+
+
 @pytest.mark.parametrize(("size", "counted"), [(20 * KIB, 0), (64 * KIB, 0), (70 * KIB, 70 * KIB)])
 def test_a_large_message_counts_until_it_has_been_applied(agent, size, counted):
     writer = agent.join()
@@ -347,8 +354,8 @@ def test_a_sync_counts_towards_the_backlog_until_the_client_catches_up(agent, ha
     assert (reader.close_code, len(reader.received(Kind.SYNC_RESPONSE))) == (close_code, responses)
 
 
-@pytest.mark.parametrize(("spare_bytes", "close_code"), [(112, None), (111, 4508)])
-def test_pings_and_framing_count_towards_the_backlog_but_messages_do_not(agent, spare_bytes, close_code):
+@pytest.mark.parametrize(("spare_bytes", "close_code"), [(102, None), (101, 4508)])
+def test_pongs_count_towards_the_backlog_but_messages_do_not(agent, spare_bytes, close_code):
     reader = stalled_reader(agent, spare_bytes)
     data = client_frame(bytes(100), PING) + client_frame(encode(Kind.UPDATE, EMPTY))
     reader.send_bytes(data[:-2])
