@@ -1,6 +1,6 @@
 """The Pilotfish SDK: `Sidecar` (blocking) and `AsyncSidecar` (asyncio) are clients of the local agent.
 
-The package is typed and depends only on aiohttp. See docs/guides/sdk.md for examples.
+The package is typed and depends only on aiohttp and httptools. See docs/guides/sdk.md for examples.
 """
 
 from pilotfish.aio import AsyncSidecar

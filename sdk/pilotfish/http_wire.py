@@ -6,13 +6,13 @@ aiohttp's client costs several times as much as the agent needs to serve a cache
 import json
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
-from functools import lru_cache
 from typing import Any, Final
+
+from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
 
 from pilotfish.errors import SidecarError
 
 HEAD_BYTES_MAX: Final = 1 << 20
-_HEX_DIGITS: Final = b"0123456789abcdefABCDEF"
 
 
 class MalformedResponse(ConnectionError):
@@ -38,18 +38,17 @@ class Answer:
 
 
 class Headers(Mapping[str, str]):
-    """A response's fields, by case-insensitive name. Callers read few of them, so they are searched for instead of parsed."""
+    """A response's fields, by case-insensitive name. Callers read few of them, so each is decoded on demand."""
 
-    __slots__ = ("_text", "lowered")
+    __slots__ = ("_fields",)
 
-    def __init__(self, head: bytes) -> None:
-        """`head` starts with the status line, and each line ends with CRLF."""
-        self._text = head.decode("latin-1")
-        self.lowered = self._text.lower()
+    def __init__(self, fields: dict[bytes, bytes]) -> None:
+        """The names are in lower case."""
+        self._fields = fields
 
     def get(self, name: str, default: Any = None, /) -> Any:
-        before, found, _ = self.lowered.partition(_line_start(name))
-        return self._text[len(before) + len(found) :].partition("\r")[0].strip() if found else default
+        value = self._fields.get(name.lower().encode())
+        return default if value is None else value.decode("latin-1").strip()
 
     def __getitem__(self, name: str) -> str:
         value: str | None = self.get(name)
@@ -58,15 +57,10 @@ class Headers(Mapping[str, str]):
         return value
 
     def __iter__(self) -> Iterator[str]:
-        return (line.partition(":")[0] for line in self._text.split("\r\n")[1:-1])
+        return (name.decode("latin-1") for name in self._fields)
 
     def __len__(self) -> int:
-        return self._text.count("\r\n") - 1
-
-
-@lru_cache(maxsize=64)
-def _line_start(name: str) -> str:
-    return f"\n{name.lower()}:"
+        return len(self._fields)
 
 
 def encode_request(method: str, target: str, common_fields: str, headers: Mapping[str, str], body: bytes | None) -> bytes:
@@ -92,94 +86,65 @@ def _as_bytes(body: bytes | bytearray | memoryview | str | None) -> bytes:
 
 
 class ResponseReader:
-    """Reads one response. The agent always sends a length, but a proxy in front of it may use chunks or close the connection."""
+    """Reads one response. The agent always sends a length, but a proxy in front of it may use chunks or close the connection.
 
-    __slots__ = ("_body", "_chunks", "_has_body", "_headers", "_length", "_status", "is_reusable")
+    httptools calls the `on_` methods.
+    """
+
+    __slots__ = ("_answer", "_body", "_fields", "_has_body", "_head_bytes", "_parser", "_status", "is_reusable", "on_body")
 
     def __init__(self, has_body: bool = True) -> None:
         self.is_reusable = False
         """Whether the connection may carry another request, once the response is complete."""
         self._has_body = has_body
+        self._head_bytes = 0
         self._status = 0
-        self._headers: Headers | None = None
-        self._length: int | None = None
-        self._body = bytearray()
-        """What has been received and not consumed."""
-        self._chunks: list[bytes] | None = None
+        """0 until the head of the final response is complete."""
+        self._fields: dict[bytes, bytes] = {}
+        self._body: list[bytes] = []
+        self._answer: Answer | None = None
+        self.on_body = self._body.append
+        self._parser = HttpResponseParser(self)
 
     def feed(self, data: bytes) -> Answer | None:
         """Return the response once it is complete. Empty `data` is the end of the connection. Raises MalformedResponse."""
         if not data:
             return self._on_end()
-        if self._headers is None:
-            data = self._read_head(data)
-            if self._headers is None:
-                return None
-            if len(data) == self._length:
-                return Answer(self._status, self._headers, data)
-        self._body += data
-        if self._chunks is not None:
-            return self._read_chunks(self._headers, self._chunks)
-        if self._length is None or len(self._body) < self._length:
-            return None
-        self.is_reusable &= len(self._body) == self._length
-        return Answer(self._status, self._headers, bytes(self._body[: self._length]))
+        try:
+            self._parser.feed_data(data)
+        except (HttpParserError, HttpParserUpgrade) as error:
+            if self._answer is None:
+                raise MalformedResponse(f"found {data[:20]!r}, expected an HTTP response: {error}") from None
+            self.is_reusable = False
+        if self._answer is not None:
+            del self._parser  # it refers back to this reader, so the body would wait for the cycle collector
+        elif not self._status:
+            self._head_bytes += len(data)
+            if self._head_bytes > HEAD_BYTES_MAX:
+                raise MalformedResponse(f"the response's head exceeds {HEAD_BYTES_MAX} bytes")
+        return self._answer
 
     def _on_end(self) -> Answer:
-        if self._headers is None or self._length is not None or self._chunks is not None:
+        if not self._status or b"content-length" in self._fields or b"transfer-encoding" in self._fields:
             raise MalformedResponse("the connection was closed before the response was complete")
-        return Answer(self._status, self._headers, bytes(self._body))
+        return Answer(self._status, Headers(self._fields), b"".join(self._body))
 
-    def _read_head(self, data: bytes) -> bytes:
-        """Return what follows the head."""
-        if self._body:
-            data = bytes(self._body) + data
-            self._body.clear()
-        while (end := data.find(b"\r\n\r\n")) >= 0:
-            status = data[9:12]
-            if not data.startswith(b"HTTP/1.") or not status.isdigit():
-                raise MalformedResponse(f"found {data[:20]!r}, expected an HTTP response")
-            head, data = data[: end + 2], data[end + 4 :]
-            self._status = int(status)
-            if self._status >= 200:
-                self._headers = Headers(head)
-                self._choose_framing(self._headers, head.startswith(b"HTTP/1.1"))
-                return data
-        if len(data) > HEAD_BYTES_MAX or not b"HTTP/".startswith(data[:5]):
-            raise MalformedResponse(f"found {data[:20]!r}, expected an HTTP response")
-        self._body += data
-        return b""
+    def on_message_begin(self) -> None:
+        """An interim response may precede ours. Anything that follows ours spoils the connection."""
+        self._fields = {}
+        self.is_reusable = False
 
-    def _choose_framing(self, headers: Headers, is_persistent: bool) -> None:
-        says_close = "\nconnection:" in headers.lowered and "close" in headers["connection"].lower()
-        self.is_reusable = is_persistent and not says_close
-        length = headers.get("content-length")
-        if not self._has_body or self._status in (204, 304):
-            self._length = 0
-        elif "\ntransfer-encoding:" in headers.lowered:
-            self._chunks = []
-        elif length is None:
-            self.is_reusable = False
-        elif length.isdecimal() and len(length) < 16:
-            self._length = int(length)
-        else:
-            raise MalformedResponse(f"Content-Length: found {length[:20]!r}, expected a number")
+    def on_header(self, name: bytes, value: bytes) -> None:
+        self._fields[name.lower()] = value
 
-    def _read_chunks(self, headers: Headers, chunks: list[bytes]) -> Answer | None:
-        pending = self._body
-        while (line_end := pending.find(b"\r\n")) >= 0:
-            digits = bytes(pending[:line_end]).partition(b";")[0].strip()
-            if not digits or digits.strip(_HEX_DIGITS):
-                raise MalformedResponse(f"found {digits[:20]!r}, expected the size of a chunk")
-            start, size = line_end + 2, int(digits, 16)
-            if not size:
-                trailers_end = pending.find(b"\r\n\r\n", line_end)
-                if trailers_end < 0:
-                    return None
-                self.is_reusable &= trailers_end + 4 == len(pending)
-                return Answer(self._status, headers, b"".join(chunks))
-            if len(pending) < start + size + 2:
-                return None
-            chunks.append(bytes(pending[start : start + size]))
-            del pending[: start + size + 2]
-        return None
+    def on_headers_complete(self) -> None:
+        status = self._parser.get_status_code()
+        if status >= 200:
+            self._status = status
+            if not self._has_body:
+                self.on_message_complete()
+
+    def on_message_complete(self) -> None:
+        if self._status and self._answer is None:
+            self._answer = Answer(self._status, Headers(self._fields), b"".join(self._body))
+            self.is_reusable = self._parser.should_keep_alive()

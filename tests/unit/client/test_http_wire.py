@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pilotfish.http_wire import MalformedResponse, ResponseReader, encode_request
+from pilotfish.http_wire import HEAD_BYTES_MAX, MalformedResponse, ResponseReader, encode_request
 
 OK = b"HTTP/1.1 200 OK\r\npilotfish-VERSION:  Ab \r\n"
 RESPONSES = [
@@ -53,6 +53,18 @@ def test_damaged_response_raises_only_a_connection_error(response, position, noi
 
 def test_connection_with_surplus_bytes_is_not_reused():
     assert read(RESPONSES[0][0] + b"HTTP")[1] is False
+
+
+@pytest.mark.parametrize(("status", "has_body"), [(200, False), (204, True), (304, True)])
+def test_response_without_a_body_ends_with_its_head(status, has_body):
+    reader = ResponseReader(has_body)
+    answer = reader.feed(b"HTTP/1.1 %d X\r\nContent-Length: 5\r\n\r\n" % status)
+    assert (answer.status, answer.body, reader.is_reusable) == (status, b"", True)
+
+
+def test_endless_head_is_refused():
+    with pytest.raises(MalformedResponse, match="head exceeds"):
+        ResponseReader().feed(OK + b"Long: " + b"a" * HEAD_BYTES_MAX)
 
 
 def test_header_value_cannot_add_a_line():
