@@ -10,12 +10,11 @@ import ssl
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager
 from typing import Final
-from urllib.parse import urljoin, urlsplit
+from urllib.parse import urlsplit
 
 TIMEOUT_S: Final = 5.0
 STREAM_IDLE_S: Final = 45.0
 """Servers send a heartbeat every 15 seconds. A stream that misses three is considered dead."""
-REDIRECTS_MAX: Final = 10
 
 
 class InvalidAddress(ValueError):
@@ -86,17 +85,17 @@ def request(
 
 def download(url: str, bytes_max: int) -> bytes:
     """Return up to `bytes_max` bytes from a URL, following HTTP redirects. Raises OSError or ValueError."""
-    for _ in range(REDIRECTS_MAX + 1):
-        parts = urlsplit(url)
-        if parts.scheme not in ("http", "https"):
-            raise InvalidAddress(f"found {url!r}, expected an http:// or https:// URL")
-        with request(url, "GET", (parts.path or "/") + (f"?{parts.query}" if parts.query else "")) as response:
-            if response.status < 300:
-                return response.read(bytes_max)
-            if response.status >= 400 or "Location" not in response.headers:
-                raise OSError(f"HTTP Error {response.status}: {response.reason}")
-            url = urljoin(url, response.headers["Location"])
-    raise OSError("too many redirects")
+    from urllib import request as urllib  # slow to import
+
+    opener = urllib.OpenerDirector()  # without the handlers for proxies, files and FTP
+    transports = (urllib.HTTPHandler, urllib.HTTPSHandler, urllib.UnknownHandler)
+    for handler in (*transports, urllib.HTTPErrorProcessor, urllib.HTTPRedirectHandler, urllib.HTTPDefaultErrorHandler):
+        opener.add_handler(handler())
+    try:
+        with opener.open(url, timeout=TIMEOUT_S) as response:
+            return bytes(response.read(bytes_max))
+    except http.client.HTTPException as error:
+        raise OSError(str(error) or type(error).__name__) from error
 
 
 def server_sent_events(response: http.client.HTTPResponse) -> Iterator[tuple[str, str]]:

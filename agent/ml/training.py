@@ -8,9 +8,7 @@ evaluating their ranker, and drop it if it does worse than their chain.
 import json
 import sys
 import time
-import urllib.error
 import urllib.parse
-import urllib.request
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
@@ -18,6 +16,7 @@ from zlib import crc32
 
 import msgspec
 
+from agent.cli import http_client
 from agent.core.models.forest import Forest
 from agent.core.prefetch.samples import Calibration, loss
 
@@ -28,8 +27,6 @@ HELD_BACK: Final = 4
 BETTER: Final = 0.99
 """A ranker is adopted if its loss is at most this fraction of both the chain's and the previous ranker's."""
 TIMEOUT_S: Final = 10.0
-_direct: Final = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-"""Bypasses the environment's proxy, which may be the agent itself and does not forward to its admin port."""
 
 
 def divided(rows: Rows) -> tuple[Rows, Rows]:
@@ -143,10 +140,9 @@ def _log(line: str) -> None:
 
 def _request(agent: str, path: str, body: bytes | None = None) -> Any:
     """Return the JSON response, or None on failure. `agent` is ``http://host:port`` or ``host:port``."""
-    base_url = agent.rstrip("/") if "://" in agent else f"http://{agent}"
-    request = urllib.request.Request(base_url + path, body, {"Content-Type": "application/json"})
+    method = "GET" if body is None else "POST"
     try:
-        with _direct.open(request, timeout=TIMEOUT_S) as response:
-            return json.load(response)
-    except (urllib.error.URLError, OSError, ValueError):
+        with http_client.request(agent, method, path, body, {"Content-Type": "application/json"}, timeout_s=TIMEOUT_S) as response:
+            return json.load(response) if response.status < 300 else None
+    except (OSError, ValueError):
         return None
