@@ -55,13 +55,14 @@ class Authenticator:
                 password, _ = wire.read_string(await _challenge(client, wire.AUTH_CLEARTEXT), 0)
                 return password.decode()
             first = await _challenge(client, wire.AUTH_SASL, MECHANISM + b"\0\0")
-            scram = ScramServer(known.password.encode(), first[len(MECHANISM) + 5 :])
+            scram = ScramServer(known.password, first[len(MECHANISM) + 5 :])
         except ValueError:
             raise wire.malformed("unreadable password or SCRAM message") from None
-        if not scram.accepts(await _challenge(client, wire.AUTH_SASL_CONTINUE, scram.challenge)):
+        final = scram.finish(await _challenge(client, wire.AUTH_SASL_CONTINUE, scram.challenge))
+        if final is None:
             known.verified_at = -1e9  # the client may have a newer password, which its next attempt can then send
             raise SqlError(INVALID_PASSWORD, f'password authentication failed for user "{user}"')
-        client.send(authentication_message(wire.AUTH_SASL_FINAL, scram.final))
+        client.send(authentication_message(wire.AUTH_SASL_FINAL, final))
         return known.password
 
     async def _known_account(self, user: str) -> Account | None:

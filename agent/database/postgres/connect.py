@@ -95,9 +95,9 @@ async def _log_in(server: ServerConnection, url: ServerUrl) -> None:
     if method == wire.AUTH_OK and url.sslcert:
         hint = "Any client could log in with it. In pg_hba.conf, use scram-sha-256 with clientcert=verify-ca."
         raise SqlError("28000", "the server accepts the router's certificate without a password", hint)
-    certificate = _binding_certificate(server, url, request[4:].split(b"\0") if method == wire.AUTH_SASL else [])
+    bound_tls = _bound_tls(server, url, request[4:].split(b"\0") if method == wire.AUTH_SASL else [])
     if method == wire.AUTH_SASL:
-        messages = await _exchange_scram(server, ScramClient(url.password.encode(), certificate))
+        messages = await _exchange_scram(server, ScramClient(url.password, bound_tls))
     elif method == wire.AUTH_CLEARTEXT:
         messages = await server.exchange(wire.message(b"p", url.password.encode() + b"\0"))
     elif method != wire.AUTH_OK:
@@ -108,16 +108,16 @@ async def _log_in(server: ServerConnection, url: ServerUrl) -> None:
     server.cancel_key = dict(messages).get(b"K", bytes(8))
 
 
-def _binding_certificate(server: ServerConnection, url: ServerUrl, mechanisms: list[bytes]) -> bytes:
-    """The server's certificate if the login is to use channel binding, or nothing."""
+def _bound_tls(server: ServerConnection, url: ServerUrl, mechanisms: list[bytes]) -> ssl.SSLObject | None:
+    """The TLS connection, if the login is to use channel binding."""
     if url.channel_binding in ("", "disable"):
-        return b""
-    tls = server.transport.get_extra_info("ssl_object")
+        return None
+    tls: ssl.SSLObject | None = server.transport.get_extra_info("ssl_object")
     if tls is not None and BINDING_MECHANISM in mechanisms:
-        return bytes(tls.getpeercert(binary_form=True))
+        return tls
     if url.channel_binding == "require":
         raise ValueError("channel_binding=require needs TLS and SCRAM, which the server does not offer")
-    return b""
+    return None
 
 
 async def _exchange_scram(server: ServerConnection, scram: ScramClient) -> list[tuple[bytes, bytes]]:
@@ -126,8 +126,8 @@ async def _exchange_scram(server: ServerConnection, scram: ScramClient) -> list[
     messages = await server.exchange(wire.message(b"p", first), 1)
     response = await asyncio.to_thread(scram.respond, dict(messages).get(b"R", b"")[4:])
     messages = await server.exchange(wire.message(b"p", response))
-    if (b"R", wire.int32(wire.AUTH_SASL_FINAL) + scram.expected_final) not in messages:
-        raise ValueError("the server's SCRAM signature is wrong")
+    finals = (body[4:] for kind, body in messages if kind == b"R" and body.startswith(wire.int32(wire.AUTH_SASL_FINAL)))
+    scram.verify(next(finals, b""))
     return messages
 
 

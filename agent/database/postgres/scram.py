@@ -1,90 +1,67 @@
-"""Both sides of SCRAM-SHA-256 (RFC 5802, RFC 7677). Only the client has channel binding. Malformed messages raise ValueError."""
+"""Both sides of SCRAM-SHA-256 (RFC 7677) in PostgreSQL's protocol, with scramp. Only the client has channel binding.
 
-import hashlib
-import hmac
-import os
-import stringprep
-import unicodedata
-from base64 import b64decode, b64encode
+Malformed messages raise ValueError, as does a password that SASLprep (RFC 4013) prohibits.
+"""
+
+import ssl
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import lru_cache
 from typing import Final
 
+import scramp
+
 MECHANISM: Final = b"SCRAM-SHA-256"
 BINDING_MECHANISM: Final = b"SCRAM-SHA-256-PLUS"
-_ITERATIONS: Final = 4096
-_ITERATIONS_MAX: Final = 10_000_000
-_SALT: Final = os.urandom(16)
+_ANY_USER: Final = "*"
+"""PostgreSQL takes the user from the startup message, and ignores the one in SCRAM."""
+_mechanism: Final = scramp.ScramMechanism(MECHANISM.decode())
+_keys_of: Final = lru_cache(maxsize=256)(_mechanism.make_auth_info)
 
 
-def _saslprep(password: bytes) -> bytes:
-    """Like PostgreSQL, use the raw bytes if SASLprep rejects the password."""
-    text = password.decode("utf-8", "surrogateescape")
-    text = "".join(" " if stringprep.in_table_c12(char) else "" if stringprep.in_table_b1(char) else char for char in text)
-    prohibited = [getattr(stringprep, f"in_table_{name}") for name in ("a1", "c21_c22", "c3", "c4", "c5", "c6", "c7", "c8", "c9")]
-    if not text or any(test(char) for char in text for test in prohibited):
-        return password
-    right_to_left = [stringprep.in_table_d1(char) for char in text]
-    if any(right_to_left) and (any(map(stringprep.in_table_d2, text)) or not (right_to_left[0] and right_to_left[-1])):
-        return password
-    return unicodedata.normalize("NFKC", text).encode()
-
-
-@lru_cache(maxsize=256)
-def _salted(password: bytes, salt: bytes, iterations: int) -> bytes:
-    return hashlib.pbkdf2_hmac("sha256", _saslprep(password), salt, iterations)
-
-
-def _proofs(salted: bytes, transcript: bytes) -> tuple[bytes, bytes]:
-    """The client's proof and the server's final message."""
-    client_key, server_key = (hmac.digest(salted, name, "sha256") for name in (b"Client Key", b"Server Key"))
-    signature = hmac.digest(hashlib.sha256(client_key).digest(), transcript, "sha256")
-    proof = bytes(a ^ b for a, b in zip(client_key, signature, strict=True))
-    return b64encode(proof), b"v=" + b64encode(hmac.digest(server_key, transcript, "sha256"))
-
-
-def _certificate_hash(certificate: bytes) -> bytes:
-    """RFC 5929 uses the hash function of the certificate's signature, and SHA-256 in place of weaker ones."""
-    from cryptography import x509  # slow to import, and rarely needed
-
-    algorithm = x509.load_der_x509_certificate(certificate).signature_hash_algorithm
-    if algorithm is None:
-        raise ValueError("the server's certificate has no signature hash for channel binding")
-    name = "sha256" if algorithm.name in ("md5", "sha1") else algorithm.name
-    return hashlib.new(name, certificate).digest()
+@contextmanager
+def _as_value_error() -> Iterator[None]:
+    try:
+        yield
+    except scramp.ScramException as error:
+        raise ValueError(f"SCRAM: {error}") from None
 
 
 class ScramClient:
-    """With the server's TLS `certificate` in DER form, the exchange is bound to that connection."""
+    """With `tls`, the exchange is bound to that connection."""
 
-    def __init__(self, password: bytes, certificate: bytes = b"") -> None:
-        self.mechanism = BINDING_MECHANISM if certificate else MECHANISM
-        self._password = password
-        self._header = b"p=tls-server-end-point,," if certificate else b"n,,"
-        self._binding = _certificate_hash(certificate) if certificate else b""
-        self._nonce = b"r=" + b64encode(os.urandom(18))
-        self.first = self._header + b"n=," + self._nonce
-        self.expected_final = b""
+    def __init__(self, password: str, tls: ssl.SSLObject | None = None) -> None:
+        self.mechanism = BINDING_MECHANISM if tls else MECHANISM
+        binding = ("tls-server-end-point", tls) if tls else None
+        with _as_value_error():
+            self._client = scramp.ScramClient([self.mechanism.decode()], _ANY_USER, password, binding)
+        self.first: bytes = self._client.get_client_first().encode()
 
     def respond(self, challenge: bytes) -> bytes:
-        nonce, salt, iterations = challenge.split(b",")
-        if not nonce.startswith(self._nonce) or int(iterations[2:]) > _ITERATIONS_MAX:
-            raise ValueError("invalid SCRAM challenge")
-        response = b"c=%s,%s" % (b64encode(self._header + self._binding), nonce)
-        salted = _salted(self._password, b64decode(salt[2:]), int(iterations[2:]))
-        proof, self.expected_final = _proofs(salted, b",".join((self.first.removeprefix(self._header), challenge, response)))
-        return response + b",p=" + proof
+        with _as_value_error():
+            self._client.set_server_first(challenge.decode())
+            return bytes(self._client.get_client_final(), "utf-8")
+
+    def verify(self, final: bytes) -> None:
+        """Raises ValueError unless the server has proved that it knows the password."""
+        with _as_value_error():
+            self._client.set_server_final(final.decode())
 
 
 class ScramServer:
-    def __init__(self, password: bytes, first: bytes) -> None:
-        binding, identity, _, nonce = first.split(b",")
-        if binding not in (b"n", b"y") or identity or not nonce.startswith(b"r="):
-            raise ValueError("invalid SCRAM message")
-        nonce += b64encode(os.urandom(18))
-        self.challenge = b"%s,s=%s,i=%d" % (nonce, b64encode(_SALT), _ITERATIONS)
-        response = b"c=%s,%s" % (b64encode(first[:3]), nonce)
-        proof, self.final = _proofs(_salted(password, _SALT, _ITERATIONS), b",".join((first[3:], self.challenge, response)))
-        self._expected = response + b",p=" + proof
+    def __init__(self, password: str, first: bytes) -> None:
+        self._server = _mechanism.make_server(lambda user: _keys_of(password))
+        message = first.decode()
+        # libpq sends an empty user, which scramp refuses. The proofs still cover the message as it was sent.
+        with _as_value_error():
+            self._server.set_client_first(message.replace(",,n=,", f",,n={_ANY_USER},", 1))
+        self._server.client_first_bare = message.partition(",,")[2]
+        self.challenge: bytes = self._server.get_server_first().encode()
 
-    def accepts(self, response: bytes) -> bool:
-        return hmac.compare_digest(response, self._expected)
+    def finish(self, response: bytes) -> bytes | None:
+        """The final message, or None if the client has not proved that it knows the password."""
+        try:
+            self._server.set_client_final(response.decode())
+        except (scramp.ScramException, UnicodeDecodeError):
+            return None
+        return bytes(self._server.get_server_final(), "utf-8")
