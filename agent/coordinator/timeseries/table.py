@@ -68,6 +68,7 @@ def _rows(text: str, delimiter: str, name: str) -> Iterator[Row]:
 
 
 def decode(data: bytes, name: str) -> str:
+    """Raises ValueError. A file of numbers has too few letters for a statistical detector, which misreads even valid UTF-8."""
     try:
         if data.startswith(b"\x1f\x8b"):
             data = gzip.GzipFile(fileobj=io.BytesIO(data)).read(BYTES_MAX + 1)
