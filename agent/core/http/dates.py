@@ -2,9 +2,9 @@
 
 import re
 from calendar import timegm
+from email.utils import formatdate
 from typing import Final
 
-_DAYS: Final = (b"Mon", b"Tue", b"Wed", b"Thu", b"Fri", b"Sat", b"Sun")
 _MONTHS: Final = (b"Jan", b"Feb", b"Mar", b"Apr", b"May", b"Jun", b"Jul", b"Aug", b"Sep", b"Oct", b"Nov", b"Dec")
 _MONTH_NUMBER: Final[dict[bytes, int]] = {name: number for number, name in enumerate(_MONTHS, 1)}
 
@@ -56,26 +56,4 @@ def _seconds(year: int, month: bytes, day: int, hour: int, minute: int, second: 
 
 def format_http_date(seconds: int) -> bytes:
     """IMF-fixdate of a time in seconds since 1970 UTC."""
-    days, rest = divmod(seconds, 86_400)
-    year, month, day = _civil(days)
-    return b"%s, %02d %s %04d %02d:%02d:%02d GMT" % (
-        _DAYS[(days + 3) % 7],
-        day,
-        _MONTHS[month - 1],
-        year,
-        rest // 3600,
-        rest // 60 % 60,
-        rest % 60,
-    )
-
-
-def _civil(days: int) -> tuple[int, int, int]:
-    """Year, month and day of a count of days since 1970-01-01 (Howard Hinnant's days-to-civil algorithm)."""
-    days += 719_468
-    era = days // 146_097
-    of_era = days - era * 146_097
-    year_of_era = (of_era - of_era // 1460 + of_era // 36_524 - of_era // 146_096) // 365
-    of_year = of_era - (365 * year_of_era + year_of_era // 4 - year_of_era // 100)
-    shifted = (5 * of_year + 2) // 153
-    month = shifted + 3 if shifted < 10 else shifted - 9
-    return year_of_era + era * 400 + (1 if month <= 2 else 0), month, of_year - (153 * shifted + 2) // 5 + 1
+    return formatdate(seconds, usegmt=True).encode()
