@@ -6,7 +6,6 @@ slow work to `Context.background`. See docs/guides/plugins.md.
 
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, ClassVar, Final, Protocol
-from urllib.parse import parse_qsl
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -14,6 +13,7 @@ from msgspec.structs import replace
 from agent.core.http import fields as _f
 from agent.core.http.fields import Field
 from agent.core.http.head import RequestHead
+from agent.core.http.parameters import cookie_value, query_value
 from agent.core.path_patterns import compile_pattern, covers_path, resolved_path
 from agent.core.routing.match import plain_path
 from agent.core.units import Count, Duration, Positive, Share, Size
@@ -181,19 +181,13 @@ class RequestView(Struct, frozen=True, eq=False):
 
     def cookie(self, name: str) -> str | None:
         """Return the first cookie with this name, or None."""
-        for line in self._head.all(b"cookie"):
-            for pair in line.decode("latin-1").split(";"):
-                key, _, value = pair.strip().partition("=")
-                if key == name:
-                    return value
-        return None
+        value = cookie_value(self._head, name.encode("latin-1", "replace"))
+        return None if value is None else value.decode("latin-1")
 
     def query(self, name: str) -> str | None:
         """Return the first query parameter with this name, decoded, or None."""
-        _, _, text = self.target.partition("?")
-        if name not in text and "%" not in text:
-            return None
-        return next((value for key, value in parse_qsl(text, keep_blank_values=True) if key == name), None)
+        value = query_value(self._head.target, name.encode())
+        return None if value is None else value.decode(errors="replace")
 
 
 class ResponseView(Struct, frozen=True, eq=False):

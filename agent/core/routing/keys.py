@@ -6,6 +6,7 @@ Values are not decoded, so two encodings of a key are different keys.
 from typing import Final
 
 from agent.core.http.head import RequestHead
+from agent.core.http.parameters import cookie_value, raw_query_value
 
 HEADER: Final = 0
 COOKIE: Final = 1
@@ -16,16 +17,6 @@ _KINDS: Final = {"header": HEADER, "cookie": COOKIE, "query": QUERY, "path": PAT
 _HERE: Final = b"{key}"
 
 
-def cookie_value(head: RequestHead, name: bytes) -> bytes | None:
-    """The value of one cookie of the request."""
-    for line in head.all(b"cookie"):
-        for pair in line.split(b";"):
-            key, _, value = pair.strip().partition(b"=")
-            if key == name:
-                return value
-    return None
-
-
 def hash_source(hash_on: str, head: RequestHead, caller: bytes) -> bytes | None:
     """Return the part of a request that `hash_on` or `split_on` names."""
     kind, _, name = hash_on.partition(":")
@@ -34,15 +25,6 @@ def hash_source(hash_on: str, head: RequestHead, caller: bytes) -> bytes | None:
     if kind == "cookie":
         return cookie_value(head, name.encode("latin-1"))
     return head.path if kind == "path" else caller
-
-
-def query_value(target: bytes, name: bytes) -> bytes | None:
-    """The value of the first query parameter of that name."""
-    for pair in target.partition(b"?")[2].split(b"&"):
-        key, _, value = pair.partition(b"=")
-        if key == name:
-            return value
-    return None
 
 
 def key_problem(source: str) -> str:
@@ -79,7 +61,7 @@ class KeySource:
             elif kind == COOKIE:
                 value = cookie_value(head, self._names[index])
             elif kind == QUERY:
-                value = query_value(head.target, self._names[index])
+                value = raw_query_value(head.target, self._names[index])
             elif kind == PATH:
                 value = _part(head.path, self._paths[index])
             else:

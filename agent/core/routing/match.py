@@ -2,9 +2,9 @@
 
 import re
 from typing import Any, Final
-from urllib.parse import unquote_to_bytes
 
 from agent.core.http.head import RequestHead
+from agent.core.http.parameters import query_value
 from agent.core.path_patterns import covers_path, spellings
 from agent.core.routing.config import Match
 
@@ -130,14 +130,6 @@ class Matcher:
             elif value != b"*" and found != value:
                 return f"field {name.decode('latin-1')} is not {value.decode('latin-1')}"
         for name, value in self._query:
-            if _first_parameter(head.target, name) != value:
+            if query_value(head.target, name) != value:
                 return f"query parameter {name.decode()} is not {value.decode()}"
         return ""
-
-
-def _first_parameter(target: bytes, name: bytes) -> bytes | None:
-    for parameter in target.partition(b"?")[2].replace(b"+", b" ").split(b"&"):
-        key, _, value = parameter.partition(b"=")
-        if unquote_to_bytes(key) == name:
-            return unquote_to_bytes(value)
-    return None

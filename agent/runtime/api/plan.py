@@ -8,6 +8,7 @@ from urllib.parse import unquote_to_bytes
 
 from agent.core.http import fields as f
 from agent.core.http.head import RequestHead
+from agent.core.http.parameters import raw_parameters
 from agent.core.units import quantity
 from agent.runtime.api.errors import ApiError, bad
 
@@ -258,13 +259,10 @@ def split_target(target: bytes) -> tuple[bytes, Parameters]:
         raise ApiError(400, "bad_request", f"target {target[:40]!r}: expected a path", "no")
     parameters: Parameters = {}
     if query:
-        parts = query.split(b"&")
-        if len(parts) > PARAMETERS_MAX:
+        pairs = raw_parameters(target)
+        if len(pairs) > PARAMETERS_MAX:
             raise ApiError(400, "bad_request", f"more than {PARAMETERS_MAX} parameters", "no")
-        for part in parts:
-            if not part:
-                continue
-            name, _, value = part.partition(b"=")
+        for name, value in pairs:
             decoded = unescape(name, plus=True).decode("latin-1")
             if decoded in parameters:
                 raise bad(decoded, "it twice", "it once")

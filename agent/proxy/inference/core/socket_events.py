@@ -4,6 +4,7 @@ from enum import Enum, auto
 from typing import Final
 from urllib.parse import quote, unquote
 
+from agent.core.http.parameters import raw_query_value
 from agent.proxy.inference.core import gemini
 from agent.proxy.inference.core.json_outline import JsonOutline
 from agent.proxy.inference.core.response_meter import EVENT_KEYS, LINE_BYTES_MAX
@@ -38,8 +39,7 @@ def labels_of(target: bytes) -> Labels:
 
 
 def model_in_query(target: bytes) -> str:
-    pairs = target.partition(b"?")[2].split(b"&")
-    return next((unquote(pair.removeprefix(_MODEL_PARAMETER)) for pair in pairs if pair.startswith(_MODEL_PARAMETER)), "")
+    return unquote(raw_query_value(target, b"model") or b"")
 
 
 def with_model_in_query(target: bytes, model: str) -> bytes:
