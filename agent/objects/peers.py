@@ -5,9 +5,10 @@ Redis use peers only in `ttl` mode.
 """
 
 import asyncio
-from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from typing import Final
+
+from cachetools import FIFOCache
 
 from agent.core.objects import record as records
 from agent.core.objects.record import Record, RecordError
@@ -52,7 +53,7 @@ class PeerTier:
         self._client = client
         self._lease_ms = lease_ms
         self._on_wait_ended = came
-        self._held: OrderedDict[bytes, Outcome] = OrderedDict()
+        self._held: FIFOCache[bytes, Outcome] = FIFOCache(HELD_MAX)
         self._unclaimed: dict[bytes, Outcome] = {}
         """Leases granted during a wait that no local request has claimed yet."""
         self._waits: dict[bytes, asyncio.Task[None]] = {}
@@ -88,8 +89,6 @@ class PeerTier:
         if outcome.kind in (LEASED, NO_PEERS, PASS):
             if outcome.kind == LEASED:
                 self._held[name] = outcome
-                if len(self._held) > HELD_MAX:
-                    self._held.popitem(last=False)
             return Leased(token, None)
         if outcome.kind in (OVER, WAIT):
             if name not in self._waits and len(self._waits) < WAITS_MAX:

@@ -3,11 +3,12 @@
 import asyncio
 import socket
 import threading
-from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from time import monotonic
 from typing import Final, NamedTuple
+
+from cachetools import FIFOCache
 
 Lookup = Callable[[str, int], Awaitable[list[str]]]
 
@@ -56,7 +57,7 @@ class Resolver:
     def __init__(self, query: Callable[[str, int], list[str]] = _query) -> None:
         self._query = query
         self._lock = threading.Lock()
-        self._last_answers: OrderedDict[str, list[str]] = OrderedDict()
+        self._last_answers: FIFOCache[str, list[str]] = FIFOCache(NAMES_MAX)
         self._in_flight: dict[str, _Query] = {}
 
     async def lookup(self, host: str, port: int) -> list[str]:
@@ -87,7 +88,9 @@ class Resolver:
     def _result(self, host: str, query: _Query) -> list[str]:
         if query.answer.done() and query.answer.exception() is None:
             return query.answer.result()
-        if last_answer := self._last_answers.get(host):
+        with self._lock:
+            last_answer = self._last_answers.get(host)
+        if last_answer:
             return last_answer
         error = query.answer.exception() if query.answer.done() else None
         raise error or socket.gaierror(socket.EAI_AGAIN, f"no answer for {host!r}")
@@ -111,9 +114,6 @@ class Resolver:
     def _remember(self, host: str, addresses: list[str]) -> None:
         with self._lock:
             self._last_answers[host] = addresses
-            self._last_answers.move_to_end(host)
-            if len(self._last_answers) > NAMES_MAX:
-                self._last_answers.popitem(last=False)
 
 
 RESOLVER: Final = Resolver()

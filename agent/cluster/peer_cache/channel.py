@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping
 from random import Random
 from typing import TYPE_CHECKING, Final
 
+from cachetools import FIFOCache
 from msgspec.structs import replace
 
 from agent.core.peer_cache.leases import LEASED, WAIT
@@ -74,7 +75,7 @@ class Channel:
         self._used: OrderedDict[str, None] = OrderedDict()
         """Peers to stay connected to, most recently used last."""
         self._pending = RequestTable[_PendingRequest](random.getrandbits(40))
-        self._abandoned: OrderedDict[int, PeerRequest] = OrderedDict()
+        self._abandoned: FIFOCache[int, PeerRequest] = FIFOCache(ABANDONED_MAX)
         """Abandoned fill requests. A fill lease that arrives late must be released, or other agents would wait for a load that never
         happens.
         """
@@ -158,8 +159,6 @@ class Channel:
 
     def _abandon(self, number: int, request: PeerRequest, pending: _PendingRequest) -> None:
         self._abandoned[number] = request
-        if len(self._abandoned) > ABANDONED_MAX:
-            self._abandoned.popitem(last=False)
         if pending.answer.done() and not pending.answer.cancelled() and pending.answer.exception() is None:
             self._on_late_response(pending.peer, replace(pending.answer.result(), number=number))  # it arrived just as the caller left
 

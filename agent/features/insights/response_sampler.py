@@ -1,9 +1,11 @@
 """Samples uncached GET responses for cache advice. It keeps only hashes of URLs, header values and bodies."""
 
 import re
-from collections import OrderedDict, deque
+from collections import deque
 from typing import Final
 from zlib import crc32
+
+from cachetools import FIFOCache
 
 from agent.coordinator.anomaly.cache_evidence import CALLER, TTL_S, Sample
 from agent.core.cache.config import CachePolicy
@@ -58,7 +60,7 @@ class ResponseSampler:
     """Takes the first responses of each interval, so that its cost does not grow with traffic."""
 
     def __init__(self) -> None:
-        self.routes: OrderedDict[tuple[str, str], deque[Sample]] = OrderedDict()
+        self.routes: FIFOCache[tuple[str, str], deque[Sample]] = FIFOCache(ROUTES_MAX)
         """By service and path prefix."""
         self.responses_left = RESPONSES_PER_INTERVAL
         self.bytes_left = BYTES_PER_INTERVAL
@@ -79,8 +81,6 @@ class ResponseSampler:
         if b"event-stream" in (response.get(b"content-type") or b""):
             return None
         key = (service, prefix[0].decode())
-        samples = self.routes.setdefault(key, deque(maxlen=SAMPLES_PER_ROUTE))
-        self.routes.move_to_end(key)
-        if len(self.routes) > ROUTES_MAX:
-            self.routes.popitem(last=False)
+        samples = self.routes.get(key, deque(maxlen=SAMPLES_PER_ROUTE))
+        self.routes[key] = samples  # makes it the last to be evicted
         return _Recording(self, exchange, response, samples)
