@@ -1,0 +1,1 @@
+"""Measures our own encoders beside the libraries that could replace them."""
