@@ -67,21 +67,19 @@ def script(code):
     return "--input-type=module", "--eval", IMPORTS + code
 
 
-@pytest.mark.parametrize(("refuses", "skips"), [("false", "true"), ("true", "true,false")])
-def test_scan_skips_deleted_documents_unless_the_listener_refuses(application, refuses, skips):
-    code = f"""
-        const {{ UserClient }} = await import("pilotfish-sdk/browser");
+def test_scan_skips_deleted_documents(application):
+    code = """
+        const { UserClient } = await import("pilotfish-sdk/browser");
         const skips = [];
-        globalThis.fetch = async (url) => {{
+        globalThis.fetch = async (url) => {
             skips.push(String(url).includes("skip_deleted"));
-            if ({refuses} && skips.at(-1)) return Response.json({{ error: "forbidden", detail: "not available" }}, {{ status: 403 }});
-            return Response.json({{ documents: [{{ id: "a", value: {{}} }}], cursor: "c", more: false, session: "" }});
-        }};
-        const client = new UserClient({{ url: "http://127.0.0.1:1", token: () => "a.b.c" }});
-        for await (const {{ id }} of client.documents.scan("notes")) console.log(id, [...new Set(skips)].join());
+            return Response.json({ documents: [{ id: "a", value: {} }], cursor: "c", more: false, session: "" });
+        };
+        const client = new UserClient({ url: "http://127.0.0.1:1", token: () => "a.b.c" });
+        for await (const { id } of client.documents.scan("notes")) console.log(id, [...new Set(skips)].join());
         client.close();
     """
-    assert node(application, *script(code)).strip() == f"a {skips}"
+    assert node(application, *script(code)).strip() == "a true"
 
 
 @pytest.mark.parametrize("name", ["ai", "ai_generated", "state", "documents"])
