@@ -2,10 +2,10 @@
 
 import asyncio
 import time
-from collections import OrderedDict
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from cachetools import FIFOCache
 from msgspec import MsgspecError, Raw, Struct
 
 from agent.chat.characters.model import PRIVATE, SHARED, StoredCard, check_character_name, persona_of, read_character
@@ -80,9 +80,8 @@ class Catalog:
         self._config = config
         self._routes = routes
         self._timeout_s = timeout_s * PATIENCE_SHARE
-        self._remembered: OrderedDict[tuple[str, str], Character] = OrderedDict()
+        self._remembered: FIFOCache[tuple[str, str], Character] = FIFOCache(REMEMBERED_BYTES_MAX, lambda character: character.size)
         """By persona and user."""
-        self._remembered_bytes = 0
         self._shared_names: list[str] = []
         self._shared_names_until = 0.0
 
@@ -117,13 +116,9 @@ class Catalog:
         return None
 
     def _remember(self, persona: str, user: str, character: Character | None) -> None:
-        if (former := self._remembered.pop((persona, user), None)) is not None:
-            self._remembered_bytes -= former.size
-        if character is not None:
+        self._remembered.pop((persona, user), None)
+        if character is not None and character.size <= REMEMBERED_BYTES_MAX:
             self._remembered[persona, user] = character
-            self._remembered_bytes += character.size
-        while self._remembered_bytes > REMEMBERED_BYTES_MAX:
-            self._remembered_bytes -= self._remembered.popitem(last=False)[1].size
 
     async def names(self, user: str, granted: list[str]) -> list[str]:
         """The configured characters, the user's own, those of `granted` that exist, and the first shared ones.

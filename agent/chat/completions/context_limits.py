@@ -4,8 +4,9 @@ Sizes are bytes of text. The number of bytes per token depends on the language, 
 """
 
 import re
-from collections import OrderedDict
 from typing import Final
+
+from cachetools import FIFOCache
 
 USERS_MAX: Final = 100_000
 LIFETIME_S: Final = 3600.0
@@ -46,7 +47,7 @@ def estimate(error: bytes, refused_bytes: int, reply_tokens: int) -> int:
 
 class ContextLimits:
     def __init__(self) -> None:
-        self._limits: OrderedDict[tuple[str, str], tuple[int, float]] = OrderedDict()
+        self._limits: FIFOCache[tuple[str, str], tuple[int, float]] = FIFOCache(USERS_MAX)
         """By user and model: the size, and when it was learned."""
 
     def get(self, user: str, model: str, now: float) -> int | None:
@@ -55,6 +56,3 @@ class ContextLimits:
 
     def set(self, user: str, model: str, size: int, now: float) -> None:
         self._limits[user, model] = size, now
-        self._limits.move_to_end((user, model))
-        if len(self._limits) > USERS_MAX:
-            self._limits.popitem(last=False)

@@ -1,10 +1,11 @@
 """Messages for a document's subscribers on other agents, such as presence or a live reply's tokens. Best effort, and never stored."""
 
 import asyncio
-from collections import OrderedDict
 from collections.abc import Callable
 from random import getrandbits
 from typing import Final
+
+from cachetools import FIFOCache
 
 from agent.documents.changes.subscriptions import Subscriptions
 from agent.documents.forwarding.forwarder import Forwarder
@@ -36,7 +37,7 @@ class Broadcasts:
         self._subscribers: Subscribers[Callable[[bytes], None]] = Subscribers()
         self._pollers: dict[DocumentKey, dict[str, asyncio.TimerHandle]] = {}
         """At the owner, the agents that have polled recently."""
-        self._recent: OrderedDict[int, None] = OrderedDict()
+        self._recent: FIFOCache[int, None] = FIFOCache(RECENT_BROADCASTS)
         self.on_passed: Callable[[Broadcast, str], None] | None = None
         """Gets each new broadcast and its source, for other cells."""
         if network is not None:
@@ -76,8 +77,6 @@ class Broadcasts:
         if network is None and self.on_passed is None:
             return
         self._recent[broadcast.id] = None
-        if len(self._recent) > RECENT_BROADCASTS:
-            self._recent.popitem(last=False)
         if self.on_passed is not None:
             self.on_passed(broadcast, source)
         if network is None:
