@@ -232,7 +232,7 @@ class AgentsPart(Part):
             "draining": record.draining,
             "restarts": record.restarts,
             "silent_s": round(max(self.context.now() - record.heard_at, 0.0), 3),
-            "sections": record.sections,
+            "sections": record.report.raw | ({"misread": record.report.errors} if record.report.errors else {}),
         }
 
 

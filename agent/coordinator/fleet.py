@@ -6,12 +6,14 @@ It uses no sockets: `stream` carries the messages.
 import asyncio
 import time
 from collections.abc import Callable, Iterable
-from typing import Final
+from typing import Any, Final
 
 from agent.coordinator.record import AgentRecord as AgentRecord
 from agent.coordinator.record import AgentState as AgentState
 from agent.coordinator.record import Happening as Happening
+from agent.coordinator.report import Section, decode
 from agent.coordinator.topics import Topics
+from agent.core import releases
 from agent.core.control import lease
 from agent.core.control.lease import LivenessDetector, Timings
 from agent.core.control.messages import (
@@ -33,7 +35,6 @@ from agent.core.control.messages import (
     encode,
 )
 from agent.core.control.report_delta import DeltaDecoder
-from agent.core.control.sections import misread
 
 AGENTS_MAX: Final = 20_000
 FORGET_S: Final = 600.0
@@ -48,6 +49,8 @@ WAIT_S: Final = 2.0
 USUAL: Final = Timings()
 TWICE_S: Final = 30.0
 """Retry delay for an agent rejected for a lasting reason, such as a duplicate name."""
+VERSION_CHARS_MAX: Final = 32
+"""Keeps a refusal within the size limit of `Redirect.reason`."""
 
 
 class _StreamState:
@@ -98,6 +101,8 @@ class Fleet:
         self.send_to_agent: Callable[[str, bytes], bool] = lambda agent, data: False
         self.fault: Callable[[str], None] = lambda where: None
         """Called inside the `except` block when a watcher raises."""
+        self.on_unsupported: Callable[[str, str], None] = lambda agent, version: None
+        """Called each time an agent is refused for its release."""
         self.timings = timings
         self.liveness = LivenessDetector(timings)
         self._now = now
@@ -117,6 +122,8 @@ class Fleet:
         self._is_leader: Callable[[], bool] = lambda: True
         self.refused: dict[str, int] = {}
         """Counts of redirected or rejected agents, by reason."""
+        self.sections: set[Section[Any]] = set()
+        """Further report sections that parts want decoded."""
         self.misread: dict[str, int] = {}
         """Counts of malformed report sections dropped, by name."""
 
@@ -273,6 +280,9 @@ class Fleet:
 
     def _register(self, name: str, registration: Register) -> None:
         reason, after_s = self._rejection(name, registration)
+        if reason == "release":
+            self._refuse_release(name, registration.build[:VERSION_CHARS_MAX])
+            return
         if reason:
             if reason == "not_leader" and (not self.places or self._has_lost(registration)):
                 self._waiting[name] = registration  # waiting is cheaper for both sides than reconnecting repeatedly
@@ -306,6 +316,19 @@ class Fleet:
         else:
             self._heard(record)
 
+    def _refuse_release(self, name: str, version: str) -> None:
+        """Refuse an agent that is too old, so that it logs the reason.
+
+        An agent logs only the end of a stream that was accepted. So this one is accepted, without a lease or a record, and ended at once.
+        """
+        self.refused["release"] = self.refused.get("release", 0) + 1
+        self.on_unsupported(name, version)
+        welcome = Welcome(self.name, self.term, self.timings.beat_s, self.timings.lease_s, counts=False)
+        retry_slowly = ReportInterval(report_s=TWICE_S, spread_s=2 * TWICE_S)
+        refusal = Redirect(releases.refusal("this agent", version), after_s=TWICE_S)
+        for message in (welcome, retry_slowly, refusal):
+            self.send_to_agent(name, encode(message))
+
     def _has_lost(self, registration: Register) -> bool:
         """Whether the agent lost contact with the current leader, rather than with the same replica in an earlier term."""
         return registration.lost == self.leader and registration.term >= self.leads_in
@@ -330,6 +353,8 @@ class Fleet:
             return "version", TWICE_S
         if not self.term:
             return "not_leader", 0.0
+        if not releases.is_supported(registration.build):
+            return "release", TWICE_S
         if registration.term > self.term:
             return "stale", 1.0  # the agent has seen a newer leader
         if name not in self.agents and len(self.agents) >= self.agents_max and not self._make_room():
@@ -367,15 +392,11 @@ class Fleet:
         if not stream.listener.take(report, size_bytes):
             self.send_to_agent(name, encode(FullReportRequest()))
             return
-        record.sections = sections = stream.listener.picture
-        malformed = misread(sections)
-        if malformed:
-            record.sections = {**{name: value for name, value in sections.items() if name not in malformed}, "misread": malformed}
-            for section in malformed:
-                self.misread[section] = self.misread.get(section, 0) + 1
-        state = record.sections.get("state")
-        # After the preStop hook, an agent up to 0.7 gives only the reason.
-        draining = isinstance(state, dict) and (state.get("draining") is True or state.get("why") == "draining")
+        record.report = decode(stream.listener.picture, self.sections)
+        for malformed in record.report.errors:
+            section = malformed.partition(".")[0]  # the agent chooses the rest of `samples.NAME`, and labels must be bounded
+            self.misread[section] = self.misread.get(section, 0) + 1
+        draining = record.report.state is not None and record.report.state.draining
         if draining != record.draining:
             record.draining = draining
             if draining:

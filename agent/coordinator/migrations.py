@@ -16,3 +16,8 @@ SCALING_STATUS_NAMES: Final = {
 }
 ROLLOUT_EVENT_NAMES: Final = {"action": "what", "reason": "why", "actor": "who"}
 RESTART_NAMES: Final = {"instances": "of", "restarting": "away", "reason": "why"}
+
+
+def rollout_baseline(rates: dict[str, float], errors: float, slow: float) -> dict[str, float]:
+    """Return the old version's rates. A rollout stored before 0.8 has only `errors` and `slow`, so every release writes and reads those."""
+    return {**rates, "errors": errors, "slow": slow}

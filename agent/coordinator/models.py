@@ -16,7 +16,7 @@ from agent.coordinator.record import AgentRecord, Happening
 from agent.coordinator.store.interfaces import Term
 from agent.core.models.forest import Forest
 from agent.core.models.lifecycle import Lifecycle, Trial
-from agent.core.models.spec import TRAINER_UNAVAILABLE, Model, SampleBatch, TrainingJob
+from agent.core.models.spec import TRAINER_UNAVAILABLE, Model, TrainingJob
 from agent.core.schema import (
     Schema,
     operation,
@@ -95,12 +95,8 @@ class ModelsPart(Part):
         for name, lifecycle in self.context.models.items():
             if event in ("dead", "left"):
                 self._batches.pop((record.id, name), None)
-            section = record.sections.get(f"samples.{name}")
-            if event != "reported" or section is None or self._taken.get(name, 0) >= SAMPLES_PER_REVIEW:
-                continue
-            try:
-                batch = msgspec.convert(section, SampleBatch)
-            except msgspec.ValidationError:
+            batch = record.report.samples(name)
+            if event != "reported" or batch is None or self._taken.get(name, 0) >= SAMPLES_PER_REVIEW:
                 continue
             if batch.features == lifecycle.spec.features and self._batches.get((record.id, name)) != (record.instance, batch.sequence):
                 self._batches[record.id, name] = record.instance, batch.sequence

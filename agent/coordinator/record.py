@@ -1,8 +1,11 @@
 """The coordinator's record of one agent."""
 
-from typing import Any, Literal
+from collections.abc import Iterable
+from typing import Literal
 
-from msgspec import Struct
+from msgspec import Struct, field
+
+from agent.coordinator.report import AgentReport
 
 AgentState = Literal["alive", "suspect", "dead", "left"]
 Happening = Literal["joined", "suspect", "dead", "back", "left", "draining", "reported"]
@@ -11,9 +14,8 @@ Happening = Literal["joined", "suspect", "dead", "back", "left", "draining", "re
 class AgentRecord(Struct):
     """An agent's last reported state.
 
-    `started_at` is Unix time and `heard_at` is monotonic. `addresses` is keyed by listener (admin, egress, ingress, peers). `sections`
-    holds the latest full report sections (`agent.core.control.sections`) and is updated in place; its `misread` entry has the errors of
-    malformed sections. `instance` identifies the process, and `restarts` counts its known predecessors.
+    `started_at` is Unix time and `heard_at` is monotonic. `addresses` is keyed by listener (admin, egress, ingress, peers). `instance`
+    identifies the process, and `restarts` counts its known predecessors.
     """
 
     id: str
@@ -25,6 +27,11 @@ class AgentRecord(Struct):
     state: AgentState = "alive"
     draining: bool = False
     heard_at: float = 0.0
-    sections: dict[str, Any] = {}
+    report: AgentReport = field(default_factory=AgentReport)
     instance: int = 0
     restarts: int = 0
+
+
+def live_reports(agents: Iterable[AgentRecord]) -> dict[str, AgentReport]:
+    """Return the reports of the agents that are alive, by their IDs."""
+    return {record.id: record.report for record in agents if record.state == "alive"}

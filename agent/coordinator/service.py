@@ -19,7 +19,7 @@ from agent.coordinator.audit_chain import Record
 from agent.coordinator.config import CoordinatorConfig
 from agent.coordinator.fleet import AgentRecord, Fleet, Happening
 from agent.coordinator.part import Context, Part
-from agent.coordinator.replicas import Replica, Replicas
+from agent.coordinator.peers import Peer, Peers
 from agent.coordinator.store.interfaces import TERM_TTL_S, StoreError, Term, TermOver
 from agent.coordinator.stream import AgentStream
 from agent.coordinator.tls import ApiTls
@@ -60,10 +60,10 @@ class Coordinator:
         self.access_control = AccessControl(config, context.now, context.wall)
         self.tls = ApiTls(config.tls) if config.tls is not None else None
         self._client = self.tls.client if self.tls is not None else lambda: None
-        self.replicas = Replicas(context.store, Replica(self.identity, "", build, self.started_at), context.log, self._client)
-        self.forwarder = Forwarder(lambda: self.replicas.secret, self._client, context.wall)
+        self.peers = Peers(context.store, Peer(self.identity, "", build, self.started_at), context.log, self._client)
+        self.forwarder = Forwarder(lambda: self.peers.secret, self._client, context.wall)
         self.archive = Archive(context.audit, context.store, config.audit, lambda text: self._emit("fault", "audit", text))
-        self._seen: Replica | None = None
+        self._seen: Peer | None = None
         self._tasks: list[asyncio.Task[None]] = []
         own = CoreRoutes(self)
         routes = [*own.routes(), *(route for part in self.parts for route in part.routes())]
@@ -78,9 +78,9 @@ class Coordinator:
     def leads(self) -> bool:
         return self.term is not None and self.term.is_valid()
 
-    def leader(self) -> Replica | None:
+    def leader(self) -> Peer | None:
         """Return the known leader, at most `POLL_S` out of date."""
-        return self.replicas.own if self.leads() else self._seen
+        return self.peers.own if self.leads() else self._seen
 
     # -- lifecycle
 
@@ -90,13 +90,13 @@ class Coordinator:
         await self.api.start(config.listen, self.tls.listener if self.tls is not None else None)
         agents = self.stream.address if self.stream is not None else ""
         address = config.advertise or self.api.address
-        self.replicas.own = msgspec.structs.replace(self.replicas.own, address=address, agents=agents)
+        self.peers.own = msgspec.structs.replace(self.peers.own, address=address, agents=agents)
         if self.tls is not None:
             self._spawn(self.tls.watch(self.context.log))
         for part in self.parts:
             self._spawn(self._run(part.name, part.serve))
         self._spawn(self._run("leader", self._poll_leader))
-        self._spawn(self._run("replicas", self.replicas.stay))
+        self._spawn(self._run("replicas", self.peers.stay))
         self._spawn(self._run("leader", self._campaign))
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
@@ -115,7 +115,7 @@ class Coordinator:
         """Hand over leadership and shut down."""
         for task in self._tasks:
             task.cancel()
-        await asyncio.gather(self.replicas.withdraw(), *self._tasks, return_exceptions=True)
+        await asyncio.gather(self.peers.withdraw(), *self._tasks, return_exceptions=True)
         self.events.close()
         await self.api.stop()
         if self.stream is not None:
@@ -130,15 +130,15 @@ class Coordinator:
                 term = 0
                 try:
                     found, term = await self.context.store.leader(LEADER)
-                    self._seen = msgspec.json.decode(found, type=Replica) if found else None
+                    self._seen = msgspec.json.decode(found, type=Peer) if found else None
                 except (StoreError, msgspec.MsgspecError):
                     self._seen = None
                 self.fleet.follow(*((self._seen.id, self._seen.agents, term) if self._seen is not None else ("", "")))
             await asyncio.sleep(POLL_S)
 
     async def _campaign(self) -> None:
-        await self.replicas.register()
-        candidate = msgspec.json.encode(self.replicas.own).decode()
+        await self.peers.register()
+        candidate = msgspec.json.encode(self.peers.own).decode()
         while True:
             try:
                 term = await self.context.store.campaign(LEADER, candidate)
@@ -170,7 +170,7 @@ class Coordinator:
         self.fleet.lead(term.number, term.is_valid)
         self._emit("leader", self.identity, f"leads, in term {term.number}")
         work = [asyncio.create_task(self._run(part.name, partial(part.lead, term), term)) for part in self.parts]
-        work.append(asyncio.create_task(self._run("replicas", partial(self.replicas.maintain, term), term)))
+        work.append(asyncio.create_task(self._run("replicas", partial(self.peers.maintain, term), term)))
         work.append(asyncio.create_task(self._run("audit", partial(self.archive.maintain, term), term)))
         try:
             await term.lost.wait()
@@ -219,7 +219,7 @@ class Coordinator:
         store_error = ""
         rows: list[ReplicaStatus] = []
         try:
-            rows = await self.replicas.statuses()
+            rows = await self.peers.statuses()
         except StoreError as error:
             store_error = str(error)
         leader = self.leader()
@@ -228,7 +228,7 @@ class Coordinator:
             "is_leader": self.leads(),
             "leader": leader.id if leader is not None else "",
             "term": self.term.number if self.term is not None else 0,
-            "build": self.replicas.own.build,
+            "build": self.peers.own.build,
             "uptime_s": round(self.context.wall() - self.started_at, 1),
             "store": {"kind": self.context.config.store.kind, "available": not store_error, "problem": store_error},
             "replicas": rows,

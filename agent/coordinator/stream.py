@@ -7,6 +7,7 @@ from random import Random, SystemRandom
 from typing import TYPE_CHECKING, Final
 
 from agent.coordinator.fleet import Fleet
+from agent.core import releases
 from agent.core.control.messages import LABEL, Unreadable, from_agent
 from agent.core.swim.messages import Place
 from agent.runtime.log import Logger
@@ -57,6 +58,7 @@ class AgentStream:
         fleet.topics.waiting = self.transport.waiting_bytes
         fleet.topics.defer = self._loop.call_soon
         fleet.fault = self._fault
+        fleet.on_unsupported = self._log_unsupported
 
     async def start(self, place: Place) -> None:
         """Start listening. Raises OSError if the address is in use."""
@@ -86,6 +88,9 @@ class AgentStream:
 
     def _fault(self, where: str) -> None:
         self._log.error("coordinator_fault", where=where, text=traceback.format_exc(limit=-4))
+
+    def _log_unsupported(self, agent: str, version: str) -> None:
+        self._log.warning("agent_refused", agent=agent, text=releases.refusal(agent, version))
 
     def _send(self, agent: str, data: bytes) -> bool:
         return self.transport.send(agent, Frame("", SERVICE, 0, 0, data))

@@ -14,6 +14,7 @@ from typing import Any
 
 import uvloop
 
+from agent import __version__
 from agent.control import timeouts
 from agent.control.client import ControlClient, Identity
 from agent.core.control.sections import CacheReport, Configuration, ServiceReport, State, Vitals
@@ -70,7 +71,7 @@ class SimulatedAgents:
         self.agents = [self._agent(number, address, log) for number in range(count)]
 
     def _agent(self, number: int, address: tuple[str, int], log: Logger) -> ControlClient:
-        identity = Identity(f"agent-{number:05}", "eu", "abc"[number % 3], "0.1.0", 1_700_000_000.0 + number)
+        identity = Identity(f"agent-{number:05}", "eu", "abc"[number % 3], __version__, 1_700_000_000.0 + number)
         control = ControlClient(identity, lambda: (address,), lambda: 5.0 * self._slow, log, lambda: self._keys)
         stats = AgentStats(number)
         config, state = Configuration(hash="0123456789ab"), State()

@@ -37,7 +37,7 @@ def control_agent(data: bytes) -> None:
         except Unreadable:
             continue
     fleet.poll()
-    json.dumps([record.sections for record in fleet.agents.values()], allow_nan=False)
+    json.dumps([record.report.raw for record in fleet.agents.values()], allow_nan=False)
     fleet.on_message("good", Register(1, 1), 10)
     fleet.on_message("good", Heartbeat(7), 10)
     assert told[-1] == ("good", HeartbeatAck(7))

@@ -46,7 +46,7 @@ def _status(coordinator: Coordinator, args: argparse.Namespace) -> int:
     found["health"] = None
     if found["leader"]:
         try:
-            found["health"] = coordinator.get("/v1/overview").get("health")  # absent up to 0.6
+            found["health"] = coordinator.get("/v1/overview")["health"]
         except CoordinatorError as error:
             print(f"pilotfish fleet status: health is unknown: {text.plain(str(error))}", file=sys.stderr)
     text.print_result(args.json, found, lambda: Group(_replicas(found), *_health(found["health"])))

@@ -235,9 +235,7 @@ _FAILURES: Final = (
     ),
     Alert(
         "PilotfishReplicaOff",
-        "pilotfish_consensus_disabled == 1 or (pilotfish_consensus_writable == 0 "
-        # Up to 0.6, agents without a log report that it is not writable.
-        'unless ignoring (role) pilotfish_consensus_role{{role=~"client|absent"}} == 1)',
+        "pilotfish_consensus_disabled == 1 or pilotfish_consensus_writable == 0",
         "{1m}",
         "ticket",
         "Replica {{ $labels.instance }} of {{ $labels.group }} is out of service",

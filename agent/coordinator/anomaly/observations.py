@@ -97,7 +97,7 @@ class Traffic:
         if now.requests > before.requests:
             self.requests += now.requests - before.requests
             self.errors += max(now.errors - before.errors, 0)
-            if now.duration_s > before.duration_s:  # older agents do not report it
+            if now.duration_s > before.duration_s:
                 self.timed += now.requests - before.requests
                 self.duration_s += now.duration_s - before.duration_s
 

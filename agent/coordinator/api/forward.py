@@ -16,7 +16,7 @@ import msgspec
 from aiohttp import web
 
 from agent.coordinator.access_control import Caller
-from agent.coordinator.replicas import Replica
+from agent.coordinator.peers import Peer
 from agent.runtime.api.errors import NO, UNKNOWN, ApiError
 from agent.runtime.http_client import client_session
 
@@ -78,7 +78,7 @@ class Forwarder:
 
     # -- on a follower
 
-    async def forward(self, request: web.Request, caller: Caller, leader: Replica | None) -> web.StreamResponse:
+    async def forward(self, request: web.Request, caller: Caller, leader: Peer | None) -> web.StreamResponse:
         """Relay the request to the leader and stream back its response. Raises ApiError if there is no response."""
         if leader is None:
             raise no_leader("no replica leads now")

@@ -10,7 +10,7 @@ from agent.coordinator.access_control import CALLER, ROLES, AccessControl, Calle
 from agent.coordinator.api.forward import Forwarder, no_leader
 from agent.coordinator.audit import RECORDED, Audit
 from agent.coordinator.part import Handler, Route
-from agent.coordinator.replicas import Replica
+from agent.coordinator.peers import Peer
 from agent.coordinator.store.interfaces import Conflict, OutcomeUnknown, StoreError, StoreUnavailable, TermOver, TooLarge
 from agent.core.host_port import host_and_port, join_address
 from agent.runtime.api.errors import NO, UNKNOWN, ApiError
@@ -34,7 +34,7 @@ class Api:
         audit: Audit,
         log: Logger,
         leads: Callable[[], bool],
-        leader: Callable[[], Replica | None],
+        leader: Callable[[], Peer | None],
     ) -> None:
         self._hosts = hosts
         self._access_control = access_control

@@ -6,34 +6,20 @@ The coordinator's other parts add their own checks to `Context.checks`.
 from collections.abc import Collection, Iterable, Mapping
 from typing import Final
 
-from msgspec import Struct
 from msgspec.structs import replace
 
-from agent.coordinator.anomaly.observations import InsightsReport
-from agent.coordinator.console.components import consensus_groups, sections
+from agent.coordinator.console.components import consensus_groups
 from agent.coordinator.console.overview import Reading
-from agent.coordinator.record import AgentRecord
-from agent.core.control.components import CachingReport, CommandsReport, ConsensusReport, RoomsReport
+from agent.coordinator.record import AgentRecord, live_reports
+from agent.coordinator.report import AgentReport
+from agent.core.control.components import ConsensusReport, DocumentsReport
 from agent.core.control.health import Finding
 from agent.core.text import plural
 
 BEHIND_S: Final = 10.0
 Agents = Collection[AgentRecord]
-
-
-class _Peer(Struct):
-    name: str
-    reachable: bool
-    staleness_s: float
-
-
-class DocumentsReport(Struct):
-    """The fields of the section `documents` that bear on health."""
-
-    error: str
-    lag_ms: float | None
-    replicas: list[_Peer]
-    differing: int = 0
+Reports = Mapping[str, AgentReport]
+"""Those of the live agents, by their IDs."""
 
 
 def check_reports(agents: Agents, fleet: Mapping[str, Reading], own_groups: Iterable[ConsensusReport]) -> dict[str, Finding | None]:
@@ -47,13 +33,14 @@ def check_reports(agents: Agents, fleet: Mapping[str, Reading], own_groups: Iter
 
 
 def _check_alive(agents: Agents, fleet: Mapping[str, Reading], own_groups: Iterable[ConsensusReport]) -> dict[str, Finding | None]:
+    reports = live_reports(agents)
     return {
-        "consensus": _consensus(agents, consensus_groups(agents, own_groups), fleet["consensus_latency_ms"]),
-        "caching": _caching(agents, fleet["cache_hit_rate"]),
-        "load_balancing": _balancing(agents),
-        "replication": _replication(agents, fleet["replication_lag_ms"]),
+        "consensus": _consensus(reports, consensus_groups(reports.values(), own_groups), fleet["consensus_latency_ms"]),
+        "caching": _caching(reports, fleet["cache_hit_rate"]),
+        "load_balancing": _balancing(reports),
+        "replication": _replication(reports, fleet["replication_lag_ms"]),
         "failure_detection": _failure_detection(agents),
-        "coordination": _coordination(agents),
+        "coordination": _coordination(reports),
     }
 
 
@@ -61,8 +48,8 @@ def _summary(reading: Reading, label: str) -> str:
     return "idle" if reading["value"] is None and not reading["overflow"] else f"{reading['text']} {label}"
 
 
-def _consensus(agents: Agents, groups: list[ConsensusReport], latency: Reading) -> Finding | None:
-    clients = dict(sections(agents, "commands", CommandsReport))
+def _consensus(reports: Reports, groups: list[ConsensusReport], latency: Reading) -> Finding | None:
+    clients = {agent: report.commands for agent, report in reports.items() if report.commands is not None}
     if not clients and not groups:
         return None
     failures = [f"{one.group} has no leader" for one in groups if not one.leader]
@@ -73,10 +60,10 @@ def _consensus(agents: Agents, groups: list[ConsensusReport], latency: Reading) 
     return Finding(_summary(latency, "p99"), warnings, failures)
 
 
-def _caching(agents: Agents, hit_rate: Reading) -> Finding | None:
-    reports = dict(sections(agents, "caching", CachingReport))
-    layers = dict(sections(agents, "cache_layers", dict[str, bool]))
-    if not layers and not any(one.responses or one.objects for one in reports.values()):
+def _caching(reports: Reports, hit_rate: Reading) -> Finding | None:
+    totals = [report.caching for report in reports.values() if report.caching is not None]
+    layers = {agent: report.cache_layers for agent, report in reports.items() if report.cache_layers}
+    if not layers and not any(one.responses or one.objects for one in totals):
         return None
     warnings = [
         f"{agent} cannot use all of {layer.upper()}" for agent, own in layers.items() for layer, is_usable in own.items() if not is_usable
@@ -84,16 +71,14 @@ def _caching(agents: Agents, hit_rate: Reading) -> Finding | None:
     return Finding(_summary(hit_rate, "hits"), warnings)
 
 
-def _balancing(agents: Agents) -> Finding | None:
+def _balancing(reports: Reports) -> Finding | None:
     reachable: set[str] = set()
     short: set[str] = set()
-    for record in agents:
-        services = record.sections.get("services", {}) if record.state == "alive" else {}
-        for name, stats in services.items():
-            usable = stats.get("endpoints_up", 0)
-            if usable:
+    for report in reports.values():
+        for name, stats in report.services.items():
+            if stats.endpoints_up:
                 reachable.add(name)
-            if usable < stats.get("endpoints", 0):
+            if stats.endpoints_up < stats.endpoints:
                 short.add(name)
     if not reachable and not short:
         return None
@@ -102,12 +87,16 @@ def _balancing(agents: Agents) -> Finding | None:
     return Finding(plural(len(reachable | short), "service"), warnings, failures)
 
 
-def _replication(agents: Agents, lag: Reading) -> Finding | None:
-    reports = dict(sections(agents, "documents", DocumentsReport))
-    if not any(one.replicas for one in reports.values()):
+def _stores(reports: Reports) -> dict[str, DocumentsReport]:
+    return {agent: report.documents for agent, report in reports.items() if report.documents is not None}
+
+
+def _replication(reports: Reports, lag: Reading) -> Finding | None:
+    stores = _stores(reports)
+    if not any(one.replicas for one in stores.values()):
         return None
     warnings, failures = [], []
-    for agent, report in reports.items():
+    for agent, report in stores.items():
         if report.error:
             failures.append(f"{agent}: {report.error}")
         if report.differing:
@@ -125,22 +114,22 @@ def _failure_detection(agents: Agents) -> Finding | None:
         return None
     warnings = [
         f"{agent}: {prediction.evidence}"
-        for agent, report in sections(agents, "insights", InsightsReport)
-        for prediction in report.predictions
+        for agent, report in live_reports(agents).items()
+        if report.insights is not None
+        for prediction in report.insights.predictions
     ]
     for record in agents:
-        state = record.sections.get("state", {})
+        state = record.report.state
         if record.state in ("suspect", "dead"):
             warnings.append(f"{record.id} has not reported, and is {record.state}")
-        elif record.state == "alive" and not record.draining and not state.get("ready", True):
-            warnings.append(f"{record.id} is not ready: {state.get('why', '')}")
+        elif record.state == "alive" and not record.draining and state is not None and not state.ready:
+            warnings.append(f"{record.id} is not ready: {state.why}")
     return Finding(plural(len(warnings), "warning"), warnings)
 
 
-def _coordination(agents: Agents) -> Finding | None:
-    rooms = [report for _, report in sections(agents, "rooms", RoomsReport)]
+def _coordination(reports: Reports) -> Finding | None:
+    rooms = [report.rooms for report in reports.values() if report.rooms is not None]
     if not rooms:
         return None
-    stores = sections(agents, "documents", DocumentsReport)
-    failures = [f"{agent} cannot store rooms: {store.error}" for agent, store in stores if store.error]
+    failures = [f"{agent} cannot store rooms: {store.error}" for agent, store in _stores(reports).items() if store.error]
     return Finding(plural(sum(one.participants for one in rooms), "participant"), failures=failures)

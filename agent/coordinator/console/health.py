@@ -6,11 +6,10 @@ from typing import Final, NamedTuple
 
 from agent.coordinator.config import CoordinatorConfig
 from agent.coordinator.console import targets
-from agent.coordinator.console.checks import DocumentsReport, check_reports
-from agent.coordinator.console.components import sections
+from agent.coordinator.console.checks import check_reports
 from agent.coordinator.console.overview import ComponentHealth, FleetHealth, Reading, ScopeHealth
 from agent.coordinator.console.traffic import Counts, RecentTraffic
-from agent.coordinator.record import AgentRecord
+from agent.coordinator.record import AgentRecord, live_reports
 from agent.core.control.components import ConsensusReport
 from agent.core.control.health import Finding
 
@@ -93,8 +92,8 @@ class HealthMonitor:
         exempt = targets.allowed_to_be_slower(objectives, wanted["latency_ms"])
 
         def readings(counts: Counts, members: Collection[AgentRecord]) -> dict[str, Reading]:
-            stores = sections(members, "documents", DocumentsReport)
-            lags_ms = [store.lag_ms for _, store in stores if store.lag_ms is not None]
+            stores = (report.documents for report in live_reports(members).values())
+            lags_ms = [store.lag_ms for store in stores if store is not None and store.lag_ms is not None]
             slowest = targets.slowest_service(counts, exempt)
             values = targets.measure(counts, lags_ms, slowest)
             found = {name: targets.compare(one, values[name], wanted[name]) for name, one in targets.INDICATORS.items()}

@@ -4,10 +4,9 @@ from collections.abc import Collection, Mapping
 from math import inf
 from typing import Final, NamedTuple
 
-from agent.coordinator.console.components import sections
 from agent.coordinator.console.overview import Reading
 from agent.coordinator.console.traffic import Counts
-from agent.coordinator.record import AgentRecord
+from agent.coordinator.record import AgentRecord, live_reports
 from agent.core.control.health import PerformanceTargets, ServiceObjective
 
 Values = dict[str, float | None]
@@ -34,7 +33,7 @@ INDICATORS: Final = {
 
 def targets_in_effect(configured: PerformanceTargets, agents: Collection[AgentRecord]) -> Values:
     """Return the operator's targets, and for the rest the strictest declaration or default."""
-    declared = {report for _, report in sections(agents, "targets", PerformanceTargets)}
+    declared = {report.targets for report in live_reports(agents).values() if report.targets is not None}
     targets: Values = {}
     for name, indicator in INDICATORS.items():
         targets[name] = getattr(configured, indicator.setting)

@@ -5,11 +5,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from math import inf
 from typing import Final, NamedTuple
 
-from agent.coordinator.console.components import sections
 from agent.coordinator.record import AgentRecord
-from agent.coordinator.workloads.traffic import Traffic, services_of, traffic_of
+from agent.coordinator.workloads.traffic import Traffic, traffic_of
 from agent.core.control import latency
-from agent.core.control.components import CachingReport, CommandsReport
 
 WINDOW_S: Final = 30.0
 _VALUES_MS: Final = tuple(float(f"{1000 * latency.value_s(bucket):.3g}") for bucket in range(latency.BUCKETS))
@@ -75,9 +73,9 @@ class RecentTraffic:
         self.regions: dict[str, Counts] = {}
 
     def read(self, record: AgentRecord, wall: float) -> None:
-        if "services" not in record.sections:
+        if not record.report.has_arrived or "services" in record.report.errors:
             return
-        services = {name: traffic for name in services_of(record) if (traffic := traffic_of(record, name)) is not None}
+        services = {name: traffic for name in record.report.services if (traffic := traffic_of(record, name)) is not None}
         counts = {series: count for series, count in self._counters(record, services) if count}
         first_bytes = {name: traffic.packed_first_bytes for name, traffic in services.items()}
         self._current[record.id] = _Totals(record.instance, counts, first_bytes)
@@ -118,9 +116,9 @@ class RecentTraffic:
             if traffic.packed_first_bytes is None and len(traffic.report.latency) == len(self._bounds_ms):
                 for bound_ms, count in zip(self._bounds_ms, traffic.report.latency, strict=True):
                     yield Series("latency", service, bound_ms), count
-        for _, caching in sections([record], "caching", CachingReport):
+        if (caching := record.report.caching) is not None:
             yield Series("lookups"), sum(caching.responses.values()) + sum(caching.objects.values())
             yield Series("misses"), caching.responses.get("miss", 0) + caching.objects.get("miss", 0)
-        for _, commands in sections([record], "commands", CommandsReport):
+        if (commands := record.report.commands) is not None:
             for bound_ms, count in zip((*commands.bounds_ms, inf), commands.latency, strict=False):
                 yield Series("commands", "", bound_ms), count

@@ -26,7 +26,7 @@ SAME_LIMIT: Final = 1.05
 UNCONFIRMED_PAUSE_S: Final = 24 * HOUR_S
 """A restart hides whether its prediction was right. Without a known failure, predictions then run their course for this long."""
 UNKNOWN: Final = SignalHistory(peak=1.0, includes_cache=True)
-"""Agents up to 0.4.0 report no history."""
+"""Stands for a signal that a replica does not report."""
 
 
 class Evidence(Struct, frozen=True, kw_only=True):

@@ -9,10 +9,9 @@ import msgspec
 from aiohttp import web
 
 from agent.coordinator.anomaly.incidents import Analyzer, Change
-from agent.coordinator.anomaly.observations import Observation
+from agent.coordinator.anomaly.observations import InsightsReport, Observation
 from agent.coordinator.anomaly.view import Insights, gauges, view
 from agent.coordinator.failure.trend import FAILURE_MODEL
-from agent.coordinator.insights.reports import observation_of
 from agent.coordinator.insights.stored_incidents import StoredIncidents
 from agent.coordinator.part import Context, Part, Route
 from agent.coordinator.store.interfaces import StoreError, Term
@@ -65,7 +64,8 @@ class InsightsPart(Part):
         observations = []
         for count, record in enumerate(list(context.fleet.agents.values()), 1):
             if record.state in ("alive", "suspect"):
-                observations.append(observation_of(record))
+                insights = record.report.insights or InsightsReport()
+                observations.append(Observation(record.id, record.instance, service_of(record), record.report.services, insights))
             if count % AGENTS_PER_TURN == 0:
                 await asyncio.sleep(0)
         self._observations = observations
@@ -76,10 +76,10 @@ class InsightsPart(Part):
         previous, self._facts = self._facts, {}
         changes = []
         for name, record in self.context.fleet.agents.items():
-            if "config" not in record.sections:
+            if record.report.config is None:
                 continue
             state = "alive" if record.state == "suspect" else record.state
-            facts = self._facts[name] = {"process": record.instance, "state": state, "config": record.sections["config"].get("hash")}
+            facts = self._facts[name] = {"process": record.instance, "state": state, "config": record.report.config.hash}
             before = previous.get(name, {})
             if before.get("process") != record.instance:
                 at, description = record.started_at, f"{name} started (agent {record.version})"

@@ -14,7 +14,7 @@ import msgspec
 from aiohttp import web
 from msgspec.structs import replace
 
-from agent.coordinator.anomaly.observations import Prediction
+from agent.coordinator.anomaly.observations import InsightsReport, Prediction
 from agent.coordinator.audit import AuditEvent
 from agent.coordinator.failure.budget import (
     HOUR_S,
@@ -32,14 +32,15 @@ from agent.coordinator.failure.budget import (
 from agent.coordinator.failure.evidence import missing_evidence
 from agent.coordinator.failure.memory import Baseline, next_baseline
 from agent.coordinator.fleet import AgentCommandError
-from agent.coordinator.insights.pod_monitor import PodMonitor
-from agent.coordinator.insights.reports import insights_of, retirement_of
+from agent.coordinator.insights.pod_limits import oom_kills
 from agent.coordinator.insights.restart import RestartError, preflight, restart
 from agent.coordinator.insights.stored_evidence import StoredEvidence
+from agent.coordinator.insights.usage_relay import UsageRelay
 from agent.coordinator.part import Context, Part, Route
 from agent.coordinator.record import AgentRecord
 from agent.coordinator.store.interfaces import Term
-from agent.coordinator.workloads.replica import service_of
+from agent.coordinator.workloads.pod import Pod
+from agent.coordinator.workloads.replica import pod_key, replica_of, service_of
 from agent.core.schema import Schema, operation, response_schemas
 
 PREFIX: Final = "recovery/v1/"
@@ -56,6 +57,10 @@ RESTART_GRACE_S: Final = 5.0
 def _key(recovery: Recovery) -> str:
     """An instance has one record for decisions without effect, and one for each attempt."""
     return f"{PREFIX}{recovery.instance}" + (f"-{recovery.started_at:.0f}" if recovery.acted else "")
+
+
+def _insights(record: AgentRecord) -> InsightsReport:
+    return record.report.insights or InsightsReport()
 
 
 class RecoveryPart(Part):
@@ -75,7 +80,6 @@ class RecoveryPart(Part):
         self._considered_at: dict[int, float] = {}
         self._short_since: dict[int, float] = {}
         self._baselines: dict[int, Baseline | None] = {}
-        self._pods = PodMonitor(context)
         self._evidence = StoredEvidence(context.store)
         self._counts = dict.fromkeys(get_args(Phase), 0)
 
@@ -87,15 +91,24 @@ class RecoveryPart(Part):
         await self._evidence.load()
         try:
             async with asyncio.TaskGroup() as tasks:
-                tasks.create_task(self._pods.run())
+                tasks.create_task(UsageRelay(self.context).run())
                 while True:
                     await asyncio.sleep(self._step_s)
-                    if self.context.fleet.old_leases_expired() and not self._pods.is_loading():
+                    if self.context.fleet.old_leases_expired() and not self._is_loading_pods():
                         await self._step(term)
         except ExceptionGroup as errors:
             raise errors.exceptions[0] from None  # the fault event shows only the outermost message
-        finally:
-            self._pods = PodMonitor(self.context)  # a follower keeps no pods
+
+    def _is_loading_pods(self) -> bool:
+        """Whether the first list of a namespace in which agents predict failures has neither arrived nor failed."""
+        pods = self.context.pods
+        namespaces = {pod_key(record)[0] for record in self.context.fleet.agents.values() if record.report.insights is not None}
+        unknown = [namespace for namespace in namespaces if pods.in_namespace(namespace) is None]
+        return any(map(pods.is_loading, unknown))
+
+    def _pod(self, record: AgentRecord) -> Pod | None:
+        """Only the namespaces of agents that predict failures are watched for recovery."""
+        return replica_of(record, self.context.pods).pod if record.report.insights is not None else None
 
     async def _step(self, term: Term) -> None:
         self._gather_evidence()
@@ -109,10 +122,10 @@ class RecoveryPart(Part):
     def _gather_evidence(self) -> None:
         acted_on = {(one.instance, one.signal): one for one in self._recoveries.values() if one.acted}
         for record in self.context.fleet.agents.values():
-            if record.state != "alive" or "insights" not in record.sections or not self._service(record):
+            if record.state != "alive" or record.report.insights is None or not self._service(record):
                 continue
-            group, histories, pod = self._group(record), insights_of(record).histories, self._pods.pod_of(record)
-            kills = pod.oom_kills() if pod is not None else {}
+            group, histories, pod = self._group(record), _insights(record).histories, self._pod(record)
+            kills = oom_kills(pod) if pod is not None else {}
             for signal in histories.keys() | kills.keys():
                 if not is_curable(signal, self._config):
                     continue
@@ -127,27 +140,25 @@ class RecoveryPart(Part):
                 self._evidence.put(group, signal, evidence, self.context.wall())
 
     def _follow_loads(self) -> None:
-        records = [record for record in self.context.fleet.agents.values() if "insights" in record.sections]
-        self._baselines = {one.instance: next_baseline(self._baselines.get(one.instance), insights_of(one)) for one in records}
+        records = [record for record in self.context.fleet.agents.values() if record.report.insights is not None]
+        self._baselines = {one.instance: next_baseline(self._baselines.get(one.instance), _insights(one)) for one in records}
 
     def _revision(self, record: AgentRecord) -> str:
-        pod = self._pods.pod_of(record)
+        pod = self._pod(record)
         return pod.revision if pod is not None else ""
 
     def _service(self, record: AgentRecord) -> str:
         if service := service_of(record):
             return service
-        pod = self._pods.pod_of(record)
+        pod = self._pod(record)
         return pod.workload if pod is not None else ""
 
     def _group(self, record: AgentRecord) -> Group:
-        return self._service(record), record.region, insights_of(record).namespace
+        return self._service(record), record.region, _insights(record).namespace
 
     def _is_available(self, record: AgentRecord) -> bool:
-        """An agent does not know whether its application passes the kubelet's probes."""
-        pod = self._pods.pod_of(record)
-        agent_is_ready = record.state == "alive" and not record.draining and bool(record.sections.get("state", {}).get("ready"))
-        return agent_is_ready and (pod is None or pod.is_ready)
+        replica = replica_of(record, self.context.pods)
+        return replica.is_reporting and replica.phase == "ready" and record.report.state is not None
 
     def _candidates(self) -> list[tuple[str, Group, Prediction]]:
         """The most urgent agent of each group that is due for a decision."""
@@ -157,8 +168,8 @@ class RecoveryPart(Part):
         found = [
             (record.id, self._group(record), prediction)
             for record in self.context.fleet.agents.values()
-            if record.state == "alive" and not record.draining and "insights" in record.sections and record.instance not in skipped
-            for prediction in curable(insights_of(record).predictions, self._config)
+            if record.state == "alive" and not record.draining and record.report.insights is not None and record.instance not in skipped
+            for prediction in curable(_insights(record).predictions, self._config)
         ]
         return list({row[1]: row for row in sorted(found, key=lambda row: -row[2].seconds_left)}.values())
 
@@ -174,7 +185,7 @@ class RecoveryPart(Part):
     def _replica(self, record: AgentRecord) -> Replica:
         available = self._is_available(record)
         baseline = self._baselines.get(record.instance)
-        return Replica(record.id, record.instance, available, insights_of(record), retirement_of(record), self._revision(record), baseline)
+        return Replica(record.id, record.instance, available, _insights(record), record.report.retirement, self._revision(record), baseline)
 
     def _applies_to(self, service: str) -> bool:
         return self._config.mode != "dry_run" and (not self._config.services or service in self._config.services)
@@ -225,6 +236,8 @@ class RecoveryPart(Part):
     def _objection(self, prediction: Prediction, candidate: Replica, group: Group) -> str:
         if not group[0]:
             return "the agent belongs to no service; set control.service, or the annotation pilotfish.io/service"
+        if self.context.pods.is_lost(group[2]):
+            return "the coordinator cannot watch the pods, so it does not know which replicas are ready"
         if missing := self._missing_evidence(prediction, candidate, group):
             return f"only a warning: {missing}"
         reason = objection(candidate, self._replicas(group), self._history(group), self._config, self.context.wall())
@@ -249,7 +262,7 @@ class RecoveryPart(Part):
         record = self._instance(recovery)
         left_s = recovery.drained_until - self.context.wall()
         short_of, is_lasting = self._shortage(recovery)
-        if record is None or ("insights" in record.sections and not curable(insights_of(record).predictions, self._config)):
+        if record is None or (record.report.insights is not None and not curable(_insights(record).predictions, self._config)):
             await self._end(recovery, "done", term)
         elif not self._applies_to(recovery.service) or self._config.mode != "drain":
             await self._end(recovery, "done", term, "back in service: the recovery settings changed")
@@ -261,7 +274,7 @@ class RecoveryPart(Part):
         elif short_of:
             if is_lasting:
                 await self._end(recovery, "done", term, f"back in service: {short_of}")
-        elif not retirement_of(record).drained:
+        elif not record.report.retirement.drained:
             await self._retire(recovery, left_s)
         else:
             await self._save(recovery, "draining", term, "out of service until the application restarts")
@@ -281,7 +294,7 @@ class RecoveryPart(Part):
         elif record is not None and short_of:
             if is_lasting:
                 await self._end(recovery, "failed", term, short_of)
-        elif record is not None and not retirement_of(record).drained:
+        elif record is not None and not record.report.retirement.drained:
             await self._retire(recovery, left_s)
         elif recovery.phase == "draining":
             await self._save(recovery, "restarting", term)

@@ -4,7 +4,7 @@ from typing import Final, Literal
 
 from msgspec import Struct
 
-from agent.coordinator.migrations import RESTART_NAMES, ROLLOUT_EVENT_NAMES
+from agent.coordinator.migrations import RESTART_NAMES, ROLLOUT_EVENT_NAMES, rollout_baseline
 from agent.coordinator.rollouts.core.steps import RolloutPlan
 from agent.core.units import Duration, Positive, Share
 
@@ -45,11 +45,11 @@ class Rollout(Struct, frozen=True, kw_only=True):
     late_s: float = 0.0
     """The time to the first byte that counts as slow, or 0 while it is unknown."""
     old_rates: dict[str, float] = {}
-    """The old version's rate of each signal. Coordinators up to 0.7 know only `old_errors` and `old_slow`."""
+    """The old version's rate of each signal. Read them from `baseline`."""
 
     @property
     def baseline(self) -> dict[str, float]:
-        return {**self.old_rates, "errors": self.old_errors, "slow": self.old_slow}
+        return rollout_baseline(self.old_rates, self.old_errors, self.old_slow)
 
     @property
     def share(self) -> float:

@@ -7,7 +7,6 @@ from typing import Final
 from agent.coordinator.fleet import AgentCommandError, Fleet
 from agent.coordinator.record import AgentRecord
 from agent.coordinator.rollouts.model import Rollout
-from agent.coordinator.workloads.traffic import services_of
 from agent.core.routing.shift import CHECK_COMMAND, LOOKING_UP, is_discovered
 
 ASKED_MAX: Final = 8
@@ -23,12 +22,12 @@ async def obstacles(service: str, to: str, rollouts: Iterable[Rollout], fleet: F
     for earlier in rollouts:
         if earlier.plan.to == service and earlier.share:
             return [f"{service} gets its requests through the rollout of {earlier.service}, and they cannot be split again: end that first"]
-    reported = {name for record in fleet.agents.values() for name in services_of(record)}
+    reported = {name for record in fleet.agents.values() for name in record.report.services}
     required = [service] if is_discovered(to) else [service, to]  # callers look up a Service only when they need it
     unknown = [f"{name}: no agent reports a service of this name" for name in required if name not in reported]
     if unknown:
         return unknown
-    callers = [record for record in fleet.agents.values() if record.state == "alive" and service in services_of(record)]
+    callers = [record for record in fleet.agents.values() if record.state == "alive" and service in record.report.services]
     refusals = await asyncio.gather(*(_refusal(record, service, to, fleet) for record in callers[:ASKED_MAX]))
     return refusals[:1] if all(refusals) else []
 
@@ -43,8 +42,6 @@ async def _refusal(record: AgentRecord, service: str, to: str, fleet: Fleet) -> 
         except AgentCommandError as error:
             if error.reason != "refused":
                 return ""
-            if CHECK_COMMAND in str(error):  # an agent up to 0.7 does not know the command
-                return f"{record.id}: version {record.version} cannot shift a discovered Service" if is_discovered(service) else ""
             if LOOKING_UP not in str(error) or asyncio.get_running_loop().time() > deadline:
                 return str(error)
         await asyncio.sleep(POLL_S)

@@ -16,7 +16,6 @@ from agent.coordinator.rollouts.model import HISTORY_MAX, ROLLOUTS, Phase, Resta
 from agent.coordinator.rollouts.preflight import obstacles
 from agent.coordinator.rollouts.restarts import Watch, advance, chosen
 from agent.coordinator.store.interfaces import Term
-from agent.coordinator.workloads.traffic import services_of
 from agent.core.control import topics
 from agent.core.routing.shift import Shift, is_discovered
 from agent.runtime.api.errors import NO, ApiError
@@ -141,7 +140,7 @@ class RolloutsPart(Part):
             applied |= {
                 agent for agent, version in fleet.acked(topics.DISCOVERED_SHIFTS).items() if version >= self._discovered_versions[name]
             }
-        callers = (record for record in fleet.agents.values() if record.state in (states or ("alive",)) and name in services_of(record))
+        callers = (record for record in fleet.agents.values() if record.state in (states or ("alive",)) and name in record.report.services)
         return [record.id for record in callers if record.id not in applied]
 
     async def step(self, rollout: Rollout, why: str, actor: str) -> None:

@@ -50,7 +50,7 @@ class Observations:
         for record in agents:
             if record.state == "left":
                 continue
-            if not record.sections:
+            if not record.report.has_arrived:
                 self._unknown += not record.draining
                 continue
             key = pod_key(record)
@@ -68,9 +68,9 @@ class Observations:
             self._by_name.setdefault(service, []).append(record)
 
     def _add_calls(self, record: AgentRecord, namespace: str) -> None:
-        for name, stats in record.sections.get("services", {}).items():
-            uncached_per_s = stats.get("requests_per_s", 0.0) * (1 - (stats.get("hit_ratio") or 0.0))
-            demand = Demand(max(uncached_per_s, 0.0), max(stats.get("in_flight", 0), 0), stats.get("tunnels_per_s", 0.0))
+        for name, stats in record.report.services.items():
+            uncached_per_s = stats.requests_per_s * (1 - (stats.hit_ratio or 0.0))
+            demand = Demand(max(uncached_per_s, 0.0), max(stats.in_flight, 0), stats.tunnels_per_s)
             self._calls.setdefault(without_port(name), []).append(_Calls(namespace, demand))
 
     def namespaces(self, name: str) -> tuple[str, ...]:

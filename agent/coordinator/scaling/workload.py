@@ -102,7 +102,7 @@ class Workload:
             return sum(known) if known else None
         if not known and self._demand is None:
             return None
-        upgrades = sum(replica.metric("replica.upgrades_per_s") or 0.0 for replica in serving if replica.is_reporting)
+        upgrades = sum(max(replica.report.replica.upgrades_per_s, 0.0) for replica in serving if replica.is_reporting)
         sent = self._demand.requests_per_s - self._demand.tunnels_per_s if self._demand is not None else 0.0
         return max(sum(known) - upgrades, sent, 0.0)
 

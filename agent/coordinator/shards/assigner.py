@@ -12,7 +12,7 @@ from agent.coordinator.audit import AuditEvent
 from agent.coordinator.part import Context, Part
 from agent.coordinator.record import AgentRecord, Happening
 from agent.coordinator.shards.controller import GUARD, ShardController
-from agent.coordinator.shards.owners import SECTION, sets
+from agent.coordinator.shards.owners import sets
 from agent.coordinator.shards.planner import Change, ShardPlanner
 from agent.coordinator.shards.policy import OperatorOverrides, PlacementHistory, ShardPolicy
 from agent.coordinator.shards.views import AppliedPlan
@@ -138,8 +138,8 @@ class ShardsPart(Part):
     def _on_agent(self, event: Happening, record: AgentRecord) -> None:
         """Trigger an evaluation, unless only the agent's load has changed."""
         if event == "reported":
-            reports = record.sections.get(SECTION, {})
-            state = [[name, one.get("up"), one.get("version"), one.get("busy"), one.get("address")] for name, one in reports.items()]
+            reports = record.report.shards
+            state = [[name, one.up, one.version, one.busy, one.address] for name, one in reports.items()]
             if state == self._reported.get(record.id, []):
                 return
             self._reported[record.id] = state

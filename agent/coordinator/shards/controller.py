@@ -7,7 +7,7 @@ serve reassigned shards.
 from typing import Final
 
 from agent.coordinator.fleet import Fleet
-from agent.coordinator.shards.owners import owners, sets, shard_report
+from agent.coordinator.shards.owners import owners, sets
 from agent.coordinator.shards.planner import Change, Owner, ShardPlanner
 from agent.coordinator.shards.policy import OperatorOverrides, PlacementHistory, ShardPolicy
 from agent.coordinator.workloads.pods import PodDirectory
@@ -73,7 +73,7 @@ class ShardController:
         if not refresh and name in self._loads:
             return self._loads[name]
         live = [record for record in self.fleet.agents.values() if record.state in ("alive", "suspect")]
-        reports = [report for record in live if (report := shard_report(record, name)) is not None]
+        reports = [report for record in live if (report := record.report.shards.get(name)) is not None]
         base = base_rate(self.planners[name].policy.tolerance) * len(reports)
         found = self._loads[name] = Loads(gathered(reports), base) if reports else self._no_load
         return found
@@ -81,7 +81,7 @@ class ShardController:
     def rate(self, name: str, agent: str) -> float:
         """Return one owner's requests per second."""
         record = self.fleet.agents.get(agent)
-        report = shard_report(record, name) if record is not None else None
+        report = record.report.shards.get(name) if record is not None else None
         return sum(gathered([report]).values()) if report is not None else 0.0
 
     # -- changes

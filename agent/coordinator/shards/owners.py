@@ -1,32 +1,19 @@
 """Finds the eligible owners of a shard set in the `shards` section of agent reports."""
 
 from collections.abc import Iterable, Mapping
-from typing import Any, Final
-
-import msgspec
 
 from agent.coordinator.record import AgentRecord
 from agent.coordinator.shards.planner import Owner
 from agent.coordinator.workloads.pods import PodDirectory
 from agent.coordinator.workloads.replica import replica_of
-from agent.core.control.sections import ShardReport
 from agent.core.placement.document import ShardMap
 from agent.core.placement.handover import HeldSlots
 from agent.core.placement.model import Member
 
-SECTION: Final = "shards"
-RESETS: Final = "shard_resets"
-
-
-def shard_report(record: AgentRecord, name: str) -> dict[str, Any] | None:
-    """Return the agent's report for the set, or None if it cannot own its shards."""
-    found: dict[str, Any] | None = record.sections.get(SECTION, {}).get(name)
-    return found
-
 
 def sets(agents: Iterable[AgentRecord]) -> set[str]:
     """Sets that some agent can own shards of."""
-    return {name for record in agents for name in record.sections.get(SECTION, ())}
+    return {name for record in agents for name in record.report.shards}
 
 
 def owners(
@@ -40,12 +27,12 @@ def owners(
     places = {place.id: place for place in known.places} if known is not None else {}
     found = {}
     for agent, record in agents.items():
-        section = shard_report(record, name)
+        report = record.report.shards.get(name)
         place = places.get(agent)
-        if section is not None:
-            report, replica = msgspec.convert(section, ShardReport), replica_of(record, pods)
+        if report is not None:
+            replica = replica_of(record, pods)
             suspects = report.suspects
-            if suspects is not None and record.state == "dead" and agent in places:
+            if record.state == "dead" and agent in places:
                 suspects = _reset_slots(agents.values(), name, report.address)
             found[agent] = Owner(
                 member=Member(agent, record.zone, report.address, report.weight, draining=replica.is_leaving),
@@ -55,16 +42,16 @@ def owners(
                 knows=knows.get(agent, 0),
                 namespace=replica.namespace,
                 started_at=record.started_at,
-                has_shards=report.version > 0 if report.owns is None else report.owns,
+                has_shards=report.owns,
                 suspects=suspects,
             )
-        elif place is not None and place.address and not record.sections:
+        elif place is not None and place.address and not record.report.has_arrived:
             member = Member(agent, place.zone, place.address, draining=record.draining)
-            found[agent] = Owner(member, record.state, knows=knows.get(agent, 0), suspects=())
+            found[agent] = Owner(member, record.state, knows=knows.get(agent, 0))
     return found
 
 
 def _reset_slots(callers: Iterable[AgentRecord], name: str, address: str) -> tuple[int, ...]:
     """Return the slots of the requests that an owner's agent cut off when it died. Only its callers can tell."""
-    slots = (slot for record in callers for slot in record.sections.get(RESETS, {}).get(name, {}).get(address, ()))
+    slots = (slot for record in callers for slot in record.report.shard_resets.get(name, {}).get(address, ()))
     return tuple(dict.fromkeys(slots))

@@ -41,8 +41,8 @@ class Owner(Struct, frozen=True):
     """0 until the agent has reported."""
     has_shards: bool = False
     """Whether it owns slices by its own map, which a coordinator without state does not know."""
-    suspects: tuple[int, ...] | None = None
-    """The slots of the requests that its crash cut off. None for an agent up to 0.7, which does not tell."""
+    suspects: tuple[int, ...] = ()
+    """The slots of the requests that its crash cut off."""
 
     @property
     def is_live(self) -> bool:
@@ -267,15 +267,10 @@ class ShardPlanner:
             up = owner.up and owner.state != "dead"
             is_planned = owner.state == "left" or owner.member.draining
             if was_up.get(name, False) and not up and not is_planned and self.map is not None:
-                found.append(OwnerCrash(name, wall, _suspected_ranges(self.map, owner)))
+                ranges = tuple((slot, slot + 1) for slot in owner.suspects[:SUSPECTS_MAX])
+                found.append(OwnerCrash(name, wall, ranges))
             self._up[name] = up
         if found:
             deaths = recent((*self.remembered.deaths, *found), wall, self.policy.quarantine_window)
             self.remembered = replace(self.remembered, deaths=deaths)
         return bool(found)
-
-
-def _suspected_ranges(known: ShardMap, owner: Owner) -> tuple[tuple[int, int], ...]:
-    if owner.suspects is not None:
-        return tuple((slot, slot + 1) for slot in owner.suspects[:SUSPECTS_MAX])
-    return tuple((one.start, one.end) for one in known.slices() if owner.member.id in one.owners and one.generation <= owner.knows)

@@ -4,87 +4,24 @@ import asyncio
 import os
 import re
 from collections.abc import Callable, Mapping
-from datetime import datetime
 from pathlib import Path
 from time import monotonic
 from typing import Final
 
-from msgspec import Struct, field
+from msgspec import Struct
 
 from agent.coordinator.scaling.config import KubernetesApi
+from agent.coordinator.workloads.pod import Pod
 from agent.runtime.kubernetes import Kubernetes, own_cluster
 from agent.runtime.log import Logger
-from agent.runtime.reflector import Key, Metadata, Reflector, Resource
+from agent.runtime.reflector import Key, Reflector
 
 STALE_S: Final = 30.0
 """Pods are unknown once their watch has failed for this long."""
 UNUSED_S: Final = 600.0
 NAMESPACES_MAX: Final = 256
-FIRST_READINESS_S: Final = 30.0
-"""A pod whose Ready condition last changed this soon after its start has never been ready, as the HPA assumes."""
 NAMESPACE: Final = re.compile("[a-z0-9-]{1,63}")
 _REQUIREMENT: Final = re.compile(r"\s*(!?)([\w./-]+)\s*(?:(==?|!=)\s*([\w.-]*)|\s(in|notin)\s*\(([^)]*)\))?\s*(?:,|$)")
-
-
-class _Metadata(Metadata):
-    deletion_timestamp: datetime | None = None
-
-    def __post_init__(self) -> None:
-        self.annotations = {}  # every label stays, since a selector can name any
-
-
-class _Condition(Struct, rename="camel"):
-    type: str
-    status: str
-    last_transition_time: datetime | None = None
-
-
-class _Status(Struct, rename="camel"):
-    phase: str = ""
-    start_time: datetime | None = None
-    conditions: tuple[_Condition, ...] = ()
-
-    def __post_init__(self) -> None:
-        self.conditions = tuple(one for one in self.conditions if one.type == "Ready")
-
-
-class Pod(Resource):
-    metadata: _Metadata
-    status: _Status = field(default_factory=_Status)
-
-    @property
-    def is_deleted(self) -> bool:
-        return self.metadata.deletion_timestamp is not None
-
-    @property
-    def is_pending(self) -> bool:
-        return self.status.phase == "Pending"
-
-    @property
-    def has_ended(self) -> bool:
-        return self.status.phase in ("Succeeded", "Failed")
-
-    @property
-    def is_ready(self) -> bool:
-        return any(one.status == "True" for one in self.status.conditions)
-
-    @property
-    def started_at(self) -> float | None:
-        """Unix time."""
-        return self.status.start_time.timestamp() if self.status.start_time is not None else None
-
-    @property
-    def readiness_changed_at(self) -> float | None:
-        """Unix time."""
-        return next((one.last_transition_time.timestamp() for one in self.status.conditions if one.last_transition_time), None)
-
-    @property
-    def has_been_ready(self) -> bool:
-        if self.is_ready:
-            return True
-        started_at, changed_at = self.started_at, self.readiness_changed_at
-        return started_at is not None and changed_at is not None and changed_at >= started_at + FIRST_READINESS_S
-
 
 Pods = Mapping[Key, Pod]
 
@@ -148,6 +85,11 @@ class PodDirectory:
         """Whether the first list of the namespace's pods has neither arrived nor failed."""
         watch = self._watches.get(namespace)
         return watch is not None and not watch.reflector.synced and not watch.reflector.stale_for()
+
+    def is_lost(self, namespace: str) -> bool:
+        """Whether the namespace's pods were known, and their watch has now been failing for `STALE_S`."""
+        watch = self._watches.get(namespace)
+        return watch is not None and watch.reflector.synced and watch.reflector.stale_for() >= STALE_S
 
     def _start(self, namespace: str) -> _Watch | None:
         if self._reflector_for is None or not NAMESPACE.fullmatch(namespace):

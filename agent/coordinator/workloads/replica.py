@@ -1,11 +1,13 @@
 """The record of one replica of an application, from its pod and its agent. Either may be unknown."""
 
-from typing import Any, Final, Literal
+from typing import Final, Literal
 
 from msgspec import Struct
 
 from agent.coordinator.record import AgentRecord
-from agent.coordinator.workloads.pods import NAMESPACE, Pod, PodDirectory
+from agent.coordinator.report import AgentReport
+from agent.coordinator.workloads.pod import Pod
+from agent.coordinator.workloads.pods import PodDirectory
 from agent.runtime.reflector import Key
 
 Phase = Literal["starting", "ready", "unready", "terminating", "gone"]
@@ -25,6 +27,11 @@ class Replica(Struct, frozen=True):
     pod: Pod | None = None
 
     @property
+    def report(self) -> AgentReport:
+        """Its agent's last report, which is empty without an agent."""
+        return self.agent.report if self.agent is not None else AgentReport()
+
+    @property
     def is_leaving(self) -> bool:
         """Whether it is stopping or has stopped as planned. A crash does not count."""
         return self.phase in ("terminating", "gone")
@@ -36,13 +43,13 @@ class Replica(Struct, frozen=True):
     @property
     def application_is_ready(self) -> bool:
         """Unlike `phase`, this stays true while a terminating replica serves. It ignores an agent that only waits for its shard map."""
-        if self.section("replica").get("application", "healthy") != "healthy":
+        if self.report.replica.application != "healthy":
             return False
         return self.pod is None or self.pod.is_ready or self.is_leaving
 
     @property
     def is_reporting(self) -> bool:
-        return self.agent is not None and self.agent.state == "alive" and bool(self.agent.sections)
+        return self.agent is not None and self.agent.state == "alive" and self.report.has_arrived
 
     @property
     def is_lost(self) -> bool:
@@ -54,41 +61,33 @@ class Replica(Struct, frozen=True):
         """Whether it fails its health check, fails requests, or takes requests and answers none."""
         if self.phase == "unready":
             return True
-        ingress = self.section("services").get("application", {})
-        errors, finished = ingress.get("errors_per_s", 0), ingress.get("requests_per_s", 0)
-        if errors and errors >= FAILING_SHARE * finished:
+        ingress = self.report.services.get("application")
+        if ingress is None:
+            return False
+        if ingress.errors_per_s and ingress.errors_per_s >= FAILING_SHARE * ingress.requests_per_s:
             return True
-        return bool(ingress.get("in_flight") and self.metric("requests") and ingress.get("p50_ms") is None and not finished)
-
-    def section(self, name: str) -> dict[str, Any]:
-        """Return a section of the agent's last report, or nothing."""
-        found = self.agent.sections.get(name) if self.agent is not None else None
-        return found if isinstance(found, dict) else {}
+        return bool(ingress.in_flight and self.metric("requests") and ingress.p50_ms is None and not ingress.requests_per_s)
 
     def metric(self, name: str) -> float | None:
         """Look up a metric of the application by name, or any reported number by path, such as `vitals.loop_lag_ms`."""
         section, _, member = name.rpartition(".")
-        value = (self.section(section) if section else self.section("replica").get("metrics", {})).get(member)
+        members = self.report.raw.get(section) if section else self.report.replica.metrics
+        value = members.get(member) if isinstance(members, dict) else None
         if isinstance(value, bool) or not isinstance(value, int | float):
             return None
         return float(value) if 0 <= value < float("inf") else None
 
 
 def service_of(agent: AgentRecord) -> str:
-    return str(agent.sections.get("replica", {}).get("service", ""))
+    return agent.report.replica.service
 
 
 def pod_key(agent: AgentRecord) -> Key:
     """Return the namespace and name of the agent's pod. The namespace is empty if it is unknown."""
-    report = agent.sections.get("replica", {})
-    pod, _, namespace = agent.id.rpartition(".")
-    if report.get("namespace"):
-        return report["namespace"], report.get("pod") or agent.id.removesuffix(f".{report['namespace']}")
-    # An agent up to 0.7 names no pod. Only the injector gives it a capacity, and its ID is then POD.NAMESPACE.
-    is_injected = any(name.endswith("_capacity") for name in report.get("metrics", ()))
-    if is_injected and pod and NAMESPACE.fullmatch(namespace):
-        return namespace, pod
-    return "", agent.id
+    report = agent.report.replica
+    if not report.namespace:
+        return "", agent.id
+    return report.namespace, report.pod or agent.id.removesuffix(f".{report.namespace}")
 
 
 def replica_of(agent: AgentRecord, directory: PodDirectory | None = None) -> Replica:
@@ -126,9 +125,9 @@ def _phase_by_agent(agent: AgentRecord) -> Phase:
         return "gone"
     if agent.draining:
         return "terminating"
-    application = agent.sections.get("replica", {}).get("application")
+    application, state = agent.report.replica.application, agent.report.state
     if application == "unhealthy":
         return "unready"
-    if application == "starting" or agent.sections.get("state", {}).get("ready") is False:
+    if application == "starting" or (state is not None and not state.ready):
         return "starting"
     return "ready"

@@ -61,6 +61,21 @@ class RoomsReport(Struct, frozen=True, kw_only=True):
     updates: int = 0
 
 
+class DocumentPeer(Struct, frozen=True):
+    name: str
+    reachable: bool
+    staleness_s: float
+
+
+class DocumentsReport(Struct, frozen=True):
+    """The fields of the section `documents` that bear on health."""
+
+    error: str
+    lag_ms: float | None
+    replicas: list[DocumentPeer]
+    differing: int = 0
+
+
 def latest_by_group(reports: Iterable[ConsensusReport]) -> list[ConsensusReport]:
     """Each group as its most advanced member sees it."""
     latest = {(report.group, report.id): report for report in sorted(reports, key=lambda report: (report.term, report.commit))}

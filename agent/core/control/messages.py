@@ -113,8 +113,8 @@ class Welcome(Struct, frozen=True, array_like=True, tag=16, gc=False):
 class Redirect(Struct, frozen=True, array_like=True, tag=17, gc=False):
     """Rejects a registration.
 
-    `reason` is not_leader, full, version, twice or stale. `places` holds the leader's addresses if known, and `after_s` is the minimum
-    retry delay.
+    `reason` is not_leader, full, version, twice or stale, or a sentence for the operator if the agent's release is too old. `places` holds
+    the leader's addresses if known, and `after_s` is the minimum retry delay.
     """
 
     reason: Name

@@ -1,12 +1,11 @@
-"""The schemas of agent report sections (`AgentRecord.sections`).
+"""The schemas of agent report sections (`agent.coordinator.report`).
 
 Numbers are rounded so noise produces no deltas. Counters (`requests`, `errors`, `latency`, …) are cumulative since start, so
 differences stay exact when reports are missed.
 """
 
-from typing import Annotated, Any, Final, Literal
+from typing import Annotated, Literal
 
-import msgspec
 from msgspec import Meta, Struct
 
 from agent.core.control.latency import BUCKETS
@@ -26,7 +25,7 @@ class Vitals(Struct, frozen=True, kw_only=True):
     connections: int = 0
     """Open client connections."""
     process_cpu: float | None = None
-    """CPU use of the agent process, in cores. Older agents report neither this nor the next field."""
+    """CPU use of the agent process, in cores."""
     process_memory_bytes: int | None = None
 
 
@@ -38,7 +37,7 @@ class ServiceReport(Struct, frozen=True, kw_only=True):
     errors_per_s: float = 0.0
     """5xx responses from the upstream or the agent, gRPC server errors and broken streams."""
     p50_ms: float | None = None
-    """Time to the first byte, or None without requests. Agents up to 0.7 report the upper bound of a `latency` bucket."""
+    """Time to the first byte, or None without requests."""
     p99_ms: float | None = None
     hit_ratio: float | None = None
     """Hits as a fraction of cache lookups. None without lookups."""
@@ -59,7 +58,7 @@ class ServiceReport(Struct, frozen=True, kw_only=True):
     duration_s: float = 0.0
     """The sum of all requests' durations."""
     rejected: int = 0
-    """An upstream's 4xx responses, and their gRPC counterparts. Agents up to 0.7 report neither this nor the next fields."""
+    """An upstream's 4xx responses, and their gRPC counterparts."""
     abandoned: int = 0
     """Requests whose client gave up while the upstream was silent."""
     dropped: int = 0
@@ -105,7 +104,7 @@ class ReplicaReport(Struct, frozen=True, kw_only=True):
     service: str = ""
     """Empty if no service name is configured."""
     namespace: str = ""
-    """Empty outside Kubernetes. Agents up to 0.7 report neither this nor the next two fields."""
+    """Empty outside Kubernetes."""
     pod: str = ""
     application: ApplicationState = "healthy"
     """It is starting until it first accepts a connection and passes its health check."""
@@ -134,35 +133,20 @@ class ShardReport(Struct, frozen=True, kw_only=True):
     weight: Annotated[float, Meta(gt=0, le=1000)] = 1.0
     hot: tuple[tuple[Slot, float], ...] = ()
     slices: tuple[tuple[Slot, int, float], ...] = ()
-    owns: bool | None = None
-    """Whether that map gives the agent any slice. Agents up to 0.7 report neither this nor the next field."""
-    suspects: tuple[Slot, ...] | None = None
+    owns: bool = False
+    """Whether that map gives the agent any slice."""
+    suspects: tuple[Slot, ...] = ()
     """The slots of recent requests that the application failed to finish, which are to blame if it is down."""
 
 
-KINDS: Final[dict[str, Any]] = {
-    "vitals": Vitals,
-    "services": dict[str, ServiceReport],
-    "first_bytes": dict[str, FirstBytes],
-    "cache": CacheReport,
-    "config": Configuration,
-    "state": State,
-    "replica": ReplicaReport,
-    "shards": dict[Annotated[str, Meta(pattern=rf"^{PLAIN_NAME.pattern}\Z")], ShardReport],
-    "shard_resets": dict[str, dict[str, tuple[Slot, ...]]],
-}
+SetName = Annotated[str, Meta(pattern=rf"^{PLAIN_NAME.pattern}\Z")]
 
 
-def misread(picture: dict[str, Any]) -> dict[str, str]:
-    """Return the validation error of each malformed section. Consumers rely on the other sections being valid."""
-    found = {}
-    for name, kind in KINDS.items():
-        if name in picture:
-            try:
-                msgspec.convert(picture[name], kind)
-            except msgspec.ValidationError as error:
-                found[name] = str(error)
-    return found
+def is_placeholder(section: object) -> bool:
+    """Whether the agent sent a marker instead of the section, which it failed to read or found too large."""
+    if not isinstance(section, dict) or len(section) != 1:
+        return False
+    return section.get("fault") is True or isinstance(section.get("too_large_bytes"), int)
 
 
 class ApplicationMetrics(Struct, frozen=True, kw_only=True):

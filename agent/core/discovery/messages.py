@@ -6,7 +6,7 @@ from msgspec import Meta, Struct
 
 PATH: Final = "/v1/discovery"
 VERSION: Final = 2
-"""Of the route fields that an agent understands. Agents of the first version do not send it."""
+"""Of the route fields that an agent understands. The injector of 0.8 omits some for an agent that sends no version."""
 SUBSCRIPTIONS_MAX: Final = 4096
 """Per agent."""
 HOST_LENGTH_MAX: Final = 254

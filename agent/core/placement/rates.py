@@ -5,6 +5,7 @@ from heapq import nlargest
 from math import exp, log
 from typing import Any, Final
 
+from agent.core.control.sections import ShardReport
 from agent.core.placement.slots import SLOTS
 from agent.core.placement.table import SlotTable
 
@@ -71,24 +72,17 @@ def _rounded(rate: float) -> float:
     return float(f"{rate:.2g}")
 
 
-def gathered(reports: Iterable[Mapping[str, Any]]) -> dict[int, float]:
-    """Sum the owners' reported rates by slot, ignoring malformed rows."""
+def gathered(reports: Iterable[ShardReport]) -> dict[int, float]:
+    """Sum the owners' reported rates by slot, ignoring impossible rates and ranges."""
     found: dict[int, float] = {}
     for report in reports:
-        hot: dict[int, float] = dict(_rows(report.get("hot"), 2))
+        hot = {slot: rate for slot, rate in report.hot if 0.0 <= rate < RATE_MAX}
         for slot, rate in hot.items():
             found[slot] = found.get(slot, 0.0) + rate
-        for start, end, rate in _rows(report.get("slices"), 3):
+        for start, end, rate in report.slices:
+            if end > SLOTS or not 0.0 <= rate < RATE_MAX:
+                continue
             others = [slot for slot in range(start, end) if slot not in hot]
             for slot in others:
                 found[slot] = found.get(slot, 0.0) + rate / len(others)
     return found
-
-
-def _rows(value: Any, length: int) -> Iterable[Any]:
-    """Yield the valid rows, each consisting of slot numbers followed by a rate."""
-    for row in value if isinstance(value, list) else ():
-        if not isinstance(row, list) or len(row) != length or not isinstance(row[-1], int | float) or not 0.0 <= row[-1] < RATE_MAX:
-            continue
-        if all(type(slot) is int for slot in row[:-1]) and 0 <= row[0] < SLOTS and row[-2] <= SLOTS:
-            yield tuple(row)

@@ -1,18 +1,25 @@
 """Gives the coordinator's console the status of cells that an agent reports."""
 
 from collections.abc import Iterable
-from contextlib import suppress
+from typing import Final
 
-import msgspec
 from aiohttp import web
 
 from agent.cells.responses import CellsStatus, CellStatus
-from agent.coordinator.part import Part, Route
+from agent.coordinator.part import Context, Part, Route
+from agent.coordinator.record import live_reports
+from agent.coordinator.report import Section
 from agent.core.schema import Schema, array, operation, response_schema
+
+SECTION: Final = Section("cells", CellsStatus)
 
 
 class CellsPart(Part):
     name = "cells"
+
+    def __init__(self, context: Context) -> None:
+        super().__init__(context)
+        context.fleet.sections.add(SECTION)
 
     def routes(self) -> Iterable[Route]:
         return (Route("GET", "/v1/cells", "viewer", self.cells, operation("Each cell's users and headroom", {200: "Cells"})),)
@@ -21,8 +28,7 @@ class CellsPart(Part):
         return {"Cells": array(response_schema(CellStatus))}
 
     async def cells(self, request: web.Request) -> web.Response:
-        for record in self.context.fleet.agents.values():
-            if record.state == "alive" and (report := record.sections.get("cells")):
-                with suppress(msgspec.ValidationError):
-                    return web.json_response(msgspec.convert(report, CellsStatus)["cells"])
+        for report in live_reports(self.context.fleet.agents.values()).values():
+            if (status := report.get(SECTION)) is not None:
+                return web.json_response(status["cells"])
         return web.json_response([])

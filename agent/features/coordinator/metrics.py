@@ -40,7 +40,7 @@ _STREAM.counter(
 _STREAM.counter("pilotfish_coordinator_entries", "Authenticated agent connections", lambda transport: transport.counters.opened)
 _REPLICA.counter(
     "pilotfish_coordinator_agents_redirected",
-    "Agents redirected or rejected: not_leader, full, version, stale, twice",
+    "Agents redirected or rejected: not_leader, full, version, release (too old), stale, twice",
     lambda coordinator: sorted(coordinator.fleet.refused.items()),
     by="reason",
 )

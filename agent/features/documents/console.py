@@ -1,21 +1,26 @@
 """Gives the coordinator's console the replication status that agents report."""
 
 from collections.abc import Iterable
-from contextlib import suppress
 from typing import Final
 
-import msgspec
 from aiohttp import web
 
-from agent.coordinator.part import Part, Route
+from agent.coordinator.part import Context, Part, Route
+from agent.coordinator.record import live_reports
+from agent.coordinator.report import Section
 from agent.core.schema import TEXT, Schema, array, fields, operation, response_schema
 from agent.documents.stats import ReplicaStatus
 
 ROWS_MAX: Final = 200
+SECTION: Final = Section("documents", ReplicaStatus)
 
 
 class ReplicationPart(Part):
     name = "replication"
+
+    def __init__(self, context: Context) -> None:
+        super().__init__(context)
+        context.fleet.sections.add(SECTION)
 
     def routes(self) -> Iterable[Route]:
         summary = f"Lag, backlog and conflicts of up to {ROWS_MAX} document replicas"
@@ -25,9 +30,6 @@ class ReplicationPart(Part):
         return {"Replication": array(fields(agent=TEXT, **response_schema(ReplicaStatus)["properties"]))}
 
     async def replicas(self, request: web.Request) -> web.Response:
-        rows = []
-        for record in self.context.fleet.agents.values():
-            if record.state == "alive" and (report := record.sections.get("documents")):
-                with suppress(msgspec.ValidationError):
-                    rows.append({"agent": record.id, **msgspec.convert(report, ReplicaStatus)})
+        reports = live_reports(self.context.fleet.agents.values())
+        rows = [{"agent": agent, **status} for agent, report in reports.items() if (status := report.get(SECTION)) is not None]
         return web.json_response(sorted(rows, key=lambda row: (row["region"], row["agent"]))[:ROWS_MAX])

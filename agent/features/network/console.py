@@ -1,16 +1,20 @@
 """Gives the coordinator's console the status that gateways report."""
 
 from collections.abc import Iterable
+from typing import Final
 
 import msgspec
 from aiohttp import web
 
-from agent.coordinator.console.components import sections
 from agent.coordinator.part import Context, Part, Route
+from agent.coordinator.record import live_reports
+from agent.coordinator.report import Section
 from agent.core.control.health import Finding
 from agent.core.schema import TEXT, Schema, array, fields, operation, response_schema
 from agent.core.text import plural
 from agent.network.status import GatewayStatus
+
+SECTION: Final = Section("network", GatewayStatus)
 
 
 class NetworkPart(Part):
@@ -18,10 +22,12 @@ class NetworkPart(Part):
 
     def __init__(self, context: Context) -> None:
         super().__init__(context)
+        context.fleet.sections.add(SECTION)
         context.checks["network"] = self._check_health
 
     def _reports(self) -> dict[str, GatewayStatus]:
-        return dict(sections(self.context.fleet.agents.values(), "network", GatewayStatus))
+        reports = live_reports(self.context.fleet.agents.values())
+        return {agent: status for agent, report in reports.items() if (status := report.get(SECTION)) is not None}
 
     def _check_health(self) -> Finding | None:
         gateways = self._reports().values()

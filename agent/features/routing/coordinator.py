@@ -1,12 +1,14 @@
 """Registers the balancing model with the coordinator's trainer, and adds up the fleet's model traffic."""
 
 from collections.abc import Iterable
-from contextlib import suppress
+from typing import Final
 
 import msgspec
 from aiohttp import web
 
 from agent.coordinator.part import Context, Part, Route
+from agent.coordinator.record import live_reports
+from agent.coordinator.report import Section
 from agent.core.models.lifecycle import Lifecycle
 from agent.core.schema import (
     Schema,
@@ -16,12 +18,15 @@ from agent.core.schema import (
 from agent.features.routing.model import BALANCING_MODEL
 from agent.proxy.inference.core.summary import ModelReport, ModelSummary, summarize
 
+SECTION: Final = Section("inference", list[ModelReport])
+
 
 class BalancingPart(Part):
     name = "balancing"
 
     def __init__(self, context: Context) -> None:
         super().__init__(context)
+        context.fleet.sections.add(SECTION)
         context.models[BALANCING_MODEL.name] = Lifecycle(BALANCING_MODEL)
 
     def routes(self) -> Iterable[Route]:
@@ -33,12 +38,9 @@ class BalancingPart(Part):
 
     async def _model_traffic(self, request: web.Request) -> web.Response:
         groups: dict[tuple[str, str, str], list[ModelReport]] = {}
-        for record in self.context.fleet.agents.values():
-            if record.state != "alive" or not (section := record.sections.get("inference")):
-                continue
-            own = record.sections.get("replica", {}).get("service") or record.id
-            with suppress(msgspec.ValidationError):
-                for report in msgspec.convert(section, list[ModelReport]):
-                    key = (own, report.model, "server") if report.service == "application" else (report.service, report.model, "client")
-                    groups.setdefault(key, []).append(report)
+        for agent, report in live_reports(self.context.fleet.agents.values()).items():
+            own = report.replica.service or agent
+            for calls in report.get(SECTION) or ():
+                key = (own, calls.model, "server") if calls.service == "application" else (calls.service, calls.model, "client")
+                groups.setdefault(key, []).append(calls)
         return web.json_response(msgspec.to_builtins([summarize(*key, groups[key]) for key in sorted(groups)]))

@@ -288,20 +288,3 @@ def merge_routes(translations: Iterable[Translation]) -> list[dict[str, Any]]:
     groups = sorted((group for translation in translations for group in translation.routes), key=specificity, reverse=True)
     routes = [route for group in groups for route in group.routes]
     return [*routes, {"name": "unmatched", "respond": {"status": 404, "body": "no HTTPRoute rule matches\n"}}] if routes else []
-
-
-def for_first_version(routes: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
-    """The routes as an agent of version 0.2 got them. One unknown field would make it ignore the Service's whole policy."""
-    kept = []
-    for route in routes:
-        split, redirect = route.get("split", ()), route.get("redirect", {})
-        has_filters = any(part.keys() & {"request_headers", "response_headers"} for part in split)
-        if has_filters or "query" in route.get("match", ()) or "prefix" in redirect:
-            continue
-        route = {name: value for name, value in route.items() if name != "mirror"}
-        if split:
-            route["split"] = [{"service": part["service"], "weight": part["weight"]} for part in split]
-        if redirect:
-            route["redirect"] = {name: value for name, value in redirect.items() if name != "port"}
-        kept.append(route)
-    return kept

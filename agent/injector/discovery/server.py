@@ -14,7 +14,6 @@ from agent.core.host_port import host_and_port, join_address
 from agent.injector.cluster_domain import cluster_domain
 from agent.injector.constants import MTLS
 from agent.injector.discovery.catalog import Catalog, Term
-from agent.injector.discovery.http_routes import for_first_version
 from agent.injector.discovery.objects import EndpointSlice, GrpcRoute, HttpRoute, Node, Pod, Service
 from agent.injector.discovery.status import GATEWAY_API, StatusWriter
 from agent.runtime.kubernetes import Kubernetes
@@ -34,8 +33,8 @@ RESERVED_BYTES: Final = 96 * 1024 * 1024
 BATCH_S: Final = 0.05
 """Changes within this time are sent as one."""
 
-Query = tuple[str, str, int, bool]
-"""The caller's namespace, the destination's host and port, and whether the caller understands only the first version of routes."""
+Query = tuple[str, str, int]
+"""The caller's namespace, and the destination's host and port."""
 
 
 class _Topic:
@@ -162,7 +161,7 @@ class DiscoveryServer:
                     break
                 subscription = msgspec.json.decode(message.data, type=Subscription)
                 change = self._unsubscribe if subscription.cancel else self._subscribe
-                change(stream, (namespace, subscription.host, subscription.port, "version" not in request.query))
+                change(stream, (namespace, subscription.host, subscription.port))
         except ValueError as error:
             await stream.socket.close(code=WSCloseCode.POLICY_VIOLATION, message=str(error).encode("ascii", "replace")[:120])
         finally:
@@ -220,11 +219,7 @@ class DiscoveryServer:
                 await asyncio.sleep(0)
 
     def _refresh(self, topic: _Topic) -> None:
-        namespace, host, port, is_first_version = topic.query
-        resolution, terms = self._catalog.resolve(namespace, host, port)
-        if is_first_version and resolution.service:
-            config = resolution.services[resolution.service].config
-            config["routes"] = for_first_version(config["routes"])
+        resolution, terms = self._catalog.resolve(*topic.query)
         self._track(topic, terms)
         if self._stale:
             resolution.stale = True

@@ -1,11 +1,15 @@
 """Agents and a coordinator on real sockets, in one process."""
 
+import json
 from pathlib import Path
 
+from agent.control.client import ControlClient, Identity
 from agent.control.document_cache import DocumentCache
+from agent.coordinator.fleet import Fleet
+from agent.coordinator.stream import AgentStream
 from agent.core.control.messages import Redirect
 from agent.runtime.log import Logger
-from tests.harness.coordinator.control import QUICK, Coordinator, agent, run
+from tests.harness.coordinator.control import KEY, QUICK, Coordinator, agent, run
 from tests.harness.wait import until
 
 
@@ -21,12 +25,12 @@ def test_agent_reports_and_receives_documents_and_a_lease() -> None:
         head.fleet.publish("shards", b"first")
         one.start({"admin": "127.0.0.1:1"})
         await until(lambda: heard == [b"first"], "the document that was there before the agent")
-        await until(lambda: head.fleet.agents["one"].sections == {"vitals": load}, "its report")
+        await until(lambda: head.fleet.agents["one"].report.raw == {"vitals": load}, "its report")
         assert head.happened == [("joined", "one")]
         load["services"] = {"api": {"rps": 1}}
         version = head.fleet.publish("shards", b"second")
         await until(lambda: head.fleet.acked("shards") == {"one": version}, "the second document")
-        await until(lambda: head.fleet.agents["one"].sections["vitals"] == load, "what changed")
+        await until(lambda: head.fleet.agents["one"].report.raw["vitals"] == load, "what changed")
         before = one.lease_until
         assert before > 0.0
         await until(lambda: one.lease_until > before, "a longer lease")
@@ -178,3 +182,23 @@ def test_invalid_coordinator_address_is_skipped() -> None:
         await head.stream.stop()
 
     run(work)
+
+
+def test_an_agent_that_is_too_old_is_refused_and_both_ends_log_the_remedy(capfd) -> None:
+    async def work() -> None:
+        fleet = Fleet(timings=QUICK, name="head")
+        stream = AgentStream(fleet, "head", Logger("info"), lambda: (KEY,))
+        await stream.start(("127.0.0.1", 0))
+        fleet.lead(1)
+        identity = Identity("old", "eu", "a", "0.0.1", 1.0)
+        old = ControlClient(identity, lambda: [stream.transport.place], lambda: 0.1, Logger("info"), lambda: (KEY,))
+        old.start({})
+        await until(lambda: old.losses, "the refusal")
+        assert not fleet.agents and fleet.refused["release"] and old.status_json()["lease_s"] == 0
+        await old.stop()
+        await stream.stop()
+
+    run(work)
+    texts = {line["event"]: line.get("text", "") for line in map(json.loads, capfd.readouterr().err.splitlines())}
+    assert "old runs version 0.0.1" in texts["agent_refused"] and "this agent runs version 0.0.1" in texts["coordinator_lost"]
+    assert "or stop them all" in texts["agent_refused"] and "or stop them all" in texts["coordinator_lost"]

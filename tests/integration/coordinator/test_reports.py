@@ -27,7 +27,7 @@ BAD = (
     carts(busy=["x"], hot=[["x"]]),
     {"shards": {"x" * 600: {}, "../carts": {}, "other": 7}},
     {"shards": {"fault": True}, "services": {"fault": True}},
-    {"services": 5, "vitals": [], "state": 1, "config": None, "replica": "x"},
+    {"services": 5, "vitals": [], "state": 1, "config": "x", "replica": "x"},
     {"services": {"web": {"requests_per_s": "x", "latency": "x"}}},
     {"services": {"web": {"requests_per_s": 1.0, "latency": [1] * 90}}},
 )
@@ -65,7 +65,7 @@ def test_malformed_reports_do_not_affect_other_agents() -> None:
         assert fleet.misread == {"shards": 5, "services": 3, "vitals": 1, "state": 1, "config": 1, "replica": 1}
 
 
-def test_returning_agent_is_no_longer_buried() -> None:
+def test_returning_agent_is_no_longer_removed() -> None:
     """Otherwise its next silence would reassign its shards, despite `silent_owners: keep`."""
     with Replicas() as alone:
         fleet = alone.each["a"].fleet

@@ -3,6 +3,7 @@
 import pytest
 
 from agent.coordinator.record import AgentRecord
+from agent.coordinator.report import decode
 from agent.coordinator.rollouts import runner
 from tests.harness.coordinator.api import Replicas
 from tests.harness.coordinator.processes import ask
@@ -14,7 +15,7 @@ def test_oldest_finished_rollout_is_evicted(monkeypatch: pytest.MonkeyPatch) -> 
     monkeypatch.setattr(runner, "ROLLOUTS_MAX", 2)
     with Replicas("a") as head:
         services = {name: {"requests": 0} for name in ("one", "two", "three", "new")}
-        head.each["a"].context.fleet.agents["shop"] = AgentRecord("shop", sections={"services": services})
+        head.each["a"].context.fleet.agents["shop"] = AgentRecord("shop", report=decode({"services": services}))
 
         def call(method: str, path: str) -> int:
             return ask(head.address(), method, f"/v1/rollouts/{path}", {"to": "new"} if method == "PUT" else None, **ADMIN)[0]

@@ -11,6 +11,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from agent.core.control.sections import ShardReport
 from agent.core.placement.handover import settle
 from agent.core.placement.model import Loads, Member, RebalancePlan, Rules, Slice, member_loads
 from agent.core.placement.rates import Rates, base_rate, gathered
@@ -148,7 +149,7 @@ def counted(rng: Random, slices: Iterable[Slice], each_s: float, more: Mapping[s
         for second in range(1, 61):
             count = sum(rng.random() < 0.1 for _ in range(round((each_s + more.get(name, 0.0)) * 10)))
             rates.take(Counter(rng.choices(slots, k=count)), second)
-        reports.append({"hot": [[slot, rate] for slot, rate in rates.by_slot.items()]})
+        reports.append(ShardReport(hot=tuple(rates.by_slot.items())))
     return Loads(gathered(reports), len(held) * base_rate(Rules().tolerance))
 
 

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from agent.coordinator.fleet import Fleet
 from agent.coordinator.record import AgentRecord
+from agent.coordinator.report import decode
 from agent.coordinator.rollouts.analysis import CanaryAnalysis
 from agent.coordinator.rollouts.core.steps import RolloutPlan, judge
 from agent.coordinator.rollouts.model import Rollout, RolloutEvent
@@ -131,7 +132,7 @@ def run_rollout(plan: RolloutPlan, serve: Callable[[float, float, float], dict[s
     now = began_at = stepped_at = 0.0
     while True:
         now += plan.window
-        record.sections = serve(rollout.share, now - began_at, now - stepped_at)
+        record.report = decode(serve(rollout.share, now - began_at, now - stepped_at))
         if watcher.since is None:
             watcher.begin(rollout, now)
         look = watcher.evaluate(rollout, fleet, now)

@@ -1,8 +1,9 @@
 """Agent report sections fit their limits and decode in the coordinator."""
 
+from agent.coordinator.report import decode
 from agent.core.control.messages import SECTION_BYTES_MAX, encode
 from agent.core.control.report_delta import plain
-from agent.core.control.sections import ServiceReport, misread
+from agent.core.control.sections import ServiceReport
 from agent.features.control.reports import BUCKETS_MAX, SERVICES_MAX
 from agent.proxy.telemetry.counters import LATENCY_BOUNDS_S
 
@@ -28,11 +29,11 @@ def test_the_busiest_services_fit_their_section() -> None:
     )
     services = plain({f"service-{number:055}": most for number in range(SERVICES_MAX)})
     assert len(encode(services)) <= SECTION_BYTES_MAX
-    assert misread({"services": services}) == {}
+    assert decode({"services": services}).errors == {}
 
 
 def test_the_latency_histograms_fit_their_section():
     each = (10**12,) * (BUCKETS_MAX // SERVICES_MAX)
     histograms = plain({f"service-{number:055}": each for number in range(SERVICES_MAX)})
     assert len(encode(histograms)) <= SECTION_BYTES_MAX
-    assert misread({"first_bytes": histograms}) == {}
+    assert decode({"first_bytes": histograms}).errors == {}

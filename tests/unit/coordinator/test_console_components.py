@@ -7,11 +7,12 @@ import msgspec
 
 from agent.coordinator.console.components import components
 from agent.coordinator.console.overview import Components
+from agent.coordinator.report import decode
 from agent.core.schema import response_schema
 
 
 def agent(state="alive", region="eu", **sections):
-    return SimpleNamespace(id="a", state=state, region=region, sections=sections)
+    return SimpleNamespace(id="a", state=state, region=region, report=decode(sections))
 
 
 def group(identifier, leader, term, commit):

@@ -10,6 +10,7 @@ from agent.coordinator.config import CoordinatorConfig
 from agent.coordinator.console.health import HealthMonitor
 from agent.coordinator.console.overview import FleetHealth
 from agent.coordinator.record import AgentRecord
+from agent.coordinator.report import decode
 from agent.core.control.latency import bucket_of, pack
 from agent.core.schema import response_schema
 
@@ -19,7 +20,7 @@ def monitor(**config):
 
 
 def agent(region="eu", instance=1, started_at=0.0, **sections):
-    return AgentRecord(f"{region}-1", region, instance=instance, started_at=started_at, sections={"services": {}} | sections)
+    return AgentRecord(f"{region}-1", region, instance=instance, started_at=started_at, report=decode({"services": {}} | sections))
 
 
 def calls(fast=0, slow=0, endless=0, errors=0):

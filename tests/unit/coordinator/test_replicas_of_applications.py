@@ -7,7 +7,9 @@ import msgspec
 import pytest
 
 from agent.coordinator.record import AgentRecord
-from agent.coordinator.workloads.pods import Pod, selects
+from agent.coordinator.report import decode
+from agent.coordinator.workloads.pod import Pod
+from agent.coordinator.workloads.pods import selects
 from agent.coordinator.workloads.replica import pod_key, replica_of
 from agent.core.control.latency import quantile_s
 from agent.proxy.telemetry.counters import ServiceCounters
@@ -22,7 +24,9 @@ def pod(ready, since=STARTED, **metadata):
 
 
 def agent(application="healthy", **fields):
-    return AgentRecord("web-0.shop", sections={"replica": {"namespace": "shop", "pod": "web-0", "application": application}}, **fields)
+    return AgentRecord(
+        "web-0.shop", report=decode({"replica": {"namespace": "shop", "pod": "web-0", "application": application}}), **fields
+    )
 
 
 @pytest.mark.parametrize(
@@ -45,9 +49,9 @@ def test_phase(record, pods, phase):
     assert replica_of(record, directory).phase == phase
 
 
-def test_an_older_agent_has_a_namespace_only_if_it_was_injected():
-    assert pod_key(AgentRecord("web-0.shop", sections={"replica": {"metrics": {"cpu_capacity": 1}}})) == ("shop", "web-0")
-    assert pod_key(AgentRecord("host.example", sections={"replica": {"metrics": {"cpu": 1}}})) == ("", "host.example")
+def test_an_agent_is_in_a_pod_only_if_it_reports_a_namespace():
+    assert pod_key(AgentRecord("web-0.shop", report=decode({"replica": {"namespace": "shop"}}))) == ("shop", "web-0")
+    assert pod_key(AgentRecord("host.example", report=decode({"replica": {"metrics": {"cpu_capacity": 1}}}))) == ("", "host.example")
 
 
 def test_selectors():

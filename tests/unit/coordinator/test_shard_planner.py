@@ -16,13 +16,17 @@ from agent.core.placement.table import Shard, SlotTable
 from agent.proxy.shards.shard_set import ShardSet
 
 NAMES = tuple(f"web-{number}" for number in range(6))
+POISON_SLOT = 7000
 
 
 def owners(planner: ShardPlanner, dead: Iterable[str] = (), version: int | None = None, names: Iterable[str] = NAMES) -> dict[str, Owner]:
-    """All owners, with the latest map or `version`."""
+    """All owners, with the latest map or `version`. Each crashes in a request for `POISON_SLOT`."""
     knows = version if version is not None else planner.map.version if planner.map is not None else 0
     gone = set(dead)
-    return {name: Owner(Member(name), "dead" if name in gone else "alive", True, HeldSlots(knows), knows) for name in names}
+    return {
+        name: Owner(Member(name), "dead" if name in gone else "alive", True, HeldSlots(knows), knows, suspects=(POISON_SLOT,))
+        for name in names
+    }
 
 
 def look(
@@ -46,19 +50,19 @@ def test_poison_key_does_not_get_a_fourth_host() -> None:
     look(planner, owners(planner), 0.0)
     dead: list[str] = []
     for death in range(5):
-        victim = owner_of(planner, 7000)
+        victim = owner_of(planner, POISON_SLOT)
         if victim not in dead:
             dead.append(victim)
         look(planner, owners(planner), 10.0 * death)  # they live long enough to own it
         look(planner, owners(planner, dead), 10.0 * death + 5.0)
     assert len(dead) == 3
-    assert owner_of(planner, 7000) == dead[-1]
+    assert owner_of(planner, POISON_SLOT) == dead[-1]
     assert planner.map is not None
     orphans = sum(one.end - one.start for one in planner.map.slices() if one.owners[0] in dead)
-    assert orphans < 2000  # all that the three had in common
+    assert orphans == 1
     # Ten minutes later it is tried again.
     look(planner, owners(planner, dead), 1000.0)
-    assert owner_of(planner, 7000) not in dead
+    assert owner_of(planner, POISON_SLOT) not in dead
 
 
 def test_coordinator_without_state_waits_for_all_releases() -> None:

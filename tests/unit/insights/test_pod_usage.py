@@ -7,15 +7,16 @@ import pytest
 
 from agent.coordinator.anomaly.observations import Failure
 from agent.coordinator.failure.pod_usage import PodUsage
-from agent.coordinator.insights.pod import Pod
+from agent.coordinator.insights import pod_limits
 from agent.coordinator.scaling.pod_metrics import MeasuredPod
+from agent.coordinator.workloads.pod import Pod
 from agent.features.insights import pod_source
 from agent.features.insights.pod_source import PodSource
 from tests.harness.kubernetes.pod_objects import MIB, pod_metrics, running_pod
 
 
 def usage(pod, measured):
-    return msgspec.convert(pod, Pod).usage(msgspec.convert(measured, MeasuredPod))
+    return pod_limits.usage(msgspec.convert(pod, Pod), msgspec.convert(measured, MeasuredPod))
 
 
 def test_each_container_is_measured_against_its_own_limit():
@@ -30,9 +31,9 @@ def test_each_container_is_measured_against_its_own_limit():
 
 def test_only_an_oom_kill_is_a_failure():
     pod = running_pod("a", restarts=1, oom_killed=True)
-    assert msgspec.convert(pod, Pod).oom_kills() == {"memory": Failure(1_767_225_600, 100 * MIB, "5d8f")}
+    assert pod_limits.oom_kills(msgspec.convert(pod, Pod)) == {"memory": Failure(1_767_225_600, 100 * MIB, "5d8f")}
     pod["status"]["containerStatuses"][0]["lastState"]["terminated"]["reason"] = "Error"
-    assert msgspec.convert(pod, Pod).oom_kills() == {}
+    assert pod_limits.oom_kills(msgspec.convert(pod, Pod)) == {}
 
 
 def test_a_request_is_no_limit_but_the_pods_own_limit_is():

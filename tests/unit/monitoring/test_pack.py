@@ -290,12 +290,6 @@ ONE_ALONE = {
 }
 """Other agents have an endpoint."""
 
-OLD_CLIENT = {
-    'pilotfish_consensus_writable{group="main",instance="a"}': "0x240",
-    'pilotfish_consensus_role{group="main",instance="a",role="client"}': "1x240",
-}
-"""A healthy sidecar of 0.6, which has no log."""
-
 
 def test_there_is_a_case_for_each_alert() -> None:
     assert {name for names, _ in FIRES for name in names} == {alert.name for alert in ALERTS}
@@ -309,7 +303,7 @@ def test_promtool_accepts_the_rules(tmp_path: Path) -> None:
     assert checked.returncode == 0, checked.stdout + checked.stderr
 
 
-CASES = [*FIRES, (BUDGET, QUIET), ([], SELDOM), ([], ONE_ALONE), ([], OLD_CLIENT), ([], {COUNT % ("miss", "2xx"): "0+600x240"})]
+CASES = [*FIRES, (BUDGET, QUIET), ([], SELDOM), ([], ONE_ALONE), ([], {COUNT % ("miss", "2xx"): "0+600x240"})]
 
 
 @pytest.mark.slow

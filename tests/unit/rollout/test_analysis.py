@@ -4,6 +4,7 @@ from typing import Any
 
 from agent.coordinator.fleet import Fleet
 from agent.coordinator.record import AgentRecord
+from agent.coordinator.report import decode
 from agent.coordinator.rollouts.analysis import CanaryAnalysis
 from agent.coordinator.rollouts.core.steps import RolloutPlan, judge
 from agent.coordinator.rollouts.model import Rollout, RolloutEvent
@@ -27,7 +28,7 @@ def test_new_leader_ignores_earlier_failures() -> None:
     watcher.begin(rollout, 0.0)
     watcher.evaluate(rollout, fleet, 5.0)
     for turn in range(1, 20):
-        record.sections["services"] = {"web": figures(90_000, 10), "web-2": figures(1000 + 50 * turn, 500)}
+        record.report = decode({"services": {"web": figures(90_000, 10), "web-2": figures(1000 + 50 * turn, 500)}})
         look = watcher.evaluate(rollout, fleet, 5.0 + 5.0 * turn)
     assert look.new_all.requests == 50 * 18 and look.new_all.errors == 0 and look.errors < 0
 
@@ -41,10 +42,11 @@ def test_manually_promoted_version_is_judged_without_a_baseline() -> None:
     watcher.begin(rollout, 0.0)
     moves = []
     for turn in range(8):
-        record.sections["services"] = {"web": figures(3, 0), "web-2": figures(20 * turn, 20 * turn)}
+        record.report = decode({"services": {"web": figures(3, 0), "web-2": figures(20 * turn, 20 * turn)}})
         moves.append(judge(plan, watcher.evaluate(rollout, fleet, 5.0 + 5.0 * turn))[0])
     assert "back" in moves
-    record.sections["services"]["web"] = figures(500, 0)  # traffic resumes: the slow threshold is known, but the earlier baseline is not
+    # traffic resumes: the slow threshold is known, but the earlier baseline is not
+    record.report = decode({"services": {**record.report.raw["services"], "web": figures(500, 0)}})
     watcher.evaluate(rollout, fleet, 50.0)
     assert watcher.slow_from >= 0 and watcher.evaluate(rollout, fleet, 55.0).new.slow == 0
 
@@ -53,7 +55,7 @@ def test_extra_latency_buckets_count_as_the_slowest():
     def threshold(latency):
         fleet = Fleet(timings=Timings(), now=lambda: 0.0, name="head")
         record = fleet.agents["a"] = AgentRecord("a", instance=1)
-        record.sections["services"] = {"web": {"requests": 1000, "latency": latency}}
+        record.report = decode({"services": {"web": {"requests": 1000, "latency": latency}}})
         rollout = Rollout(service="web", plan=RolloutPlan(to="web-2"))
         return CanaryAnalysis(rollout, BOUNDS_S).fix_slow(rollout, fleet)
 

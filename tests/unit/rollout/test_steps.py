@@ -5,6 +5,7 @@ from typing import Any
 import pytest
 
 from agent.coordinator.record import AgentRecord
+from agent.coordinator.report import decode
 from agent.coordinator.rollouts.core.counts import Window
 from agent.coordinator.rollouts.core.steps import RolloutPlan, StepObservation, bar, judge, problems
 from agent.coordinator.rollouts.model import Restart, RestartPlan
@@ -79,7 +80,7 @@ class Fleet:
 
     def __init__(self, *names: str) -> None:
         self.now = 100.0
-        self.agents = {name: AgentRecord(name, zone=name[0], instance=1, sections={"state": {"ready": True}}) for name in names}
+        self.agents = {name: AgentRecord(name, zone=name[0], instance=1, report=decode({"state": {"ready": True}})) for name in names}
         self.watch = Watch()
 
     def come_back(self, *names: str) -> None:

@@ -5,6 +5,7 @@ from math import pi, sin
 import pytest
 
 from agent.coordinator.record import AgentRecord
+from agent.coordinator.report import decode
 from agent.coordinator.rollouts.core.steps import RolloutPlan
 from agent.coordinator.rollouts.model import Phase, Rollout, RolloutEvent
 from agent.coordinator.scaling.autoscaler import Autoscaler
@@ -21,7 +22,7 @@ NOTHING = ScalingStatus(at=0, current=0, replicas=0)
 
 def agent(name: str, cpu: float, requests: float, state: str = "alive") -> AgentRecord:
     beside = {"service": "web", "metrics": {"cpu": cpu, "requests": requests}}
-    return AgentRecord(name, state=state, sections={"replica": beside, "state": {"ready": True}})  # type: ignore[arg-type]
+    return AgentRecord(name, state=state, report=decode({"replica": beside, "state": {"ready": True}}))  # type: ignore[arg-type]
 
 
 def test_new_leader_keeps_replicas_that_have_not_reported() -> None:
@@ -77,11 +78,12 @@ def test_requests_keep_and_wake_a_service_whose_load_is_forecast_by_another_metr
     policy = ScalingPolicy(min_replicas=0, max_replicas=20, metrics=CPU, idle=60.0, forecast=Ahead(metric="in_flight"))
     autoscaler = Autoscaler("web", policy, NOTHING, 0.0)
     beside = {"service": "web", "metrics": {"cpu": 0.5, "in_flight": 0.0, "requests": 20.0}}
-    busy = AgentRecord("web-0", state="alive", sections={"replica": beside, "state": {"ready": True}})
+    busy = AgentRecord("web-0", state="alive", report=decode({"replica": beside, "state": {"ready": True}}))
     assert [autoscaler.decide(now, now, Observations([busy]), 1).replicas for now in (0.0, 100.0)] == [1, 1]
     beside["metrics"] = {"cpu": 0.0, "in_flight": 0.0, "requests": 0.0}
+    busy.report = decode({"replica": beside, "state": {"ready": True}})
     assert [autoscaler.decide(now, now, Observations([busy]), 1).replicas for now in (110.0, 200.0)] == [1, 0]
-    callers = [AgentRecord("shop", state="alive", sections={"services": {"web": {"requests_per_s": rate}}}) for rate in (0.0, 5.0)]
+    callers = [AgentRecord("shop", state="alive", report=decode({"services": {"web": {"requests_per_s": rate}}})) for rate in (0.0, 5.0)]
     assert [autoscaler.decide(300.0, 300.0, Observations([caller]), 0).replicas for caller in callers] == [0, 1]
     autoscaler.woken = True
     assert autoscaler.decide(310.0, 310.0, Observations([callers[0]]), 0).replicas == 1

@@ -7,6 +7,7 @@ import msgspec
 import pytest
 
 from agent.coordinator.record import AgentRecord
+from agent.coordinator.report import decode
 from agent.coordinator.scaling.autoscaler import Autoscaler
 from agent.coordinator.scaling.core.engine import Engine, Observation
 from agent.coordinator.scaling.core.targets import Reading
@@ -14,7 +15,7 @@ from agent.coordinator.scaling.observations import Observations
 from agent.coordinator.scaling.pod_metrics import MeasuredPod, application_usage
 from agent.coordinator.scaling.policy import ScalingPolicy, ScalingStatus, contradictions
 from agent.coordinator.scaling.status_cache import in_namespace
-from agent.coordinator.workloads.pods import Pod
+from agent.coordinator.workloads.pod import Pod
 
 NOTHING = ScalingStatus(at=0, current=0, replicas=0)
 WEB = {"namespace": "shop", "name": "web"}
@@ -28,11 +29,11 @@ def policy(metric="cpu", value=0.5, **more):
 def agent(name, namespace="shop", application="healthy", ingress=None, upgrades_per_s=0.0, **metrics):
     replica = {"service": "web", "namespace": namespace, "pod": name, "application": application, "metrics": {"requests": 0, **metrics}}
     replica["upgrades_per_s"] = upgrades_per_s
-    return AgentRecord(f"{name}.{namespace}", sections={"replica": replica, "services": {"application": ingress or {}}})
+    return AgentRecord(f"{name}.{namespace}", report=decode({"replica": replica, "services": {"application": ingress or {}}}))
 
 
 def caller(service, namespace="front", **stats):
-    return AgentRecord(f"caller.{namespace}", sections={"replica": {"namespace": namespace}, "services": {service: stats}})
+    return AgentRecord(f"caller.{namespace}", report=decode({"replica": {"namespace": namespace}, "services": {service: stats}}))
 
 
 def at(seconds):

@@ -33,7 +33,6 @@ async function look() {
   try {
     const [status, overview, replicas, sets, databases, scaled, rolled, log, insights, recoveries, learned, gateways, calls, cells] = await Promise.all(
       ["/v1/status", "/v1/overview", "/v1/replication", "/v1/shards", "/v1/database", "/v1/scaling", "/v1/rollouts", "/v1/audit?limit=50", "/v1/insights", "/v1/recoveries", "/v1/models", "/v1/network", "/v1/inference", "/v1/cells"].map(ask));
-    if (!overview.health) throw new Error("the leader runs an older version, so open its console");
     const whole = await Promise.all(sets.sets.slice(0, SETS).map((set) => ask(`/v1/shards/${encodeURIComponent(set.name)}`)));
     view = { ...overview, status, replication: replicas, shards: whole, database: databases, scaling: scaled, rollouts: rolled, audit: log, insights, recoveries, models: learned, network: gateways, inference: calls, cells };
     observe(view);

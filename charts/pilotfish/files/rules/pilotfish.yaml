@@ -192,7 +192,7 @@ groups:
       summary: The store of {{ $labels.group }} has nearly reached its limit on {{ $labels.limit }}
       description: 'At the limit, writes that need more fail with 507. Deletes keep working. Delete keys, or raise the limit: see docs/guides/state.md#limits.'
   - alert: PilotfishReplicaOff
-    expr: pilotfish_consensus_disabled == 1 or (pilotfish_consensus_writable == 0 unless ignoring (role) pilotfish_consensus_role{role=~"client|absent"} == 1)
+    expr: pilotfish_consensus_disabled == 1 or pilotfish_consensus_writable == 0
     for: 1m
     labels:
       severity: ticket

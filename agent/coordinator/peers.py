@@ -1,4 +1,7 @@
-"""Registers coordinator replicas in the store and loads the data they share."""
+"""Registers the coordinator's own replicas, its peers, in the store and loads the data they share.
+
+An application's replicas are in `workloads.replica`.
+"""
 
 import asyncio
 import secrets
@@ -25,8 +28,8 @@ SILENT_MAX: Final = 20
 """A replica is removed after this many consecutive failed probes (ten minutes)."""
 
 
-class Replica(Struct, frozen=True):
-    """A registered replica. Other replicas reach its API at `address`, and agents connect to `agents`. `started_at` is Unix time."""
+class Peer(Struct, frozen=True):
+    """A replica of the coordinator. The others reach its API at `address`, and agents connect to `agents`. `started_at` is Unix time."""
 
     id: str
     address: str
@@ -36,10 +39,10 @@ class Replica(Struct, frozen=True):
     version: int = 1
 
 
-class Replicas:
-    """The replica registry. `own` is this replica, and `client` returns the client TLS context or None."""
+class Peers:
+    """The registry of the coordinator's replicas. `own` is this replica, and `client` returns the client TLS context or None."""
 
-    def __init__(self, store: Store, own: Replica, log: Logger, client: Callable[[], ssl.SSLContext | None]) -> None:
+    def __init__(self, store: Store, own: Peer, log: Logger, client: Callable[[], ssl.SSLContext | None]) -> None:
         self._store = store
         self._log = log
         self._client = client
@@ -104,7 +107,7 @@ class Replicas:
 
     async def _probe_all(self) -> list[ReplicaStatus]:
         entries, _ = await self._store.list(PLACES)
-        known = [msgspec.json.decode(entry.value, type=Replica) for entry in entries]
+        known = [msgspec.json.decode(entry.value, type=Peer) for entry in entries]
         async with client_session(aiohttp.ClientTimeout(total=REQUEST_TIMEOUT_S)) as session:
             answers = await asyncio.gather(*(self._ask(session, replica) for replica in known))
         return [
@@ -112,7 +115,7 @@ class Replicas:
             for one, reachable in zip(known, answers, strict=True)
         ]
 
-    async def _ask(self, session: aiohttp.ClientSession, replica: Replica) -> bool:
+    async def _ask(self, session: aiohttp.ClientSession, replica: Peer) -> bool:
         if replica.id == self.own.id:
             return True
         context = self._client()
