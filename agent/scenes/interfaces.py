@@ -14,7 +14,7 @@ class Subscription(Protocol):
     def is_active(self) -> bool:
         """Whether the subscription still reports changes.
 
-        False once the scene has passed to an owner that cannot push. That is reported like a change.
+        False once the scene's owner has stopped pushing its changes. That is reported like a change.
         """
 
     def close(self) -> None: ...

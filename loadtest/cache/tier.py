@@ -113,8 +113,13 @@ async def _rounds(rounds: int, calls: int) -> dict[str, dict[str, dict[str, floa
     table: dict[str, dict[str, dict[str, float]]] = {}
     for (what, name), samples in found.items():
         middle = {figure: median([sample[figure] for sample in samples]) for figure in samples[0]}
-        table.setdefault(what, {})[name] = middle
+        cpu_us = [sample["cpu_us"] for sample in samples]
+        table.setdefault(what, {})[name] = {**middle, "cpu_us_min": min(cpu_us), "cpu_us_max": max(cpu_us)}
     return table
+
+
+def _cpu(stats: dict[str, float]) -> str:
+    return f"{stats['cpu_us']:.1f} ({stats['cpu_us_min']:.1f}–{stats['cpu_us_max']:.1f})"
 
 
 def markdown(table: dict[str, dict[str, dict[str, float]]]) -> str:
@@ -126,7 +131,7 @@ def markdown(table: dict[str, dict[str, dict[str, float]]]) -> str:
     for what, ways in table.items():
         plain, tier = ways["redis-py"], ways["tier"]
         lines.append(
-            f"| {what} | {plain['cpu_us']:.1f} | {tier['cpu_us']:.1f} | {tier['cpu_us'] / plain['cpu_us']:.2f} "
+            f"| {what} | {_cpu(plain)} | {_cpu(tier)} | {tier['cpu_us'] / plain['cpu_us']:.2f} "
             f"| {plain['redis_us']:.1f} | {tier['redis_us']:.1f} | {plain['p50_ms']:.2f}/{plain['p99_ms']:.2f} "
             f"| {tier['p50_ms']:.2f}/{tier['p99_ms']:.2f} |"
         )
