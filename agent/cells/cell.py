@@ -9,7 +9,6 @@ from agent.cells import names
 from agent.cells.config import CellsConfig
 from agent.cells.directory import records
 from agent.cells.links import Links
-from agent.cells.spreading import Spreading
 from agent.documents.consistency.registers import LevelUnavailable
 from agent.documents.interface.jobs import Need, Phase, Replica
 from agent.documents.interface.owners import Operation, Q, R
@@ -41,7 +40,6 @@ class Cell:
         self.forwarder = requests.forwarder
         self.scanner = scanner
         self.links = links
-        self.spreading = Spreading(requests)
         self.now = requests.loop.time
         self.met: set[str] = set()
         """Cells that are known to have started. See `directory.started`."""
@@ -122,8 +120,8 @@ class Cell:
             return "its store is catching up"
         if problem := self.store_problem():
             return problem
-        if not self.spreading.complete.is_set():
-            return "its personas are not spread by user yet; see `pilotfish documents status`"
+        if self.requests.migrating:
+            return "its store is being migrated; the agent's log shows the progress"
         for known in service.replicas:
             if known.progress.region == service.region and self.requests.status.is_reachable(known):
                 return "its home region has several replicas; its owners must share one PostgreSQL database"

@@ -43,7 +43,7 @@ def without_persona(name: str) -> str:
 def key_of_chat(name: str) -> DocumentKey:
     """Return the stored key of the chat with this `chat_name`."""
     chat_id, _, persona = name.rpartition(PERSONA_MARK)
-    return ids.spread(ids.conversation_id(persona, chat_id), chat_id)
+    return ids.conversation_key(persona, chat_id)
 
 
 def has_names(collection: str) -> bool:

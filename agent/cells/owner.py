@@ -10,7 +10,6 @@ from agent.cells.api import CellsApi
 from agent.cells.cell import Cell
 from agent.cells.config import CellsConfig
 from agent.cells.directory import records
-from agent.cells.directory.adoption import adopt_all, mark_as_cell
 from agent.cells.directory.births import Births
 from agent.cells.directory.census import Census
 from agent.cells.directory.detached import DetachedChats
@@ -18,6 +17,7 @@ from agent.cells.directory.forgetting import Forgetting
 from agent.cells.directory.homes import Homes
 from agent.cells.directory.placements import Placements
 from agent.cells.directory.started import MetCells
+from agent.cells.migrations import adopt_all, mark_as_cell
 from agent.cells.moves.abandoned import remove_abandoned_copies
 from agent.cells.moves.late_writes import LateWrites
 from agent.cells.moves.recent import RecentMoves
@@ -83,7 +83,7 @@ class CellOwner:
         cell.forwarder.handle(SCENE, self._route_scene)
         cell.service.residency = CellResidency(cell, gathering, admission.guests, recovery)
         cell.service.change_listeners.insert(0, self._on_changes)
-        work = [cell.spreading.run(), moves.resume_all(), recovery.run(), LogScrubber(cell).run(), self._keep_report()]
+        work = [moves.resume_all(), recovery.run(), LogScrubber(cell).run(), self._keep_report()]
         work += [MetCells(cell).run(), births.run(), adopt_all(cell, private_names), revocations.run(), placements.run()]
         work += [forgetting.follow_changes(), forgetting.sweep(), remove_abandoned_copies(cell)]
         work.append(shared.run() if cell.is_directory else mark_as_cell(cell))

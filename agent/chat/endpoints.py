@@ -1,6 +1,7 @@
 """Declares the routes of personas, conversations and replies. The document store serves them at the owner of their partition."""
 
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 from agent.chat import responses, rules
@@ -24,8 +25,10 @@ REPLY: Final = (CONVERSATION, required(ID), Parameter("alternative", "The altern
 USER: Final = Parameter("user", "Selects one user")
 WITHIN: Final = Parameter("within", "JSON with lists of `personas`, `persona_prefixes` and `group_chats`, as a user token limits them")
 
+_Endpoint: Final = partial(DocumentEndpoint, collection=model.COLLECTION)
+
 _PERSONAS: Final = (
-    DocumentEndpoint(
+    _Endpoint(
         "POST",
         "personas/{name}/memories",
         "personas.remember",
@@ -37,7 +40,7 @@ _PERSONAS: Final = (
         browser=rules.add_own_memory,
         partition_by=routing.conversation_or_user_in_body,
     ),
-    DocumentEndpoint(
+    _Endpoint(
         "DELETE",
         "personas/{name}/memories",
         "personas.forget",
@@ -48,7 +51,7 @@ _PERSONAS: Final = (
         browser=rules.forget_own_memory,
         partition_by=routing.user_in_id,
     ),
-    DocumentEndpoint(
+    _Endpoint(
         "POST",
         "personas/{name}/forget",
         "personas.forget_matching",
@@ -61,7 +64,7 @@ _PERSONAS: Final = (
         browser_cost=20,
         partition_by=routing.conversation_or_user_in_body,
     ),
-    DocumentEndpoint(
+    _Endpoint(
         "POST",
         "personas/{name}/recall",
         "personas.recall",
@@ -74,7 +77,7 @@ _PERSONAS: Final = (
         is_query=True,
         partition_by=routing.conversation_or_user_in_body,
     ),
-    DocumentEndpoint(
+    _Endpoint(
         "POST",
         "personas/{name}/context",
         "context.gather",
@@ -86,7 +89,7 @@ _PERSONAS: Final = (
         is_query=True,
         partition_by=routing.conversation_or_user_in_body,
     ),
-    DocumentEndpoint(
+    _Endpoint(
         "POST",
         "personas/{name}/turns",
         "turns.begin",
@@ -97,7 +100,7 @@ _PERSONAS: Final = (
         access=rules.write_persona,
         partition_by=routing.conversation_or_user_in_body,
     ),
-    DocumentEndpoint(
+    _Endpoint(
         "GET",
         "personas/{name}/emotions",
         "personas.emotions",
@@ -105,8 +108,9 @@ _PERSONAS: Final = (
         query=CONSISTENCY,
         response=responses.Emotions,
         access=rules.read_persona,
+        partition_by=routing.persona_in_path,
     ),
-    DocumentEndpoint(
+    _Endpoint(
         "POST",
         "personas/{name}/emotions",
         "personas.feel",
@@ -115,8 +119,9 @@ _PERSONAS: Final = (
         body=model.EmotionChange,
         response=DocumentWritten,
         access=rules.write_persona,
+        partition_by=routing.persona_in_path,
     ),
-    DocumentEndpoint(
+    _Endpoint(
         "GET",
         "personas/{name}/relationships",
         "personas.relationships",
@@ -126,7 +131,7 @@ _PERSONAS: Final = (
         access=rules.read_persona,
         partition_by=routing.user_in_query,
     ),
-    DocumentEndpoint(
+    _Endpoint(
         "POST",
         "personas/{name}/relationships",
         "personas.relate",
@@ -140,7 +145,7 @@ _PERSONAS: Final = (
 )
 
 _CONVERSATIONS: Final = (
-    DocumentEndpoint(
+    _Endpoint(
         "GET",
         "personas/{name}/messages",
         "conversations.history",
@@ -151,7 +156,7 @@ _CONVERSATIONS: Final = (
         browser=rules.joined_conversation,
         partition_by=routing.conversation_in_query,
     ),
-    DocumentEndpoint(
+    _Endpoint(
         "GET",
         "personas/{name}/message",
         "conversations.message",
@@ -162,7 +167,7 @@ _CONVERSATIONS: Final = (
         browser=rules.joined_conversation,
         partition_by=routing.conversation_in_query,
     ),
-    DocumentEndpoint(
+    _Endpoint(
         "POST",
         "personas/{name}/pop",
         "conversations.pop_message",
@@ -172,7 +177,7 @@ _CONVERSATIONS: Final = (
         access=rules.write_persona,
         partition_by=routing.conversation_in_query,
     ),
-    DocumentEndpoint(
+    _Endpoint(
         "POST",
         "personas/{name}/import",
         "conversations.import_messages",
@@ -184,7 +189,7 @@ _CONVERSATIONS: Final = (
         browser=rules.import_own_messages,
         partition_by=routing.conversation_in_query,
     ),
-    DocumentEndpoint(
+    _Endpoint(
         "POST",
         "personas/{name}/messages",
         "conversations.add_message",
@@ -197,7 +202,7 @@ _CONVERSATIONS: Final = (
         has_records=True,
         partition_by=routing.conversation_or_user_in_body,
     ),
-    DocumentEndpoint(
+    _Endpoint(
         "PATCH",
         "personas/{name}/messages",
         "conversations.edit_message",
@@ -212,7 +217,7 @@ _CONVERSATIONS: Final = (
         browser=rules.change_message,
         partition_by=routing.conversation_in_query,
     ),
-    DocumentEndpoint(
+    _Endpoint(
         "DELETE",
         "personas/{name}/messages",
         "conversations.delete_message",
@@ -223,7 +228,7 @@ _CONVERSATIONS: Final = (
         browser=rules.change_message,
         partition_by=routing.conversation_in_query,
     ),
-    DocumentEndpoint(
+    _Endpoint(
         "GET",
         "personas/{name}/changes",
         "conversations.changes",
@@ -235,7 +240,7 @@ _CONVERSATIONS: Final = (
         is_live=True,
         partition_by=routing.conversation_in_query,
     ),
-    DocumentEndpoint(
+    _Endpoint(
         "GET",
         "personas/{name}/conversations",
         "conversations.list_of_persona",
@@ -246,7 +251,7 @@ _CONVERSATIONS: Final = (
         browser=rules.list_own_conversations,
         partition_by=routing.user_in_prefix,
     ),
-    DocumentEndpoint(
+    _Endpoint(
         "PUT",
         "personas/{name}/conversations",
         "conversations.describe",
@@ -258,7 +263,7 @@ _CONVERSATIONS: Final = (
         browser=rules.describe_own_conversation,
         partition_by=routing.conversation_in_query,
     ),
-    DocumentEndpoint(
+    _Endpoint(
         "PATCH",
         "personas/{name}/conversations",
         "conversations.patch_metadata",
@@ -270,7 +275,7 @@ _CONVERSATIONS: Final = (
         browser=rules.describe_own_conversation,
         partition_by=routing.conversation_in_query,
     ),
-    DocumentEndpoint(
+    _Endpoint(
         "DELETE",
         "personas/{name}/conversations",
         "conversations.delete",
@@ -281,7 +286,7 @@ _CONVERSATIONS: Final = (
         browser=rules.own_conversation,
         partition_by=routing.conversation_in_query,
     ),
-    DocumentEndpoint(
+    _Endpoint(
         "GET",
         "conversations",
         "conversations.list_of_user",
@@ -290,7 +295,7 @@ _CONVERSATIONS: Final = (
         response=responses.Conversations,
         access=needs(RequiredGrant("documents", "read", b"personas/")),
     ),
-    DocumentEndpoint(
+    _Endpoint(
         "GET",
         "users/{name}/conversations",
         "chats.recent",
@@ -301,7 +306,7 @@ _CONVERSATIONS: Final = (
         browser=rules.own_chats,
         browser_cost=5,
     ),
-    DocumentEndpoint(
+    _Endpoint(
         "GET",
         "users/{name}/messages",
         "chats.search",
@@ -319,7 +324,7 @@ _CONVERSATIONS: Final = (
 )
 
 _REPLIES: Final = (
-    DocumentEndpoint(
+    _Endpoint(
         "POST",
         "personas/{name}/stream",
         "replies.write",
@@ -332,7 +337,7 @@ _REPLIES: Final = (
         browser_cost=0.2,
         partition_by=routing.conversation_in_query,
     ),
-    DocumentEndpoint(
+    _Endpoint(
         "GET",
         "personas/{name}/stream",
         "replies.follow",
@@ -347,7 +352,7 @@ _REPLIES: Final = (
         is_live=True,
         partition_by=routing.conversation_in_query,
     ),
-    DocumentEndpoint(
+    _Endpoint(
         "POST",
         "personas/{name}/continue",
         "replies.reopen",
@@ -357,7 +362,7 @@ _REPLIES: Final = (
         access=rules.write_persona,
         partition_by=routing.conversation_in_query,
     ),
-    DocumentEndpoint(
+    _Endpoint(
         "POST",
         "personas/{name}/stop",
         "replies.stop",

@@ -8,9 +8,11 @@ from msgspec.json import Decoder, encode
 
 from agent.chat.conversations import branches
 from agent.chat.indexes import message_index, vector_rows
-from agent.chat.indexes.memory_model import is_memory, shared_key
-from agent.chat.indexes.persona_index import PersonaIndex
-from agent.chat.personas import ids, ownership, routing
+from agent.chat.indexes.memory_model import is_memory, section_key
+from agent.chat.migrations.first_layout import is_vacated, unmoved_conversations
+from agent.chat.migrations.indexes import MigratingIndex, hidden_conversations
+from agent.chat.personas import ids, ownership
+from agent.chat.personas.layout import LAYOUTS
 from agent.chat.personas.model import COLLECTION
 from agent.chat.watchers import ConversationWatcher, PersonaWatcher
 from agent.documents.crdt.document import Document
@@ -27,14 +29,14 @@ def _exported_key(document: Rendered) -> DocumentKey:
     key = DocumentKey(document.collection, document.id)
     parts = ids.parse(document.id)
     if is_memory(key):
-        return shared_key(parts.persona)
+        return section_key(parts.persona)
     if key.collection == COLLECTION and parts.section == ids.RELATIONSHIPS and parts.name:
         return DocumentKey(COLLECTION, parts.persona)
     return key
 
 
 def _fold_personas(documents: list[Rendered]) -> list[Rendered]:
-    """Present each persona of an export's page alike in every layout: its memories in `NAME/memories`, its relationships in `NAME`."""
+    """Present each persona of an export's page as two documents: its memories in `NAME/memories`, its relationships in `NAME`."""
     groups: dict[DocumentKey, list[Rendered]] = defaultdict(list)
     for document in documents:
         groups[_exported_key(document)].append(document)
@@ -56,20 +58,23 @@ def _folded(key: DocumentKey, parts: list[Rendered]) -> list[Rendered]:
 
 class ChatExtension(Extension):
     watchers = MappingProxyType({"documents.get": PersonaWatcher, "conversations.changes": ConversationWatcher})
-    indexes = MappingProxyType({COLLECTION: PersonaIndex})
+    indexes = MappingProxyType({COLLECTION: MigratingIndex})
+    layouts = LAYOUTS
 
-    may_spread = staticmethod(routing.concerns_personas)
-    home_of = staticmethod(routing.home_of)
     owns = staticmethod(ownership.owns)
-    documents_of = staticmethod(ownership.persona_documents)
     share_of_namesake = staticmethod(ownership.share_of_namesake)
     arrange_export = staticmethod(_fold_personas)
+
+    def documents_of(self, replica: Replica, subject: str) -> list[DocumentKey]:
+        if COLLECTION not in replica.clocks:
+            return []
+        names = ownership.persona_documents(replica, subject)
+        names += unmoved_conversations(replica, subject) + hidden_conversations(replica, subject)
+        keys = {DocumentKey(COLLECTION, name) for name in names}
+        return [key for key in keys if ownership.owns(subject, key)]
 
     def drop_derived(self, replica: Replica, key: DocumentKey) -> bool:
         return key.collection == COLLECTION and (message_index.drop_some(replica, key) or vector_rows.drop_some(replica, key))
 
     def can_push(self, key: DocumentKey, document: Document, added: list[Entry]) -> bool:
-        """What leaves a document of the first layout may only have moved to its user's partition."""
-        if key.collection != COLLECTION:
-            return True
-        return ids.is_spread(key.id) and not branches.hides_any(document, added)
+        return key.collection != COLLECTION or not (is_vacated(key) or branches.hides_any(document, added))

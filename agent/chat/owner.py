@@ -13,6 +13,7 @@ from agent.chat.handlers.replies import ReplyApi
 from agent.chat.handlers.user_chats import UserChatApi
 from agent.chat.memories.recall import Recall
 from agent.chat.memories.writes import Memories
+from agent.chat.migrations.gate import Migration
 from agent.chat.personas.layout import ChatRequests
 from agent.chat.personas.relationships import Relationships
 from agent.chat.replies import token_batches
@@ -20,7 +21,6 @@ from agent.chat.replies.live import Replies
 from agent.chat.replies.token_source import TokenSource
 from agent.chat.search.context_api import ContextApi
 from agent.chat.search.searches import Searches
-from agent.chat.spreading.mover import Mover
 from agent.chat.turns.api import TurnApi
 from agent.chat.turns.calls import RouteCaller
 from agent.documents.interface.changes import Broadcasts
@@ -45,11 +45,11 @@ class ChatOwner:
     ) -> None:
         service = store.service
         requests = ChatRequests(service, store.status, store.consistency, store.forwarder, config)
-        store.layout = requests.layout  # the document API reaches conversations too
+        self.migration = Migration(store, scanner)
         self.admission = Admission()
         is_overloaded = self.admission.is_overloaded
         searches = Searches(requests, scanner, embedder, self.admission)
-        background_work = Mover(requests, scanner).run(), searches.messages.rebuild(is_overloaded), searches.run()
+        background_work = self.migration.run(), searches.messages.rebuild(is_overloaded), searches.run()
         self._tasks = list(map(asyncio.create_task, background_work))
         self._embedder = embedder
         if embedder is not None:

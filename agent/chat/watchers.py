@@ -8,6 +8,7 @@ from typing import Final
 
 from agent.chat.conversations import conversation_model as conversation
 from agent.chat.conversations.changes import Delta
+from agent.chat.migrations.first_layout import watched_partitions
 from agent.chat.personas import ids
 from agent.chat.personas.model import COLLECTION
 from agent.core.clocks.session_token import decode_token, encode_token
@@ -72,7 +73,7 @@ def _session_after(requested: str, confirmed: str, delta: Delta, version: dict[s
 
 
 class PersonaWatcher(Watcher):
-    """A persona's documents may be in its own partition or in their users', and may move while they are watched."""
+    """A persona's documents may be in its own partition or in their users'."""
 
     __slots__ = ()
 
@@ -80,7 +81,7 @@ class PersonaWatcher(Watcher):
     def _partitions_of(cls, topic: Topic) -> Iterable[int]:
         if topic.collection != COLLECTION:
             return super()._partitions_of(topic)
-        return ids.ALL_PARTITIONS if topic.is_prefix else ids.possible_partitions(DocumentKey(COLLECTION, topic.name))
+        return ids.ALL_PARTITIONS if topic.is_prefix else watched_partitions(DocumentKey(COLLECTION, topic.name))
 
 
 class ConversationWatcher(PersonaWatcher):

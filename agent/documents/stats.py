@@ -81,7 +81,7 @@ class ReplicaStatus(TypedDict):
     differences: NotRequired[list[DifferenceStatus]]
     qdrant_error: NotRequired[str]
     embeddings: NotRequired[EmbeddingStatus]
-    personas: NotRequired[Literal["unused", "by_persona", "moving", "by_user"]]
+    personas: NotRequired[Literal["unused", "moving", "by_user"]]
 
 
 class Failure(NamedTuple):

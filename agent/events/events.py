@@ -8,8 +8,8 @@ from msgspec import Raw
 from msgspec.json import decode, encode
 
 from agent.chat.conversations.changes import ConversationChanges
+from agent.chat.migrations.first_layout import is_vacated
 from agent.chat.personas import ids
-from agent.chat.personas.layout import is_vacated
 from agent.chat.personas.model import COLLECTION as PERSONAS
 from agent.core.clocks.vector import Vector, descends
 from agent.documents.config import DocumentWebhook
@@ -141,7 +141,7 @@ class Events:
     async def of(self, key: DocumentKey, after: dict[str, int], delivered: Set[bytes], *, everything: bool) -> Versioned[list[Event]]:
         """What has changed beyond `after`, without the messages whose digests are in `delivered`. The version is how far that reaches."""
         built = await self._build(key, after, delivered, everything=everything)
-        if not is_vacated(self._service.state, key) and not await self._is_in_other_cell(key):
+        if not is_vacated(key) and not await self._is_in_other_cell(key):
             return built
         # Moving a conversation looks like deleting it here, so only messages that have yet to move are sent. Skipping those too would
         # record them as delivered, and their new place would not send them either.

@@ -18,6 +18,7 @@ from agent.cells.directory import records
 from agent.cells.directory.records import Home, Record, Stage
 from agent.cells.directory.started import meet
 from agent.cells.names import has_prefix, name_in
+from agent.chat.personas.model import COLLECTION as PERSONAS
 from agent.documents.crdt.editor import EditError
 from agent.documents.crdt.partial import Selection
 from agent.documents.erasure.records import erasure_state, repeat_erasure
@@ -247,9 +248,8 @@ class Homes:
             return record.home
         if not cell.is_directory or summary.is_adopted or has_prefix(name):
             return None
-        if not await cell.spreading.wait() or await cell.documents_of(name):
-            return Home(0, cell.name)
-        return None
+        await cell.requests.wait_migrated(PERSONAS, cell.now() + SEARCH_S)
+        return Home(0, cell.name) if await cell.documents_of(name) else None
 
     async def _claim_here(self, claim: _Placed, peer: str) -> Home:
         home = await self._find_here(claim.name, peer)

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from agent.cells.directory import records
 from agent.chat.conversations.conversation_model import MESSAGES, as_announced
 from agent.chat.personas import ids
-from agent.chat.personas.layout import record_spreading
+from agent.chat.personas.layout import record_layout
 from agent.chat.personas.model import COLLECTION as PERSONAS
 from agent.chat.personas.ownership import has_story_mark, indexing_conversation
 from agent.documents.crdt.document import Document
@@ -218,7 +218,7 @@ def _drop_replaced(messages: list[str], editor: Editor) -> None:
 def install(replica: Replica, parcel: Parcel) -> None:
     key = parcel.key
     if key.collection == PERSONAS:
-        record_spreading(replica)
+        record_layout(replica)
     if parcel.messages is not None:
         replica.write(key, Write(partial(_drop_replaced, parcel.messages)))
     for entries in _changes(parcel.entries):

@@ -73,7 +73,7 @@ def _changed(reader: Reader, after: int) -> list[tuple[int, DocumentKey]]:
 
 
 def _pack(replica: Replica, key: DocumentKey) -> Parcel:
-    if names.stored_name(replica, key):  # a user's memory that has yet to be spread
+    if names.stored_name(replica, key):  # not lore, but a user's memory that chat is about to migrate
         return Parcel(key, [])
     return Parcel(key, sorted(replica.document(key).entries.values(), key=lambda entry: entry.id))
 

@@ -91,7 +91,7 @@ class PrivateNames:
         collections = {collection for partition in search.partitions for collection in self._cell.collections(partition)}
         scan = partial(_names_tagged_with, search.user, collections)
         found = {name for part in await self._cell.scanner.run(search.partitions, scan, slow=True) for name in part}
-        owned = [name for name in found if partition_of(name) in search.partitions]  # the others are left from the first layout
+        owned = [name for name in found if partition_of(name) in search.partitions]  # the others are left from chat's migration
         return [name for name in owned if await self._is_private_here(name, search.user)]
 
     async def _is_private_here(self, name: str, user: str) -> bool:

@@ -53,7 +53,7 @@ class CellResidency:
     def check_write(self, replica: Replica, key: DocumentKey, subject: str = "", *, is_routed: bool = True) -> None:
         name = records.name_with_home(replica, key, subject)
         record_key = records.key_of(name)
-        if not name or record_key.partition != key.partition:  # the first layout of personas has no moves
+        if not name or record_key.partition != key.partition:  # only the name's own partition moves
             return
         record = records.read(replica, record_key)
         if record is None:

@@ -4,8 +4,8 @@ Each message names the branch that was selected when it was written. A marker in
 log at which the history passes to another branch. When an alternative is deselected, it keeps the rest of the path as its `continuation`.
 A conversation that has never branched has neither marker nor names. An answer to a deselected version has a name, but sets no marker.
 
-A branch's name starts with the stamp of its creation, so readers skip the log between its fork and its first message. The names that
-version 0.4 gave lack it.
+A branch's name starts with the stamp of its creation, so readers skip the log between its fork and its first message. A stored name may
+lack the stamp.
 """
 
 import re

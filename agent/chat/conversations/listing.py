@@ -61,11 +61,9 @@ def _names_of_user(reader: Reader, query: ConversationQuery) -> list[str]:
     return list(filter(is_wanted, documents_of_subject(reader, COLLECTION, query.user)))
 
 
-def _names_in_range(reader: Reader, query: ConversationQuery, is_spread: bool) -> list[str]:
-    """The start of the range under each prefix of the spread layout, and of the one in the first layout."""
-    prefixes = [ids.PREFIXES[partition] for partition in query.partitions] if is_spread else []
-    if DocumentKey(COLLECTION, query.prefix).partition in query.partitions:
-        prefixes.append("")
+def _names_in_range(reader: Reader, query: ConversationQuery) -> list[str]:
+    """The start of the range in each partition."""
+    prefixes = [ids.PREFIXES[partition] for partition in query.partitions]
     ranges = [(prefix + query.prefix, prefix + query.after) for prefix in prefixes]
     return first_ids(reader, COLLECTION, ranges, query.limit + 1)
 
@@ -98,12 +96,12 @@ class ConversationListing:
             return replace(query, partitions=partitions)
 
         if query.prefix:
-            persona, _, name_prefix = ids.parse(query.prefix)
+            name_prefix = ids.parse(query.prefix).name
             partitions = [ids.home_partition(name_prefix)] if user_in(name_prefix) else None
             residency = self._requests.service.residency
             if partitions and residency and await residency.has_chats_elsewhere(user_in(name_prefix), deadline):
                 partitions = None
-            parts = await self._requests.layout.gather(persona, partitions, _LIST, share, deadline)
+            parts = await self._requests.gather(partitions, _LIST, share, deadline)
         else:
             parts = await self._requests.scatter(_LIST, share, deadline)
         summaries: dict[str, bytes | None] = {}
@@ -119,9 +117,7 @@ class ConversationListing:
     async def _part(self, query: ConversationQuery, peer: str) -> ConversationPart:
         service = self._requests.service
         await service.refresh()
-        scan = partial(_names_of_user, query=query)
-        if not query.user:
-            scan = partial(_names_in_range, query=query, is_spread=self._requests.layout.is_spread)
+        scan = partial(_names_of_user if query.user else _names_in_range, query=query)
         by_server = await self._scanner.run(query.partitions, scan)
         names = [name for found in by_server for name in found]
         public_ids = sorted({ids.public(name) for name in names})

@@ -1,6 +1,6 @@
 """A message as a conversation's log stores it. The field names are the storage format and the API's.
 
-`content`, `metadata`, `payload` and `status` are those of the selected alternative, so version 0.2 shows the right one.
+`content`, `metadata`, `payload` and `status` are those of the selected alternative.
 """
 
 from typing import Any, Final

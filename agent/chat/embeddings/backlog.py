@@ -103,8 +103,7 @@ class Backlog:
                 self._queue.move_to_end(key, last=False)
 
     def _served(self) -> list[int]:
-        service = self._service
-        return [partition for partition in sorted(service.state.owned) if service.serves(partition)]
+        return sorted(filter(self._service.serves, self._service.state.owned))
 
     def __len__(self) -> int:
         """About how many documents are left. 0 only if none is."""

@@ -45,14 +45,11 @@ INLINE_PAGE_MAX: Final = 256
 """A longer page is rendered on the storage thread, even if its chat is in memory."""
 
 
-def _public_key(requests: ChatRequests, call: Call, name: str) -> DocumentKey:
-    name = check_name("conversation", name or call.plan.text("conversation"))
-    return requests.service.key(model.COLLECTION, ids.conversation_id(persona_name(call), name))
-
-
-async def conversation_key(requests: ChatRequests, call: Call, name: str = "") -> DocumentKey:
+def conversation_key(requests: ChatRequests, call: Call, name: str = "") -> DocumentKey:
     """Where the request's conversation is stored. `name` replaces the query parameter."""
-    return await requests.layout.locate(_public_key(requests, call, name), requests.deadline(call))
+    name = check_name("conversation", name or call.plan.text("conversation"))
+    public_key = requests.service.key(model.COLLECTION, ids.conversation_id(persona_name(call), name))
+    return ids.spread(public_key.id, name)
 
 
 def _place(replica: Replica, key: DocumentKey, parameter: str, name: str) -> Entry:
@@ -90,11 +87,11 @@ class ConversationApi:
         requests.service.change_listeners.append(FollowUps(requests.service, self._pruner).on_commit)
         self._listing = ConversationListing(requests, scanner)
 
-    async def _key(self, call: Call, name: str = "") -> DocumentKey:
-        return await conversation_key(self._requests, call, name)
+    def _key(self, call: Call, name: str = "") -> DocumentKey:
+        return conversation_key(self._requests, call, name)
 
     async def history(self, call: Call) -> Response:
-        key = await self._key(call)
+        key = self._key(call)
         plan = call.plan
         limit = plan.number("limit", 100)
         before = plan.text("before")
@@ -131,7 +128,7 @@ class ConversationApi:
         async def read() -> Versioned[list[Entry] | None]:
             return self._latest(key, limit)
 
-        key = await self._key(call, name)
+        key = self._key(call, name)
         if self._chats is None or self._chats.get(key) is None:
             return None
         return (await self._requests.consistency.read(key, self._requests.requirement(call, key), read)).value
@@ -142,7 +139,7 @@ class ConversationApi:
         return Versioned(None, {})
 
     async def message(self, call: Call) -> Response:
-        key = await self._key(call)
+        key = self._key(call)
         message_id = required_id(call, "a message's ID")
         selection = Selection().add(MESSAGES, keys=[message_id])
         read = partial(self._service.inspect, key, lambda document: document.find_event(MESSAGES, message_id), selection)
@@ -152,7 +149,7 @@ class ConversationApi:
         return {"message": message, **envelope(served, required)}
 
     async def changes(self, call: Call) -> Response:
-        key = await self._key(call)
+        key = self._key(call)
         requests = self._requests
         after = parse_cursor(call.plan.text("after"))
         limit = call.plan.number("limit", 100, 1000)
@@ -190,15 +187,14 @@ class ConversationApi:
         addition = MessageAddition(key, persona_name(call), new.id or new_id(call), new, self._keep)
         return MessageWrite(addition, self._fence(call, key, new.user or "", new.author), self._pruner, self._replies)
 
-    def plan_add_message(self, call: Call) -> MessageWrite | None:
-        """The write of a record. None if the conversation may have to move first."""
+    def plan_add_message(self, call: Call) -> MessageWrite:
+        """The write of a record."""
         new = call.read_body(_NEW_MESSAGE)
-        key = self._requests.layout.locate_at_once(_public_key(self._requests, call, new.conversation))
-        return None if key is None else self._message_write(call, key, new)
+        return self._message_write(call, self._key(call, new.conversation), new)
 
     async def add_message(self, call: Call) -> Response:
         new = call.read_body(_NEW_MESSAGE)
-        key = await self._key(call, new.conversation)
+        key = self._key(call, new.conversation)
         message = self._message_write(call, key, new)
         commit = partial(message.fence.run, partial(self._requests.commit, call, key, message.write()))
         has_cause = new.reply_to is not None or new.alternative_to is not None
@@ -209,7 +205,7 @@ class ConversationApi:
 
     async def import_messages(self, call: Call) -> Response:
         batch = call.read_body(_IMPORT)
-        key = await self._key(call)
+        key = self._key(call)
         persona = persona_name(call)
         for message in batch.messages:
             check_name("user", message.user or batch.user or message.author)
@@ -250,11 +246,11 @@ class ConversationApi:
             edit = partial(redaction.edit_for_good, edit=edit, message_id=message_id, now=now)
             newest = redaction.LATEST_MESSAGES
         selection = Selection().add(MESSAGES, keys=[message_id], newest=newest)
-        return await self.commit(call, ConversationWrite(await self._key(call), edit, "", selection))
+        return await self.commit(call, ConversationWrite(self._key(call), edit, "", selection))
 
     async def delete_message(self, call: Call) -> Response:
         message_id = required_id(call, "a message's ID")
-        key = await self._key(call)
+        key = self._key(call)
         last_shown: list[str] = []
 
         def find_last_shown(replica: Replica) -> None:
@@ -283,7 +279,7 @@ class ConversationApi:
         return reply.output.text
 
     async def pop_message(self, call: Call) -> Response:
-        key = await self._key(call)
+        key = self._key(call)
         message_id = required_id(call, "a message's ID")
         edit = partial(conversation.delete, message_id=message_id)
         selection = Selection().add(MESSAGES, keys=[message_id])
@@ -291,11 +287,11 @@ class ConversationApi:
 
     async def describe(self, call: Call) -> Response:
         change = call.read_body(_CONVERSATION_EDIT)
-        return await self._write_fenced(call, await self._key(call), partial(conversation.describe, edit=change), change.user or "")
+        return await self._write_fenced(call, self._key(call), partial(conversation.describe, edit=change), change.user or "")
 
     async def patch_metadata(self, call: Call) -> Response:
         change = call.read_body(_CONVERSATION_EDIT)
-        key = await self._key(call)
+        key = self._key(call)
         user = change.user or ""
         edit = partial(conversation.patch_metadata, edit=change)
         if user_in(ids.conversation_name(key)):  # an erased one is not found
@@ -307,7 +303,7 @@ class ConversationApi:
         return await fence.run(partial(self.commit, call, ConversationWrite(key, edit, user, Selection(), [fence.check])))
 
     async def delete(self, call: Call) -> Response:
-        return await self._requests.write(call, await self._key(call), Editor.delete)
+        return await self._requests.write(call, self._key(call), Editor.delete)
 
     async def list_of_persona(self, call: Call) -> Response:
         prefix = ids.conversation_id(persona_name(call), _optional_name(call, "prefix"))

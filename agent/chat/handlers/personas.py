@@ -9,7 +9,7 @@ from msgspec.json import Decoder, encode
 
 from agent.chat.indexes import memory_model
 from agent.chat.memories.recall import Recall
-from agent.chat.memories.writes import Memories
+from agent.chat.memories.writes import Memories, key_for_user
 from agent.chat.personas import ids, model
 from agent.chat.personas.erasure_fence import ErasureFence
 from agent.chat.personas.layout import ChatRequests
@@ -63,7 +63,7 @@ class PersonaApi:
 
     def _memories_key(self, call: Call, user: str | None) -> DocumentKey:
         """Stands for all memories in consistency checks, and lies in the partition that handles the request."""
-        return self._memories.key(self._service.key(*memory_model.shared_key(persona_name(call))), user)
+        return key_for_user(self._service.key(*memory_model.section_key(persona_name(call))), user)
 
     async def remember(self, call: Call) -> Response:
         new = call.read_body(_MEMORY)
@@ -148,12 +148,9 @@ class PersonaApi:
         persona_key = self._key(call)
         user = call.plan.text("user")
         if user:
-            key = await self._relationships.key(persona_key.id, check_name("user", user), self._requests.deadline(call))
+            key = ids.relationship_key(persona_key.id, check_name("user", user))
             aspects, response = await self._section(call, key, ids.RELATIONSHIPS, user)
             return {"relationships": {user: aspects}, **response}
-        if not self._requests.layout.is_spread:
-            by_user, response = await self._section(call, persona_key, ids.RELATIONSHIPS)
-            return {"relationships": by_user, **response}
         required = self._requests.listing_requirement(call, model.COLLECTION)
         read = partial(self._relationships.of_all_users, persona_key.id, required.deadline)
         served = await self._consistency.read(DocumentKey(model.COLLECTION, ""), required, read)
@@ -163,9 +160,7 @@ class PersonaApi:
         change = call.read_body(_RELATIONSHIP)
         persona = self._key(call).id
         user = check_name("subject", change.user)
-        key = await self._relationships.key(persona, user, self._requests.deadline(call))
+        key = ids.relationship_key(persona, user)
         fence = ErasureFence(self._requests, call, [user])
         write = Write(partial(_adjust, group=(ids.RELATIONSHIPS, user), changes=change.changes), user, guard=fence.check)
-        if not ids.is_spread(key.id):
-            write = self._requests.layout.unless_spread(write)
         return await fence.run(partial(self._requests.commit, call, key, write))

@@ -12,11 +12,11 @@ from agent.chat.conversations.stored_message import INTERRUPTED, STOPPED, STREAM
 from agent.chat.handlers.conversations import conversation_key
 from agent.chat.personas import model
 from agent.chat.personas.layout import ChatRequests
-from agent.chat.personas.request_names import persona_name, required_id
+from agent.chat.personas.request_names import required_id
 from agent.chat.replies import reply_model
 from agent.chat.replies.live import Change, Replies, Reply, ReplyKey, Stored
 from agent.chat.replies.reply_model import PARTS_BYTES_MAX, Output
-from agent.chat.replies.reply_tokens import check_values, page_of, parse_cursor, spread_key, within_limits
+from agent.chat.replies.reply_tokens import check_values, page_of, parse_cursor, within_limits
 from agent.documents.interface.routes import Response, wait_time
 from agent.documents.interface.subjects import token_user
 from agent.runtime.api.call import Call
@@ -50,9 +50,7 @@ class ReplyApi:
     async def _reply(self, call: Call, run: int = 0) -> Reply:
         """The reply that the request names. Only the first request for it reads storage."""
         message_id = required_id(call, "a message's ID")
-        key = spread_key(persona_name(call), call.plan.text("conversation"), message_id, call.plan.text("alternative"))
-        if self._replies.get(key) is None:  # locating a conversation may need storage, which tokens must not
-            key = key._replace(document=await conversation_key(self._requests, call))
+        key = ReplyKey(conversation_key(self._requests, call), message_id, call.plan.text("alternative"))
         reply = self._replies.get(key)
         if reply is not None and reply.is_streaming and reply.run >= run:
             return reply
@@ -137,7 +135,7 @@ class ReplyApi:
         return await self._end(call, reply, reply_model.stopped)
 
     async def reopen(self, call: Call) -> Response:
-        key = ReplyKey(await conversation_key(self._requests, call), required_id(call, "a message's ID"), "")
+        key = ReplyKey(conversation_key(self._requests, call), required_id(call, "a message's ID"), "")
         edit = partial(reply_model.reopen, message_id=key.message, now=time.time())
         written = await self._requests.write(call, key.document, edit, "", key.selection(), unlimited=True)
         stored = await self._replies.expect_tokens(key)

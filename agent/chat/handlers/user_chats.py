@@ -12,7 +12,7 @@ from agent.chat.conversations import recency
 from agent.chat.conversations.conversation_model import LEASE_FIELD, MESSAGES
 from agent.chat.conversations.listing import PAGE_MAX, Summary, summarize
 from agent.chat.personas import ids
-from agent.chat.personas.layout import ChatRequests, describe_layout
+from agent.chat.personas.layout import ChatRequests
 from agent.chat.personas.model import COLLECTION, CONTENT_LENGTH_MAX, ChatScope
 from agent.chat.personas.ownership import index_subject
 from agent.chat.personas.routing import user_in
@@ -126,9 +126,8 @@ class RecentChats:
         self._cache: DocumentCache[Versioned[Summary | None]] = DocumentCache(service.config.cache // 8)
 
     async def is_indexed(self, share: list[int]) -> bool:
-        """Whether the list is complete. It is not until the conversations of an earlier release have been spread and indexed."""
-        is_built = await self._service.on_replicas(share, lambda replicas: not backfill.pending(replicas, COLLECTION), fresh=True)
-        return is_built and describe_layout(self._service) == "by_user"
+        """Whether the list is complete, which it is not while the index is being built."""
+        return await self._service.on_replicas(share, lambda replicas: not backfill.pending(replicas, COLLECTION), fresh=True)
 
     async def joined(self, share: list[int], user: str) -> set[str]:
         """The stored IDs of the documents that hold the user's entries, except the user's own."""
@@ -174,25 +173,23 @@ class UserChatApi:
         requests.forwarder.handle(_RECENT, self._recent_here)
         requests.forwarder.handle(_SEARCH, self._search_here)
 
-    async def _query(self, call: Call, limit: int) -> ChatQuery:
+    def _query(self, call: Call, limit: int) -> ChatQuery:
         scope = _parse_scope(call.plan.text("within"))
-        deadline = self._requests.deadline(call)
         group_chats = []
         for name in scope.group_chats if scope is not None else ():
             persona, _, conversation = name.partition("/")
             public_key = self._service.key(COLLECTION, ids.conversation_id(persona, conversation))
-            key = await self._requests.layout.locate(public_key, deadline)
-            group_chats.append(key.id)
+            group_chats.append(self._requests.locate(public_key).id)
         return ChatQuery(check_name("user", path_name(call)), scope, group_chats, max(limit, 1))
 
     async def recent(self, call: Call) -> Response:
         required = self._requests.listing_requirement(call, self._service.check_collection(COLLECTION))
-        query = await self._query(call, call.plan.number("limit", 100, PAGE_MAX))
+        query = self._query(call, call.plan.number("limit", 100, PAGE_MAX))
         query = replace(query, after=_parse_cursor(call.plan.text("after")))
 
         async def read() -> Versioned[list[Summary]]:
             parts = await self._requests.scatter(_RECENT, lambda share: replace(query, partitions=share), required.deadline)
-            # A conversation that is moving is in two places.
+            # A conversation that is moving between cells is in two places.
             by_id = {summary.public_id: summary for part in parts for summary in part.summaries}
             version = merge(*(part.version for part in parts))
             return Versioned(sorted(by_id.values(), key=_place_of), version)
@@ -209,7 +206,7 @@ class UserChatApi:
         text = call.plan.text("query")
         if not 0 < len(text) <= CONTENT_LENGTH_MAX:
             raise bad("query", text, "the words to search for")
-        query = await self._query(call, call.plan.number("limit", 20, MATCHES_MAX))
+        query = self._query(call, call.plan.number("limit", 20, MATCHES_MAX))
         query = replace(query, text=text, meaning=await self._meaning_of([text]))
 
         async def read() -> Versioned[list[Match]]:

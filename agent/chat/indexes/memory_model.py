@@ -76,7 +76,8 @@ class StoredMemory(NamedTuple):
 _decode_memory = msgspec.json.Decoder(Memory).decode
 
 
-def shared_key(persona: str) -> DocumentKey:
+def section_key(persona: str) -> DocumentKey:
+    """Stands for all the persona's memories, as in an export."""
     return DocumentKey(COLLECTION, f"{persona}/{ids.MEMORIES}")
 
 

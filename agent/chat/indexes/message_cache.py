@@ -13,7 +13,6 @@ from agent.chat.conversations.conversation_model import MESSAGES
 from agent.chat.indexes.packed_chat import PackedChat
 from agent.chat.indexes.scope_cache import Section
 from agent.chat.indexes.scopes import Scope
-from agent.chat.personas import ids
 from agent.chat.personas.model import COLLECTION
 from agent.documents.crdt.entries import Entry
 from agent.documents.crdt.partial import Selection, has_duplicates
@@ -96,7 +95,7 @@ class MessageCache(Section[_Chats]):
         chats = self._use(scope, dict)
         if is_first or message_count > USER_MESSAGES_MAX:
             return
-        missing = [key for key in reversed(keys) if key not in chats and ids.is_spread(key.id)]
+        missing = [key for key in reversed(keys) if key not in chats]
         del missing[LOADED_CHATS_MAX:]
         if not missing or not self.is_reliable(scope.partition):
             return

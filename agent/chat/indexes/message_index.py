@@ -52,16 +52,16 @@ class Manifest(Struct, frozen=True, array_like=True):
     """The conversation's version, if the segments cover all of it."""
 
 
-_decode_manifest = msgspec.msgpack.Decoder(Manifest).decode
+decode_manifest = msgspec.msgpack.Decoder(Manifest).decode
 
 
-def _manifest_name(key: DocumentKey, version: int = words.VERSION) -> int:
+def manifest_name(key: DocumentKey, version: int = words.VERSION) -> int:
     return name_hash(IndexName.MESSAGE_MANIFEST, version, key.id)
 
 
 def read_manifests(rows: Rows, keys: list[DocumentKey]) -> list[Manifest]:
-    names = list(map(_manifest_name, keys))
-    stored = {name: _decode_manifest(data) for name, _, data in terms.read(rows, names, [b""])}
+    names = list(map(manifest_name, keys))
+    stored = {name: decode_manifest(data) for name, _, data in terms.read(rows, names, [b""])}
     return [stored.get(name, Manifest()) for name in names]
 
 
@@ -82,7 +82,7 @@ def replace_manifest(replica: Replica, key: DocumentKey, old: Manifest, new: Man
 
 def _write(replica: Replica, key: DocumentKey, old: Manifest, new: Manifest, pages: Iterable[Term]) -> None:
     dropped = [segment.name for segment in old.segments if segment not in new.segments]
-    manifest = Term(_manifest_name(key), b"", msgspec.msgpack.encode(new))
+    manifest = Term(manifest_name(key), b"", msgspec.msgpack.encode(new))
     terms.exchange(replica, key, [manifest.name, *dropped], [manifest, *pages])
 
 
@@ -91,7 +91,6 @@ def drop_removed(replica: Replica, key: DocumentKey, change: Change | None) -> b
 
     Returns whether the others have yet to be checked, since they may hold a removed message's text from before an edit.
     """
-    drop_former(replica, key)
     (old,) = read_manifests(replica, [key])
     is_long = sum(segment.entries for segment in old.segments) > CHECKED_ENTRIES_MAX
     if change is None or not is_long:
@@ -122,11 +121,3 @@ def drop_some(replica: Replica, key: DocumentKey) -> bool:
     (old,) = read_manifests(replica, [key])
     _keep(replica, key, old, old.segments[:-1])
     return bool(old.segments)
-
-
-def drop_former(replica: Replica, key: DocumentKey) -> bool:
-    """Remove an index of an earlier `words.VERSION`. Returns whether there was one."""
-    manifests = terms.read(replica, [_manifest_name(key, version) for version in range(1, words.VERSION)], [b""])
-    for name, _, data in manifests:
-        terms.exchange(replica, key, [name, *(segment.name for segment in _decode_manifest(data).segments)], ())
-    return bool(manifests)

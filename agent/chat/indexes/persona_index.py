@@ -9,7 +9,7 @@ from agent.chat.conversations import branch_gaps, deleted_branches, recency
 from agent.chat.conversations.deleted_branches import DeletedBranches
 from agent.chat.indexes import memory_model, message_index, vector_rows
 from agent.chat.indexes.memory_cache import MemoryCache
-from agent.chat.personas import ids, ownership
+from agent.chat.personas import ids
 from agent.documents.crdt.document import Document
 from agent.documents.crdt.entries import Change, Entry, EntryId, Kind
 from agent.documents.interface.jobs import Replica, UnfinishedError
@@ -43,7 +43,7 @@ class PersonaIndex(CollectionIndex[Replica]):
 
     @cached_property
     def awaiting_rebuild(self) -> deque[DocumentKey]:
-        """The conversations that had a search index of an earlier version. `MessageSearch.rebuild` takes them."""
+        """The conversations whose search index a migration has dropped. `MessageSearch.rebuild` takes them."""
         return deque()
 
     @cached_property
@@ -88,11 +88,10 @@ class PersonaIndex(CollectionIndex[Replica]):
             branch_gaps.on_added(replica, key, added)
             if change is not None and change.origin != replica.origin:
                 self.deleted_elsewhere.extend((key, deleted) for deleted in deleted_branches.begun_by(added))
-            if ids.is_spread(key.id):
-                try:
-                    recency.on_update(replica, key, document, added, removed, change)
-                except UnfinishedError:
-                    self.awaiting_rank.append(key)
+            try:
+                recency.on_update(replica, key, document, added, removed, change)
+            except UnfinishedError:
+                self.awaiting_rank.append(key)
 
     def on_removal(self, replica: Replica, key: DocumentKey, document: Document, change: Change | None) -> None:
         removal = Removal.of(document, change) if ids.conversation_name(key) else None
@@ -105,15 +104,16 @@ class PersonaIndex(CollectionIndex[Replica]):
         if not document.exists or (removal.is_retention and not self.keeps_vectors):
             replica.set_terms(key, [])  # this needs no read, and joins the batch's one statement
             return
+        self.drop_removed(replica, key, removal, change)
+
+    def drop_removed(self, replica: Replica, key: DocumentKey, removal: Removal, change: Change | None) -> None:
+        """Take the removed messages out of the conversation's vectors and words."""
         vector_rows.drop_messages(replica, key, removal.message_ids)
         if message_index.drop_removed(replica, key, change):
             self.awaiting_check.append(key)
 
     def repair(self, replica: Replica, key: DocumentKey) -> None:
-        ownership.restore_marker(replica, key)
-        if ids.conversation_name(key) and message_index.drop_former(replica, key):
-            self.awaiting_rebuild.append(key)
-        if ids.conversation_name(key) and ids.is_spread(key.id):
+        if ids.conversation_name(key):
             try:
                 recency.rebuild(replica, key)
             except UnfinishedError:

@@ -60,7 +60,6 @@ class EmptyScopes:
 class IndexScans:
     def __init__(self, requests: ChatRequests, scanner: Scanner) -> None:
         self._service = requests.service
-        self._layout = requests.layout
         self._scanner = scanner
 
     @property
@@ -75,7 +74,7 @@ class IndexScans:
         def scan(reader: Reader) -> "MemoryScan":
             return new_scan().add(_pages(reader, persona, user))
 
-        home = ids.home_partition(user if user and self._layout.is_spread else persona)
+        home = ids.home_partition(user or persona)
         if user is None or home not in partitions:
             return await self._scanner.run(partitions, scan, slow=user is None)
         scope = Scope(persona, user)

@@ -26,6 +26,7 @@ from qdrant_client import QdrantClient, models
 from agent.chat.config import ChatConfig
 from agent.chat.indexes import memory_model
 from agent.chat.indexes.memory_model import StoredMemory
+from agent.chat.migrations.shared_memories import is_shared_document
 from agent.chat.personas import ids
 from agent.chat.personas.model import COLLECTION
 from agent.documents.interface.jobs import Replica
@@ -148,12 +149,11 @@ class QdrantIndex:
         """The documents in these partitions with the nearest vectors of the same size. None if Qdrant cannot tell now."""
         if self._is_paused:
             return None
-        feeds = set(partitions)
         try:
             async with asyncio.timeout(SEARCH_S):
-                if not all([await self.follow(feed) for feed in feeds]):
+                if not all([await self.follow(feed) for feed in partitions]):
                     return None
-                cursors = {feed: self._copied.get(feed) for feed in feeds}
+                cursors = {feed: self._copied.get(feed) for feed in partitions}
                 found = await self._call(partial(self._search, persona, user, vector, limit))
                 if found is not None and await self._call(partial(self._still_has, cursors)):
                     return [name for name in found if partition_of(name) in partitions]
@@ -283,7 +283,6 @@ class QdrantIndex:
         return Cursor(epoch, int(note["revision"]) if note.get("epoch") == epoch else 0)
 
     def _copy(self, changed: list[DocumentKey], memories: list[StoredMemory]) -> None:
-        """Version 0.2 indexed a persona's shared document. Those points go whenever it changes, and that version restores them."""
         points: dict[int, list[models.PointStruct]] = defaultdict(list)
         for stored in memories:
             persona, _, name = ids.parse(stored.key.id)
@@ -316,5 +315,5 @@ class QdrantIndex:
         if removed:
             self._client.delete(collection, removed)
         for key in changed:
-            if not memory_model.is_memory(key):
+            if is_shared_document(key):
                 self._client.delete(collection, _having(owner=_uuid(key.id)))

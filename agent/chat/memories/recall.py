@@ -14,7 +14,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from agent.chat.indexes import memory_model
-from agent.chat.indexes.memory_model import Memory, StoredMemory, shared_key
+from agent.chat.indexes.memory_model import Memory, StoredMemory
 from agent.chat.indexes.ranking import Ranking
 from agent.chat.memories.memory_scans import EmptyScopes, IndexScans
 from agent.chat.memories.writes import read_stored
@@ -27,7 +27,6 @@ from agent.chat.scoring.meaning import Meaning, MeaningOf
 from agent.chat.scoring.topics import topics_of
 from agent.chat.words import query_words
 from agent.core.clocks.vector import merge
-from agent.documents.interface.jobs import Replica
 from agent.documents.interface.owners import Operation
 from agent.documents.interface.scans import Reader, Row, Scanner
 from agent.documents.interface.service import Versioned
@@ -78,7 +77,7 @@ class Candidates(NamedTuple):
     documents: list[str]
     """The IDs of the documents that may hold the best memories."""
     text_scores: dict[str, float]
-    """By `_scan_name`."""
+    """By document."""
 
 
 _NO_MEMORIES: Final = Candidates([], {})
@@ -91,14 +90,9 @@ async def import_scoring() -> None:
         await asyncio.to_thread(import_module, "agent.chat.scoring.relevance")
 
 
-def _scan_name(stored: StoredMemory) -> str:
-    """The ID of the memory's document. One in the shared document has its own ID behind a slash, with which no document's starts."""
-    return stored.key.id if memory_model.is_memory(stored.key) else f"/{stored.memory.id}"
-
-
 def _index_row(persona: str, stored: StoredMemory) -> Row:
     term = memory_model.text_term(persona, stored.memory)
-    return term.key, _scan_name(stored), term.data
+    return term.key, stored.key.id, term.data
 
 
 def _best(memories: Iterable[Memory], limit: int) -> list[Memory]:
@@ -116,7 +110,7 @@ class Recall:
         self._meaning_of = meaning_of
         self._service = requests.service
         self._config = requests.config
-        self._layout = requests.layout
+        self._requests = requests
         self._scanner = scanner
         self._index_scans = IndexScans(requests, scanner)
         self._empty = EmptyScopes(requests.service)
@@ -150,8 +144,8 @@ class Recall:
         persona = whole.persona
         users = whole.users
         partitions = None if None in users else {ids.home_partition(user or persona) for user in users}
-        parts = await self._layout.gather(persona, partitions, _RECALL, lambda share: replace(whole, partitions=share), deadline)
-        # A memory is in two places while it moves, and after two regions have given it to different users.
+        parts = await self._requests.gather(partitions, _RECALL, lambda share: replace(whole, partitions=share), deadline)
+        # A memory is in two places while it moves between cells, and after two regions have given it to different users.
         by_time = [memory for part in parts for memory in part.memories]
         by_time.sort(key=lambda memory: memory.time)
         latest = {memory.id: memory for memory in by_time}
@@ -165,18 +159,13 @@ class Recall:
         if not users:
             return RecallPart([], self._heads(query.partitions))
         rankings = [Ranking(query.persona, user, query.now, self._config.half_life) for user in users]
-        # The shared document is read first, so that a memory which is leaving it is found in at least one place.
-        first = [shared_key(query.persona)] if ids.home_partition(query.persona) in query.partitions else []
-        shared = await service.inspect_each(first, read_stored, if_damaged=lambda _: [])
-        shared_memories = [stored for found in shared.value for stored in found]
         names: list[str] = []
         text_scores: dict[str, float] = {}
         must_scan = query.text is not None or bool(query.where)
         is_indexed = must_scan and await self._is_indexed(query.partitions)
         for ranking in rankings:
-            covered_shared = [stored for stored in shared_memories if ranking.covers(stored.memory)]
             if must_scan:
-                candidates = await self._scan_candidates(ranking, query, covered_shared, is_indexed=is_indexed)
+                candidates = await self._scan_candidates(ranking, query, is_indexed=is_indexed)
             else:
                 candidates = await self._candidates(ranking, query)
             if candidates is _NO_MEMORIES and is_indexed:
@@ -186,9 +175,7 @@ class Recall:
             text_scores |= candidates.text_scores
         keys = [DocumentKey(COLLECTION, name) for name in dict.fromkeys(names)]
         own = await service.inspect_each(keys, read_stored, if_damaged=lambda _: [])
-        found = list(shared_memories)
-        for memories in own.value:
-            found += memories
+        found = [stored for memories in own.value for stored in memories]
         found.sort(key=lambda stored: stored.entry.order())
         latest = {stored.memory.id: stored for stored in found}
         covered = [stored for stored in latest.values() if any(ranking.covers(stored.memory) for ranking in rankings)]
@@ -201,7 +188,7 @@ class Recall:
             scored = await asyncio.to_thread(_by_similarity, wanted, query.vector)
         else:
             scored = [replace(stored.memory, score=rankings[0].score(stored.memory)) for stored in wanted]
-        version = merge(self._heads(query.partitions), shared.version, own.version)
+        version = merge(self._heads(query.partitions), own.version)
         return RecallPart(_best(scored, query.limit), version)
 
     def _heads(self, partitions: list[int]) -> dict[str, int]:
@@ -215,7 +202,7 @@ class Recall:
         by_server = await self._scanner.run(query.partitions, partial(ranking.select, count=query.limit))
         return Candidates([rank.document for ranks in by_server for rank in ranks], {})
 
-    async def _scan_candidates(self, ranking: Ranking, query: PartQuery, shared: list[StoredMemory], *, is_indexed: bool) -> Candidates:
+    async def _scan_candidates(self, ranking: Ranking, query: PartQuery, *, is_indexed: bool) -> Candidates:
         await import_scoring()
         from agent.chat.indexes.text_search import MemoryScan
         from agent.chat.scoring.relevance import best_first
@@ -226,12 +213,12 @@ class Recall:
         new_scan = partial(MemoryScan, words, memory_model.filter_hashes(query.where), excluded)
         count = query.limit * COMBINED_CANDIDATES if query.vector and words else query.limit
 
-        unindexed = shared
+        unindexed = []
         by_server = []
         if is_indexed:
             by_server = await self._index_scans.run(ranking.persona, ranking.user, query.partitions, new_scan)
         else:
-            unindexed = shared + await self._read_all(ranking, query.partitions)
+            unindexed = await self._read_all(ranking, query.partitions)
         if not unindexed and not any(scan.names for scan in by_server):
             return _NO_MEMORIES
         similarities = await self._similarities(ranking, query)
@@ -249,10 +236,9 @@ class Recall:
                 scores = scan.search_scores(similarities)
             passes = scan.passing()
             best = {scan.names[row]: float(scores[row]) for row in best_first(scores * passes, count)}
-            documents = [name for name in best if not name.startswith("/")]
             passing = set(compress(scan.names, passes)) if query.where else None
             text_scores = dict(zip(scan.names, scores.tolist(), strict=True)) if query.vector else best
-            return Candidates(documents, text_scores), passing
+            return Candidates(list(best), text_scores), passing
 
         candidates, passing = await asyncio.to_thread(choose)
         if query.vector:
@@ -271,16 +257,11 @@ class Recall:
         return [dict(ChainMap(*by_topic)) for by_topic in zip(*by_server, strict=True)]
 
     async def _is_indexed(self, partitions: list[int]) -> bool:
-        """The memories of an earlier version get their rows in the background."""
-        service = self._service
-
-        def replicas() -> list[Replica]:
-            return list(dict.fromkeys(map(service.worker.engine.store.replica, partitions)))
-
-        return not await service.worker.submit(lambda: bool(backfill.pending(replicas(), COLLECTION)))
+        """False while the index is being built."""
+        return await self._service.on_replicas(partitions, lambda replicas: not backfill.pending(replicas, COLLECTION))
 
     async def _read_all(self, ranking: Ranking, partitions: list[int]) -> list[StoredMemory]:
-        """Finds them by their ranking terms, which every version writes alike."""
+        """Finds them by their ranking terms, which a new index leaves as they are."""
         by_server = await self._scanner.run(partitions, partial(ranking.select, count=UNINDEXED_MAX + 1))
         keys = [DocumentKey(COLLECTION, rank.document) for ranks in by_server for rank in ranks]
         if len(keys) > UNINDEXED_MAX:
@@ -312,7 +293,7 @@ def _by_text(memories: list[StoredMemory], text_scores: dict[str, float], vector
         weight = SIMILARITY_WEIGHT
     scored = []
     for stored in memories:
-        text_score = text_scores.get(_scan_name(stored), 0.0)
+        text_score = text_scores.get(stored.key.id, 0.0)
         if text_score or stored.memory.id in similarities:
             similarity = similarities.get(stored.memory.id, 0.0)
             score = (1 - weight) * text_score + weight * similarity

@@ -1,10 +1,7 @@
 """Stores, forgets and retires a persona's memories.
 
-Each memory is a document. A persona's shared document may still hold some, and
-each write moves some of them out.
-
-In the spread layout, a memory about a user lies in that user's partition. All users share one space of memory IDs, so a request that
-names an ID first looks for the places that hold it. It never replaces another user's memory.
+Each memory is a document: lore in the persona's partition, and a memory about a user in that user's. All users share one space of memory
+IDs, so a request that names an ID first looks for the places that hold it. It never replaces another user's memory.
 """
 
 import asyncio
@@ -20,10 +17,10 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from agent.chat.indexes import memory_model
-from agent.chat.indexes.memory_model import Memory, StoredMemory, own_key, shared_key
+from agent.chat.indexes.memory_model import Memory, StoredMemory, own_key
 from agent.chat.indexes.ranking import Rank, Ranking
 from agent.chat.personas import ids
-from agent.chat.personas.layout import ChatRequests
+from agent.chat.personas.layout import LAYOUT, ChatRequests
 from agent.chat.personas.model import COLLECTION
 from agent.chat.personas.routing import user_in
 from agent.core.clocks.vector import merge
@@ -37,7 +34,6 @@ from agent.documents.keys import DocumentKey
 from agent.documents.replication.core.partitions import partition_of
 from agent.runtime.api.errors import NO, ApiError
 
-MOVES_PER_WRITE: Final = 250
 EVICTIONS_PER_WRITE: Final = 256
 COUNTED_PER_WRITE: Final = 1000
 """Retention counts the user's memories. With a higher limit than this, only a share of the writes enforce it."""
@@ -52,7 +48,7 @@ class Search(Struct, frozen=True, array_like=True):
 
 
 class Place(Struct, frozen=True, array_like=True):
-    """A document that holds a memory. The shared one goes by the name of the memory's own."""
+    """A document that holds a memory."""
 
     document: str
     user: str | None
@@ -78,24 +74,9 @@ def read_stored(replica: Replica, key: DocumentKey) -> list[StoredMemory]:
     return memory_model.read(key, replica.document(key))
 
 
-def move_shared(replica: Replica, persona: str) -> Change | None:
-    """Give some shared memories their own documents. A copy keeps its original's stamp, so a later write or deletion wins everywhere."""
-    batch = read_stored(replica, shared_key(persona))[:MOVES_PER_WRITE]
-    moving = {own_key(persona, stored.memory.id): stored for stored in batch}
-    if not moving or replica.database.is_full:
-        return None
-    replica.store.prefetch(moving)
-    for key, stored in moving.items():
-        if replica.document(key).stamp < stored.entry.stamp:
-            copy = partial(memory_model.write, memory=stored.memory, vector=stored.vector())
-            replica.write(key, Write(copy, stored.entry.subject, stamp=stored.entry.stamp, unlimited=True))
-    return _remove_shared(replica, persona, [stored.memory.id for stored in moving.values()])
-
-
-def _remove_shared(replica: Replica, persona: str, memory_ids: list[str]) -> Change | None:
-    if not any(name in replica.document(shared_key(persona)).field(("memories",)).children for name in memory_ids):
-        return None
-    return replica.write(shared_key(persona), Write(lambda editor: memory_model.remove(editor, *memory_ids)))
+def key_for_user(public_key: DocumentKey, user: str | None) -> DocumentKey:
+    """Where a document with a user's memory is stored, or without a user with lore."""
+    return ids.spread(public_key.id, user) if user else public_key
 
 
 def _taken(memory_id: str) -> str:
@@ -123,46 +104,35 @@ def _write_own(editor: Editor, key: DocumentKey, memory: Memory, vector: bytes) 
     memory_model.write(editor, memory, vector)
 
 
-def _remove_evicted(editor: Editor, shared_id: str | None) -> None:
-    names = [shared_id] if shared_id else list(editor.document.field(("memories",)).children)
-    memory_model.remove(editor, *names)
+def _remove_memories(editor: Editor) -> None:
+    memory_model.remove(editor, *editor.document.field(("memories",)).children)
 
 
-def _weakest(ranking: Ranking, shared: list[Memory], limit: int, reader: Reader) -> list[tuple[Rank, str | None]]:
-    """The memories beyond the limit, with the ID of each shared one. The newest few are spared."""
-    excess = min(ranking.count(reader) + len(shared) - limit, EVICTIONS_PER_WRITE)
+def _weakest(ranking: Ranking, limit: int, reader: Reader) -> list[Rank]:
+    """The memories beyond the limit. The newest few are spared."""
+    excess = min(ranking.count(reader) - limit, EVICTIONS_PER_WRITE)
     if excess <= 0:
         return []
     spared = min(max(limit // 10, 1), SPARED_MAX)
-    times = [*ranking.newest_times(reader, spared), *(memory.time for memory in shared)]
-    before = sorted(times)[-spared]
-    lowest = ranking.select(reader, excess, lowest=True, before=before)
-    ranks: list[tuple[Rank, str | None]] = [(rank, None) for rank in lowest]
-    for memory in shared:
-        if memory.time < before:
-            ranks.append((Rank(ranking.score(memory), memory.time, shared_key(ranking.persona).id), memory.id))
-    return sorted(ranks, key=lambda item: item[0])[:excess]
+    before = min(ranking.newest_times(reader, spared))
+    return ranking.select(reader, excess, lowest=True, before=before)
 
 
-def _evict(evicted: list[tuple[DocumentKey, str | None]], replica: Replica) -> Change:
-    changes = [replica.write(key, Write(partial(_remove_evicted, shared_id=shared_id))) for key, shared_id in evicted]
+def _evict(evicted: list[DocumentKey], replica: Replica) -> Change:
+    changes = [replica.write(key, Write(_remove_memories)) for key in evicted]
     return changes[-1]
 
 
 class Memories:
     def __init__(self, requests: ChatRequests, scanner: Scanner) -> None:
         self._service = requests.service
-        self._layout = requests.layout
+        self._requests = requests
         self._forwarder = requests.forwarder
         self._scanner = scanner
         self._config = requests.config
         self._retaining: WeakValueDictionary[tuple[str, str], asyncio.Lock] = WeakValueDictionary()
         self._forwarder.handle(FIND, self._find_here)
         self._forwarder.handle(_WRITE, self._write_here)
-
-    def key(self, public_key: DocumentKey, user: str | None) -> DocumentKey:
-        """Where a document with a user's memory is stored."""
-        return ids.spread(public_key.id, user) if user and self._layout.is_spread else public_key
 
     # -- requests
 
@@ -178,25 +148,21 @@ class Memories:
         places = _places_to_replace(memory, places)
         if memory.user is None and places:
             memory = replace(memory, user=max(places, key=lambda place: place.time).user)
-        key = self.key(own_key(persona, memory.id), memory.user)
+        key = key_for_user(own_key(persona, memory.id), memory.user)
         stored = MemoryWrite(key.id, memory.id, write.request, write.fingerprint, memory, vector)
         return await self._write_everywhere(stored, places, write, deadline)
 
     async def forget(self, persona: str, memory_id: str, write: Write, deadline: float) -> Versioned[None]:
         """The most likely place is deleted in any case, which also covers a memory that has yet to arrive from another region."""
-        places = await self._find(persona, memory_id, None, deadline) if self._layout.is_spread else []
-        key = self.key(own_key(persona, memory_id), user_in(memory_id))
+        places = await self._find(persona, memory_id, None, deadline)
+        key = key_for_user(own_key(persona, memory_id), user_in(memory_id))
         deletion = MemoryWrite(key.id, memory_id, write.request, write.fingerprint)
         return await self._write_everywhere(deletion, places, write, deadline)
 
     async def forget_recalled(self, persona: str, memory: Memory, write: Write, deadline: float) -> Versioned[None]:
         """Like `forget`, for a memory whose user is known."""
-        own = own_key(persona, memory.id)
-        places: list[Place] = []
-        if self._layout.is_spread:
-            partition = partition_of(memory.user or persona)
-            places = await self._find(persona, memory.id, [partition], deadline)
-        key = self.key(own, memory.user)
+        places = await self._find(persona, memory.id, [partition_of(memory.user or persona)], deadline)
+        key = key_for_user(own_key(persona, memory.id), memory.user)
         deletion = MemoryWrite(key.id, memory.id, "", b"")
         return await self._write_everywhere(deletion, places, write, deadline)
 
@@ -215,27 +181,18 @@ class Memories:
         return written
 
     async def _find(self, persona: str, memory_id: str, partitions: Iterable[int] | None, deadline: float) -> list[Place]:
-        if self._layout.is_spread:
-            await self._layout.settle(persona, [own_key(persona, memory_id).id], deadline)
-        parts = await self._layout.gather(persona, partitions, FIND, partial(Search, persona, memory_id), deadline)
+        parts = await self._requests.gather(partitions, FIND, partial(Search, persona, memory_id), deadline)
         return [place for part in parts for place in part]
 
     # -- this agent's partitions
 
     async def _find_here(self, search: Search, peer: str) -> list[Place]:
         own = own_key(search.persona, search.memory_id)
-        shared = shared_key(search.persona)
-        keys = [own, shared] if partition_of(search.persona) in search.partitions else []
-        if self._layout.is_spread:
-            keys += [DocumentKey(COLLECTION, ids.PREFIXES[partition] + own.id) for partition in search.partitions]
+        keys = [own] if own.partition in search.partitions else []
+        keys += [DocumentKey(COLLECTION, ids.PREFIXES[partition] + own.id) for partition in search.partitions]
         found = await self._service.inspect_each(keys, read_stored)
-        places = []
-        for memories in found.value:
-            for stored in memories:
-                if stored.memory.id == search.memory_id:
-                    document = own.id if stored.key == shared else stored.key.id
-                    places.append(Place(document, stored.memory.user, stored.memory.time))
-        return places
+        holders = (stored for memories in found.value for stored in memories if stored.memory.id == search.memory_id)
+        return [Place(stored.key.id, stored.memory.user, stored.memory.time) for stored in holders]
 
     async def _write_here(self, change: MemoryWrite, peer: str) -> dict[str, int]:
         write = Write(Editor.delete, "", change.request, change.fingerprint)
@@ -246,14 +203,11 @@ class Memories:
         """Store or delete a memory in one of this agent's partitions, and enforce retention after storing one."""
         key = DocumentKey(COLLECTION, change.document)
         memory = change.memory
-        if ids.is_spread(key.id):
-            write = self._layout.prepare(key, write)
-        elif not self._layout.is_spread:
-            write = self._layout.unless_spread(write)
+        write = LAYOUT.prepare(key, write)
         if memory is None:
-            return await self._delete(key, change.memory_id, write._replace(edit=Editor.delete))
+            return await self._service.write(key, write._replace(edit=Editor.delete))
         edit = partial(_write_own, key=key, memory=memory, vector=change.vector)
-        written = await self._store(key, memory.id, write._replace(edit=edit, subject=memory.user or ""))
+        written = await self._service.write(key, write._replace(edit=edit, subject=memory.user or ""))
         if random.random() * self._config.memories_max > COUNTED_PER_WRITE:
             return written
         ranking = Ranking(ids.parse(key.id).persona, memory.user or "", time.time(), self._config.half_life)
@@ -262,47 +216,10 @@ class Memories:
                 return await self._retain(ranking, key) or written
         return written
 
-    async def _store(self, own: DocumentKey, memory_id: str, write: Write) -> Versioned[None]:
-        if ids.is_spread(own.id):
-            return await self._service.write(own, write)
-        persona = ids.parse(own.id).persona
-        shared = shared_key(persona)
-
-        def edit(replica: Replica) -> Change:
-            change = replica.write(own, write)
-            change = _remove_shared(replica, persona, [memory_id]) or change
-            return move_shared(replica, persona) or change
-
-        return await self._service.transact(own, edit, [Need(own, None, write.request), Need(shared)])
-
-    async def _delete(self, own: DocumentKey, memory_id: str, write: Write) -> Versioned[None]:
-        """Deleting the memory's own document also covers a copy that another region is moving there."""
-        if ids.is_spread(own.id):
-            return await self._service.write(own, write)
-        persona = ids.parse(own.id).persona
-        shared = shared_key(persona)
-
-        def edit(replica: Replica) -> Change:
-            originals = [stored for stored in read_stored(replica, shared) if stored.memory.id == memory_id]
-            after_originals = [stored.entry.stamp + 1 for stored in originals]
-            stamp = max([replica.store.stamp_now(), *after_originals])
-            change = replica.write(own, write._replace(stamp=stamp))
-            return _remove_shared(replica, persona, [memory_id]) or change
-
-        return await self._service.transact(own, edit, [Need(own, None, write.request), Need(shared)])
-
     async def _retain(self, ranking: Ranking, written: DocumentKey) -> Versioned[None] | None:
         """Drop the user's weakest memories beyond the limit, in the partition of the one just written."""
-        limit = self._config.memories_max
-        shared_document = shared_key(ranking.persona)
-        shared: list[Memory] = []
-        if not ids.is_spread(written.id):
-            found = await self._service.inspect(shared_document, partial(memory_model.read, shared_document))
-            shared = [stored.memory for stored in found.value if ranking.covers(stored.memory)]
-
-        (weak,) = await self._scanner.run([partition_of(written.id)], partial(_weakest, ranking, shared, limit))
-        evicted = [(DocumentKey(COLLECTION, rank.document), shared_id) for rank, shared_id in weak]
+        (weak,) = await self._scanner.run([written.partition], partial(_weakest, ranking, self._config.memories_max))
+        evicted = [DocumentKey(COLLECTION, rank.document) for rank in weak]
         if not evicted:
             return None
-
-        return await self._service.transact(written, partial(_evict, evicted), [Need(key) for key, _ in evicted])
+        return await self._service.transact(written, partial(_evict, evicted), list(map(Need, evicted)))

@@ -67,4 +67,5 @@ class ErasureFence:
 
     async def _has_returned(self, user: str, erased_at: float) -> bool:
         query = partial(WrittenQuery, COLLECTION, user, erased_at)
-        return any(await self._requests.scatter(HAS_WRITTEN, query, self._requests.deadline(self._call)))
+        by_owner = await self._requests.scatter(HAS_WRITTEN, query, self._requests.deadline(self._call))
+        return any(by_owner)

@@ -1,12 +1,11 @@
 """The IDs of a persona's documents. Clients see only public IDs:
 
-    NAME                      emotions, and in the first layout all relationships
+    NAME                      emotions
     NAME/conversations/ID     one conversation
     NAME/memories/HASH        one memory
-    NAME/memories             the memories that version 0.2 can read
     NAME/relationships/USER   one relationship
 
-Their first segment puts them all into the persona's partition. A *spread* document lies in its user's instead.
+Emotions and lore lie in the persona's partition. All others are *spread*: stored behind a prefix that selects their user's partition.
 """
 
 from functools import lru_cache
@@ -58,14 +57,12 @@ def conversation_name(key: DocumentKey) -> str:
     return parts.name if parts.section == CONVERSATIONS else ""
 
 
-def possible_partitions(public_key: DocumentKey) -> list[int]:
-    """Where a document may be, in either layout."""
-    home = home_partition(conversation_name(public_key) or public_key.id)
-    return list(dict.fromkeys([home, public_key.partition]))
-
-
 def conversation_id(persona: str, conversation: str) -> str:
     return f"{persona}/{CONVERSATIONS}/{conversation}"
+
+
+def conversation_key(persona: str, conversation: str) -> DocumentKey:
+    return spread(conversation_id(persona, conversation), conversation)
 
 
 def relationship_key(persona: str, user: str) -> DocumentKey:

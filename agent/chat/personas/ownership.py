@@ -1,15 +1,11 @@
 """Finds a subject's documents among the personas: those of the persona itself, and the conversations named `SUBJECT/…`.
 
-A spread conversation carries a marker that puts it into the index of subjects. The first layout has no such index, so a search there
-visits every persona.
+A conversation carries a marker that puts it into the index of subjects.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from functools import partial
 from typing import Final
-
-from msgspec import Struct
-from msgspec.json import decode
 
 from agent.chat.personas import ids
 from agent.chat.personas.model import COLLECTION, SHARED_CHARACTERS
@@ -20,34 +16,10 @@ from agent.documents.interface.jobs import Replica
 from agent.documents.interface.scans import id_scans
 from agent.documents.interface.subjects import Share
 from agent.documents.keys import DocumentKey
-from agent.documents.stored_names import (
-    FlagPrefix,
-    InternalCollection,
-    MarkerPath,
-    SubjectPrefix,
-)
+from agent.documents.stored_names import InternalCollection, MarkerPath, SubjectPrefix
 
 STORY_MARK: Final = b"story"
-"""The marker's value in a story's chat. Releases up to 0.6 left it empty: see `story_names.py`."""
-_HIDDEN_USERS: Final = "000"
-"""Version 0.4 took the markers of users whose names start with this for expired tombstones, and removed them from the index."""
-
-
-class MoveProgress(Struct, frozen=True):
-    """How far a partition's documents of the first layout have moved. Each replica keeps it in a flag."""
-
-    revision: int = 0
-    is_complete: bool = False
-    conversations_at: float = 0.0
-    """When a conversation was last seen in its former place, by `Database.now`. The change log may hold its text for a while."""
-
-
-def progress_flag(partition: int | None) -> str:
-    return f"{FlagPrefix.PERSONAS_MOVED}{partition}"
-
-
-def move_progress(flags: Mapping[str, str], partition: int | None) -> MoveProgress:
-    return decode(flags.get(progress_flag(partition), "{}"), type=MoveProgress)
+"""The marker's value in a story's chat."""
 
 
 def index_subject(name: str) -> str:
@@ -56,7 +28,7 @@ def index_subject(name: str) -> str:
 
 
 def indexing_conversation(key: DocumentKey, edit: Callable[[Editor], object], *, marks_story: bool = True) -> Callable[[Editor], object]:
-    """Extend an edit of a spread document, so that a conversation `USER/…` gets its marker.
+    """Extend an edit of a document, so that a conversation `USER/…` gets its marker.
 
     A move sets `marks_story` only if the original had that mark.
     """
@@ -74,25 +46,12 @@ def _edit_and_mark(edit: Callable[[Editor], object], conversation: str, marks_st
 
 
 def has_story_mark(replica: Replica, key: DocumentKey) -> bool:
-    """Tell whether a spread conversation is known to have begun as a story's."""
+    """Tell whether a conversation is known to have begun as a story's."""
     if not story_of(ids.conversation_name(key)):
         return False
     replica.store.prefetch([key], Selection())
     markers = replica.inspect(key, lambda document: document.markers(MarkerPath.CHAT_OWNER))
     return any(marker.value == STORY_MARK for marker in markers)
-
-
-def restore_marker(replica: Replica, key: DocumentKey) -> None:
-    """Put a conversation that version 0.4 may have hidden from its user back into the index of subjects."""
-    if ids.is_spread(key.id) and ids.conversation_name(key).startswith(_HIDDEN_USERS):
-        replica.store.prefetch([key], Selection())
-        for marker in replica.inspect(key, lambda document: document.markers(MarkerPath.CHAT_OWNER)):
-            replica.index_subject(key, marker.id, marker.subject)
-
-
-def _is_reindexing(replica: Replica) -> bool:
-    state = replica.index_states().get(COLLECTION)
-    return state is not None and state.revision is not None
 
 
 def owns(subject: str, key: DocumentKey) -> bool:
@@ -112,28 +71,12 @@ def share_of_namesake(user: str, key: DocumentKey) -> Share | None:
     return Share.TAGGED
 
 
-def persona_documents(replica: Replica, subject: str) -> list[DocumentKey]:
-    """The documents that the subject owns although their stored IDs do not start with its name."""
-    if COLLECTION not in replica.clocks:
-        return []
-    names = []
-    if InternalCollection.PERSONA_LAYOUT in replica.received:
-        name = ids.PREFIXES[replica.partition] + subject
-        names += id_scans.between(replica, COLLECTION, *ids.range_below(name))
-        if "/" in subject and id_scans.has_stored(replica, COLLECTION, name):  # it names one document
-            names.append(name)
+def persona_documents(replica: Replica, subject: str) -> list[str]:
+    """The stored IDs among which are those that the subject `owns`, although they do not start with its name."""
+    name = ids.PREFIXES[replica.partition] + subject
+    names = id_scans.between(replica, COLLECTION, *ids.range_below(name))
+    if "/" in subject and id_scans.has_stored(replica, COLLECTION, name):  # it names one document
+        names.append(name)
     if replica.partition == ids.home_partition(subject):
         names += id_scans.with_marker(replica, index_subject(subject))
-        if subject.startswith(_HIDDEN_USERS) and _is_reindexing(replica):
-            prefix = ids.PREFIXES[replica.partition].removesuffix("/")
-            names += id_scans.between(replica, COLLECTION, *ids.range_below(prefix))
-    if _may_have_unmoved_conversations(replica):
-        bounds = ids.range_below(ids.conversation_id("", subject))
-        names += id_scans.below_each_segment(replica, replica.database.engine, COLLECTION, *bounds)
-    keys = {DocumentKey(COLLECTION, name) for name in names}
-    return [key for key in keys if owns(subject, key)]
-
-
-def _may_have_unmoved_conversations(replica: Replica) -> bool:
-    progress = move_progress(replica.store.flags, replica.partition)
-    return not progress.is_complete or replica.database.now() < progress.conversations_at + 2 * replica.config.history
+    return names

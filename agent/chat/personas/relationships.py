@@ -1,4 +1,4 @@
-"""Reads a persona's relationships. Each is a map of bounded counters at `relationships.USER`, in the document that `key` names."""
+"""Reads a persona's relationships. Each is a map of bounded counters at `relationships.USER`, in a document of its own."""
 
 from functools import partial
 from typing import Final
@@ -44,21 +44,13 @@ def _read(replica: Replica, key: DocumentKey) -> dict[str, bytes]:
 class Relationships:
     def __init__(self, requests: ChatRequests, scanner: Scanner) -> None:
         self._service = requests.service
-        self._layout = requests.layout
+        self._requests = requests
         self._scanner = scanner
         requests.forwarder.handle(_LIST, self._part)
 
-    async def key(self, persona: str, user: str, deadline: float) -> DocumentKey:
-        """The document that holds one relationship: its own, or in the first layout the persona's."""
-        if not self._layout.is_spread:
-            return DocumentKey(COLLECTION, persona)
-        await self._layout.settle(persona, [persona], deadline, user)
-        return ids.relationship_key(persona, user)
-
     async def of_all_users(self, persona: str, deadline: float) -> Versioned[dict[str, Raw]]:
-        """The aspects of all the persona's relationships, in the spread layout."""
-        await self._layout.settle(persona, [persona], deadline)
-        parts = await self._layout.gather(persona, None, _LIST, lambda share: RelationshipQuery(persona, share), deadline)
+        """The aspects of all the persona's relationships."""
+        parts = await self._requests.scatter(_LIST, partial(RelationshipQuery, persona), deadline)
         by_user = sorted(item for part in parts for item in part.by_user.items())
         version = merge(*(part.version for part in parts))
         return Versioned({user: Raw(aspects) for user, aspects in by_user}, version)

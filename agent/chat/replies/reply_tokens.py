@@ -53,9 +53,8 @@ def is_plain_addition(tokens: model.ReplyTokens, reply: Reply) -> bool:
     return not has_gap and within_limits(tokens, output) is tokens
 
 
-def spread_key(persona: str, conversation: str, message: str, alternative: str) -> ReplyKey:
-    """Where a reply is, unless its conversation is still in the first layout."""
-    return ReplyKey(ids.spread(ids.conversation_id(persona, conversation), conversation), message, alternative)
+def reply_key(persona: str, conversation: str, message: str, alternative: str) -> ReplyKey:
+    return ReplyKey(ids.conversation_key(persona, conversation), message, alternative)
 
 
 def parse_cursor(cursor: str) -> tuple[int, int | None]:

@@ -19,7 +19,7 @@ from msgspec.json import Decoder, encode
 from agent.chat.personas import ids
 from agent.chat.personas.model import ReplyTokens
 from agent.chat.replies.live import Replies
-from agent.chat.replies.reply_tokens import is_plain_addition, spread_key
+from agent.chat.replies.reply_tokens import is_plain_addition, reply_key
 from agent.core.access import RequiredGrant
 from agent.documents.interface.owners import Forwarder, Operation
 from agent.runtime.api.bodies import Body
@@ -87,7 +87,7 @@ async def _write_here(forwarder: Forwarder, replies: Replies, clock: TokenClock,
     served = set(filter(forwarder.serves, {ids.home_partition(item.conversation) for item in items}))
 
     def accept(item: AddressedTokens) -> bool:
-        reply = replies.get(spread_key(item.persona, item.conversation, item.id, item.alternative))
+        reply = replies.get(reply_key(item.persona, item.conversation, item.id, item.alternative))
         if reply is None or reply.is_leaving_cell:
             return False
         if ids.home_partition(item.conversation) not in served or not is_plain_addition(item.tokens, reply):

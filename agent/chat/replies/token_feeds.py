@@ -17,7 +17,7 @@ from msgspec import Struct
 from agent.chat.conversations.stored_message import STREAMING
 from agent.chat.personas.request_names import persona_name
 from agent.chat.replies.live import ReplyKey
-from agent.chat.replies.reply_tokens import parse_cursor, spread_key
+from agent.chat.replies.reply_tokens import parse_cursor, reply_key
 from agent.documents.interface.owners import Forwarder, Notification, Operation
 from agent.documents.interface.routes import wait_time
 from agent.runtime.api import wire
@@ -124,7 +124,7 @@ class TokenFeeds:
         plan = call.plan
         after = plan.text("after") or "0"
         parse_cursor(after)
-        feed = _feed_of(live, spread_key(persona_name(call), plan.text("conversation"), plan.text("id"), plan.text("alternative")))
+        feed = _feed_of(live, reply_key(persona_name(call), plan.text("conversation"), plan.text("id"), plan.text("alternative")))
         if feed.needs_read or wait_time(call) < WAIT_S_MIN:
             feed.needs_read = False
             feed.close()

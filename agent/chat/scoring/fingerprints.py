@@ -35,7 +35,7 @@ def without_reasoning(text: str) -> str:
 
 
 def fingerprint(text: str) -> int:
-    """The stored index holds it. One that an earlier version computed differently only fails to match."""
+    """The stored index holds it. If its computation changes, a stored one only fails to match."""
     spoken = without_reasoning(text)
     if spoken.isascii():
         return crc32(spoken.encode().translate(None, _ASCII_SPACE))

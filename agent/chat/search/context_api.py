@@ -13,6 +13,7 @@ from msgspec.structs import asdict, replace
 from agent.chat import time_zones
 from agent.chat.indexes.scopes import Scope
 from agent.chat.memories.recall import Recall
+from agent.chat.migrations.story_names import StoryNames
 from agent.chat.personas import ids
 from agent.chat.personas.context_model import Context, ContextQuery, Fact, Passage, Search, SimilarChat
 from agent.chat.personas.layout import ChatRequests
@@ -24,7 +25,6 @@ from agent.chat.scoring.periods import period_in
 from agent.chat.scoring.topics import Topic, topics_of
 from agent.chat.search.passage_reader import PassageReader, shortened
 from agent.chat.search.searches import Searches
-from agent.chat.search.story_names import StoryNames
 from agent.chat.search.word_cache import LOADING_WAIT_S
 from agent.chat.words import terms_of
 from agent.documents.interface.owners import Operation
@@ -104,19 +104,14 @@ class ContextApi:
         read = partial(self._read, persona_name(call), query, self._time_zone(call), self._requests.deadline(call))
         return asdict(await self._at_level(call, query.user, read))
 
-    async def open(self, call: Call, query: ContextQuery) -> Search | None:
+    async def open(self, call: Call, query: ContextQuery) -> Search:
         """Begin a search at the user's owner, and leave the ranking for later.
 
         The ranking uses the index as it is now, so a turn can store its messages meanwhile.
-        Return None while the user's chats may be in two partitions.
         """
         persona = persona_name(call)
-        public_key = self._service.key(COLLECTION, ids.conversation_id(persona, query.user))
-        key = self._requests.layout.locate_at_once(public_key)
-        if key is None:
-            return None
         query = await self._checked(call, query)
-        scope = Scope.of_user(key.partition, persona, query.user)
+        scope = Scope.of_user(ids.home_partition(query.user), persona, query.user)
         snapshot = await self._at_level(call, query.user, partial(self._snapshot, scope, query))
         recall = partial(self._read, persona, time_zone=self._time_zone(call), deadline=self._requests.deadline(call), snapshot=snapshot)
         return Search(await self._similar_chats(snapshot, query), recall)
@@ -142,9 +137,7 @@ class ContextApi:
         async def versioned() -> Versioned[T]:
             return Versioned(await read(), {})
 
-        key = self._service.key(COLLECTION, ids.conversation_id(persona_name(call), user))
-        if self._requests.layout.is_spread:
-            key = ids.spread(key.id, user)
+        key = self._requests.locate(self._service.key(COLLECTION, ids.conversation_id(persona_name(call), user)))
         if (guard := guard_of(call.plan)) is not None:
             await self._service.on_replica(key.partition, guard)
         required = self._requests.requirement(call, key)
@@ -159,7 +152,7 @@ class ContextApi:
                 vector_sets = await self._vector_sets(snapshot.scope, meaning)
                 return [Context(passages=await self._passages(snapshot, query, meaning, vector_sets, time_zone))]
             share_of = partial(ChatsQuery, persona, query, meaning=meaning, time_zone=time_zone)
-            return await self._requests.layout.gather(persona, [partition_of(query.user)], _CHATS, share_of, deadline)
+            return await self._requests.gather([partition_of(query.user)], _CHATS, share_of, deadline)
 
         recalling = self._recall.for_prompt(persona, query, meaning, query.bytes // MEMORY_BYTES, deadline)
         memories, parts = await asyncio.gather(recalling, search_chats())

@@ -119,7 +119,7 @@ class MessageSearch:
         return Versioned(await self._best_matches(await asyncio.to_thread(rank), limit), version)
 
     async def rebuild(self, is_overloaded: Callable[[], bool] = lambda: False) -> None:
-        """Replace the indexes of an earlier version, one at a time. Runs forever. One that it misses is built by its next search."""
+        """Build the indexes that a migration has dropped, one at a time. Runs forever. One that it misses is built by its next search."""
         while True:
             await asyncio.sleep(REBUILD_INTERVAL_S)
             index = self._service.worker.engine.store.indexes.get(COLLECTION) if self._service.has_joined else None

@@ -220,7 +220,7 @@ class Differences:
             self.rewrites.append(Rewrite(kept, content, sent.text))
 
     def _restore(self, sent: SentMessage, kept: KeptMessage) -> None:
-        """Bring back a resent message. Version 0.6 hid forgotten ones alike, but without a note."""
+        """Bring back a resent message. A hidden one that no note explains may have been forgotten, and stays hidden."""
         if kept.is_deleted and (kept.traces or not kept.text):
             self.rewrites.append(Rewrite(kept, self._without_passing_note(sent), sent.text, payload=sent.payload))
             return

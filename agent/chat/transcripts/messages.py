@@ -30,7 +30,7 @@ class ClientNotes(Struct, frozen=True, omit_defaults=True):
     scaffolding: list[int] = field(default_factory=list, name="moving_lines")
     """The lines that the client seems to add to its prompts."""
     removed: list[int] = field(default_factory=list, name="scaffolding")
-    """The lines that version 0.6 took out of messages, some of them by mistake."""
+    """The lines that stored notes list as taken out of messages, perhaps by mistake. No request adds any."""
     unconfirmed: list[int] = []
     """Text that counts as speech if the next request has it in the same place."""
     omitted: dict[str, int] = {}

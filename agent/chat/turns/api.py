@@ -126,7 +126,7 @@ class _OwnerCalls(PersonaCalls):
             editor.stamp += 1  # messages sort by their stamps
             self.written["dropped"] = conversation.add(editor, self.persona, reply_id, reply, keep, time.time())
 
-        key = await conversation_key(self._requests, self._call, reply.conversation)
+        key = conversation_key(self._requests, self._call, reply.conversation)
         names = [name for message in batch.messages for name in (message.id, message.alternative_to)]
         names += [reply_id, reply.reply_to, reply.alternative_to]
         oldest = len(batch.messages) + 1 if keep else 0

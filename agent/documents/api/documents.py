@@ -17,7 +17,7 @@ from agent.documents.crdt.operations import DocumentUpdate
 from agent.documents.crdt.partial import Selection
 from agent.documents.crdt.render import Resolvers
 from agent.documents.engine.jobs import EDIT_STATUS, Phase
-from agent.documents.keys import DocumentKey, check_name
+from agent.documents.keys import DocumentKey, check_name, public
 from agent.documents.replication.comparison import findings
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import NO, ApiError, bad
@@ -40,9 +40,9 @@ class DocumentApi:
         self._consistency = requests.consistency
         self._listing = Listing(requests.service, requests.forwarder)
 
-    async def _key(self, call: Call) -> DocumentKey:
+    def _key(self, call: Call) -> DocumentKey:
         collection, _, name = path_name(call).partition("/")
-        return await self._requests.layout.locate(self._service.key(collection, name), self._requests.deadline(call))
+        return self._requests.locate(self._service.key(collection, name))
 
     async def status(self, call: Call) -> Response:
         return dict(self._requests.status.report())
@@ -50,7 +50,7 @@ class DocumentApi:
     async def get(self, call: Call) -> Response:
         if b"/" not in call.plan.name:
             return await self.changes(call)
-        key = await self._key(call)
+        key = self._key(call)
         required = self._requests.requirement(call, key)
         served = await self._consistency.read(key, required, partial(self._service.read, key))
         response = served.value.response()
@@ -97,10 +97,10 @@ class DocumentApi:
             if "ttl" in call.plan.parameters:
                 editor.expire_at(ttl_s and time.time() + ttl_s)
 
-        return await self._requests.write(call, await self._key(call), edit, subject, selection, is_conditional=is_conditional)
+        return await self._requests.write(call, self._key(call), edit, subject, selection, is_conditional=is_conditional)
 
     async def delete(self, call: Call) -> Response:
-        return await self._requests.write(call, await self._key(call), Editor.delete)
+        return await self._requests.write(call, self._key(call), Editor.delete)
 
     async def changes(self, call: Call) -> Response:
         """List a collection, or long-poll for what changed after a cursor."""
@@ -112,9 +112,8 @@ class DocumentApi:
         only, prefix = (plan.text(name) and check_name(name, plan.text(name)) for name in ("id", "prefix"))
         if only and prefix:
             raise ApiError(400, "bad_request", "found both id and prefix, expected at most one", NO)
-        layout = self._requests.layout
-        only = only and (await layout.locate(DocumentKey(collection, only), self._requests.deadline(call))).id
-        stored_prefix = layout.stored_prefix(collection, prefix)
+        only = only and self._requests.locate(DocumentKey(collection, only)).id
+        stored_prefix = "" if collection in self._requests.layouts else prefix
         query = FeedQuery(collection, {}, max(plan.number("limit", 100, PAGE_MAX), 1), only, stored_prefix, plan.flag("conflicts"))
         end = loop.time() + wait_time(call)
         while True:
@@ -126,13 +125,17 @@ class DocumentApi:
             read_page = partial(self._listing.page, query, cursor, required.deadline, skip_deleted=plan.flag("skip_deleted"))
             served = await self._consistency.read(DocumentKey(collection, only), required, read_page)
             documents, cursor, more, restarted = served.value
-            listed = [document for document in documents if only or layout.is_listed(DocumentKey(collection, document.id), prefix)]
+            listed = [document for document in documents if only or self._is_listed(DocumentKey(collection, document.id), prefix)]
             if listed or restarted or more or loop.time() >= end:
                 page = {"documents": [document.response() for document in listed], "cursor": cursor, "more": more}
                 if restarted:
                     page["restarted"] = True
                 return {**page, **envelope(served, required)}
             await self._listing.wait(query, cursor, end - loop.time())
+
+    def _is_listed(self, key: DocumentKey, prefix: str) -> bool:
+        """What a migration has left in a document's former place would look like its deletion."""
+        return public(key.id).startswith(prefix) and self._requests.locate(key) == key
 
     async def repair(self, call: Call) -> Response:
         request = call.read_body(_REPAIR)

@@ -36,7 +36,9 @@ class DocumentEndpoint(Endpoint[str]):
     has_records: bool = False
     """Its plain requests travel as records, which `API.plan_METHOD` turns into writes. See `records.py`."""
     partition_by: Callable[[Call], str] | None = None
-    """Finds the name that selects the request's partition once documents are spread. See `Extension.home_of`."""
+    """Finds the name that selects the request's partition. If that is empty, the name in the path does."""
+    collection: str = ""
+    """The one that an application's route works on."""
 
     @property
     def is_read(self) -> bool:

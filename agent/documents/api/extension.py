@@ -3,16 +3,15 @@
 The store imports no application. It receives a list of extensions when it is built, and every default below leaves a document plain.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from types import MappingProxyType
 
-from agent.documents.api.endpoints import DocumentEndpoint
+from agent.documents.api.requests import Layout
 from agent.documents.api.watches import Watcher
 from agent.documents.crdt.entries import Entry
 from agent.documents.hooks import StorageHooks
 from agent.documents.queries import Rendered
 from agent.documents.replica import Replica
-from agent.runtime.api.call import Call
 
 
 class Extension(StorageHooks[Replica]):
@@ -20,16 +19,8 @@ class Extension(StorageHooks[Replica]):
 
     watchers: Mapping[str, type[Watcher]] = MappingProxyType({})
     """By the handler of a route that can be watched."""
-
-    # -- placement
-
-    def may_spread(self, path: str, call: Call) -> bool:
-        """Whether the request concerns documents that the `Layout` places. `path` is the route's."""
-        return False
-
-    def home_of(self, endpoint: DocumentEndpoint, call: Call, document_id: str) -> str:
-        """The name whose partition handles such a request once documents are spread. Empty: the document's ID."""
-        return ""
+    layouts: Mapping[str, Layout] = MappingProxyType({})
+    """By collection."""
 
     # -- export
 
@@ -40,3 +31,7 @@ class Extension(StorageHooks[Replica]):
     def arrange_export(self, documents: list[Rendered]) -> list[Rendered]:
         """Regroup one page of an export."""
         return documents
+
+
+def layouts_of(extensions: Sequence[Extension]) -> dict[str, Layout]:
+    return {collection: layout for extension in extensions for collection, layout in extension.layouts.items()}

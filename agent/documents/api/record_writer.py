@@ -41,8 +41,8 @@ class PlannedWrite(ABC):
 class RecordRoute(NamedTuple):
     method: str
     route: Route
-    plan: Callable[[Call], PlannedWrite | None]
-    """None or an exception leaves the request to the general route."""
+    plan: Callable[[Call], PlannedWrite]
+    """An exception leaves the request to the general route."""
 
 
 def _call_of(record: WriteRecord, route: RecordRoute) -> Call:
@@ -113,7 +113,7 @@ class RecordWriter:
             route = self._routes[record.handler]
             call = _call_of(record, route)
             planned = route.plan(call)
-            if planned is None:
+            if planned.key.collection in self._requests.migrating:
                 return None
             session = decode_token(planned.key.collection, record.session.decode())
             residency = self._service.residency

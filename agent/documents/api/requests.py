@@ -1,10 +1,11 @@
 """Request handling that the document API and its extensions share. It runs at the owner of the request's partition."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from hashlib import blake2b
-from typing import Final, TypeVar
+from types import MappingProxyType
+from typing import Final, Protocol, TypeVar
 
 from msgspec.msgpack import encode
 
@@ -23,7 +24,7 @@ from agent.documents.service import DocumentService
 from agent.documents.status import Status
 from agent.documents.subjects.revocation import guard_of
 from agent.runtime.api.call import Call
-from agent.runtime.api.errors import NO, ApiError, bad
+from agent.runtime.api.errors import bad
 from agent.runtime.api.plan import TIMEOUT_S_MAX, CallPlan, Sender
 
 T = TypeVar("T")
@@ -103,47 +104,44 @@ def _edit_if_unchanged(edit: Callable[[Editor], object], conditions: Conditions,
         tags["etag"] = etag(editor.document)
 
 
-class Layout:
-    """Decides where a document is stored: under its public ID, unless an application spreads its own with a subclass. See `keys`."""
+class Layout(Protocol):
+    """Stores a collection's documents in partitions of its application's choice. See `keys`."""
 
-    @property
-    def is_spread(self) -> bool:
-        return False
-
-    async def spread_if_unused(self) -> None:
-        """Called before each request that may concern spread documents."""
-        return
-
-    async def spread(self, deadline: float) -> None:
-        """Begin at an operator's request. Raises ApiError."""
-        raise ApiError(409, "conflict", "this store has nothing to spread", NO)
-
-    async def locate(self, key: DocumentKey, deadline: float) -> DocumentKey:
-        """Where a document with this public ID is stored."""
-        return key
-
-    def stored_prefix(self, collection: str, prefix: str) -> str:
-        """What the stored IDs start with when the public ones start with `prefix`. `is_listed` selects among them."""
-        return prefix
-
-    def is_listed(self, key: DocumentKey, prefix: str) -> bool:
-        return True
+    def locate(self, key: DocumentKey) -> DocumentKey:
+        """Where the document with this public or stored ID belongs."""
 
     def prepare(self, key: DocumentKey, write: Write) -> Write:
-        """Add what a write to this key needs."""
-        return write
+        """Add what a write to this stored key needs."""
 
 
 class Requests:
     """Reads and writes for a request, at its consistency level and with its idempotency key, user token and conditions."""
 
-    def __init__(self, service: DocumentService, status: Status, consistency: Consistency, forwarder: Forwarder) -> None:
+    def __init__(
+        self,
+        service: DocumentService,
+        status: Status,
+        consistency: Consistency,
+        forwarder: Forwarder,
+        layouts: Mapping[str, Layout] = MappingProxyType({}),
+    ) -> None:
         self.service = service
         self.status = status
         self.consistency = consistency
         self.forwarder = forwarder
-        self.layout = Layout()
+        self.layouts = layouts
+        """By collection. The others store each document under its public ID."""
+        self.migrating: dict[str, Callable[[float], Awaitable[None]]] = {}
+        """The collections that are being migrated. Each function waits for the end of that until a deadline, or raises ApiError."""
         self.loop = asyncio.get_running_loop()
+
+    def locate(self, key: DocumentKey) -> DocumentKey:
+        layout = self.layouts.get(key.collection)
+        return key if layout is None else layout.locate(key)
+
+    async def wait_migrated(self, collection: str, deadline: float) -> None:
+        if wait := self.migrating.get(collection):
+            await wait(deadline)
 
     def requirement(self, call: Call, key: DocumentKey) -> Requirement:
         """The collection's fallback applies only to requests that name no level of their own."""
@@ -208,8 +206,9 @@ class Requests:
     def prepare(self, call: Call, key: DocumentKey, write: Write) -> Write:
         """Add what the request and the layout require of a write. A record passes through here too, so both routes have the same guards."""
         requested = write_of(call, write.edit, write.subject, write.selection)
-        requested = requested._replace(unlimited=write.unlimited, is_urgent=write.is_urgent)
-        return self.layout.prepare(key, requested.guarded_by(write.guard))
+        requested = requested._replace(unlimited=write.unlimited, is_urgent=write.is_urgent).guarded_by(write.guard)
+        layout = self.layouts.get(key.collection)
+        return requested if layout is None else layout.prepare(key, requested)
 
     async def commit(self, call: Call, key: DocumentKey, write: Write, *, is_conditional: bool = False) -> Response:
         required = self.requirement(call, key)

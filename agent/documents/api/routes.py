@@ -12,7 +12,7 @@ from msgspec import Struct
 
 from agent.core.histogram import Histogram
 from agent.documents.api.endpoints import DocumentEndpoint
-from agent.documents.api.extension import Extension
+from agent.documents.api.extension import Extension, layouts_of
 from agent.documents.api.record_writer import RecordRoute, RecordWriter
 from agent.documents.api.records import WRITE_RECORDS, Declined, RecordSender
 from agent.documents.api.requests import Requests, Response, conditions_of, path_name, sender_of, wait_time
@@ -21,7 +21,7 @@ from agent.documents.changes.streams import ChangeStreams
 from agent.documents.crdt.conditions import Conditions
 from agent.documents.forwarding.forwarder import Forwarder, Operation
 from agent.documents.forwarding.timeouts import serve_causes, timeout_error
-from agent.documents.keys import check_name
+from agent.documents.keys import DocumentKey, check_name
 from agent.documents.replication.core.partitions import partition_of
 from agent.documents.stats import LAG_BOUNDS_S
 from agent.documents.store import NotOwnerError
@@ -40,11 +40,11 @@ Handler = Callable[[Call], Awaitable[Response]]
 WARNING_INTERVAL_S: Final = 60.0
 
 
-def _document_of(endpoint: DocumentEndpoint, plan: CallPlan, *, is_spreadable: bool) -> bytes:
-    """The ID that determines the partition. Empty: any agent with a store can handle the request."""
-    if endpoint.path.startswith("documents/"):
-        return plan.name.partition(b"/")[2] or plan.parameters.get("id", b"")
-    return plan.name if is_spreadable else b""
+def _collection_of(endpoint: DocumentEndpoint, plan: CallPlan) -> str:
+    """Empty for a route that works on none, or on all."""
+    if "{collection}" in endpoint.path:
+        return plan.name.partition(b"/")[0].decode(errors="replace")
+    return endpoint.collection
 
 
 def _is_listing(endpoint: DocumentEndpoint, plan: CallPlan) -> bool:
@@ -61,8 +61,8 @@ def _unknown_parameters(endpoint: DocumentEndpoint, plan: CallPlan) -> set[str]:
 class Reply(Struct, frozen=True, array_like=True):
     body: bytes
     etag: str = ""
-    personas_are_spread: bool = False
-    """Tells a client where to send its next requests about personas."""
+    follows_layouts: bool = True
+    """Until a client of 0.8.0 has received this, it chooses the partition by the name in the path."""
     cell: str = ""
     """The cell that has served the request, if it is another one."""
 
@@ -103,7 +103,6 @@ class Routes:
         service = None if requests is None else requests.service
         self._server = server
         self._requests = requests
-        self._heard_of_spreading = False
         self.handle_in_cell: Callable[[DocumentEndpoint, Call], Awaitable[Reply]] = self.run_handler
         """Cells replace it by a function that first takes the request to its cell."""
         self.external = ExternalStores(forwarder, service)
@@ -111,7 +110,7 @@ class Routes:
         self.watches = Watches(streams, watchers)
         self.durations: dict[str, Histogram] = defaultdict(partial(Histogram, LAG_BOUNDS_S))
         """By handler, in seconds. Without long polls, and without the routes whose requests mostly travel as records."""
-        self._extensions = extensions
+        self._layouts = layouts_of(extensions)
         self._forwarder = forwarder
         self._service = service
         self._log = log
@@ -153,7 +152,7 @@ class Routes:
     def _start(self, endpoint: DocumentEndpoint, call: Call) -> None:
         if endpoint.is_live and self.watches.serve_from_memory(endpoint.handler, call):
             return
-        if endpoint.has_records and self._is_spread:
+        if endpoint.has_records:
             partition = self._partition_of(endpoint, call)
             if partition is not None and self._records.take(endpoint, call, partition):
                 return
@@ -239,23 +238,19 @@ class Routes:
     async def _body_of(self, endpoint: DocumentEndpoint, call: Call) -> bytes:
         return (await self._dispatch(endpoint, call)).body
 
-    @property
-    def _is_spread(self) -> bool:
-        return self._heard_of_spreading if self._requests is None else self._requests.layout.is_spread
-
-    def _spreading_extension(self, endpoint: DocumentEndpoint, call: Call) -> Extension | None:
-        for extension in self._extensions:
-            if extension.may_spread(endpoint.path, call):
-                return extension
-        return None
-
     def _partition_of(self, endpoint: DocumentEndpoint, call: Call) -> int | None:
         """None: any agent with a store can handle the request."""
-        extension = self._spreading_extension(endpoint, call)
-        name = _document_of(endpoint, call.plan, is_spreadable=extension is not None).decode(errors="replace")
-        if extension is not None and self._is_spread:
-            name = extension.home_of(endpoint, call, name) or name
-        return partition_of(name) if name else None
+        plan = call.plan
+        if endpoint.partition_by is not None:
+            return partition_of(endpoint.partition_by(call) or plan.name.decode(errors="replace"))
+        if not endpoint.path.startswith("documents/"):
+            return None
+        document_id = plan.name.partition(b"/")[2] or plan.parameters.get("id", b"")
+        if not document_id:
+            return None
+        key = DocumentKey(_collection_of(endpoint, plan), document_id.decode(errors="replace"))
+        layout = self._layouts.get(key.collection)
+        return key.partition if layout is None else layout.locate(key).partition
 
     async def _dispatch(self, endpoint: DocumentEndpoint, call: Call) -> Reply:
         """Have the request handled at its partition's owner, which may be this agent."""
@@ -266,15 +261,13 @@ class Routes:
         began = self._loop.time()
         deadline = began + plan.timeout_s
         key = plan.sender.idempotency
-        partition: int | None = None
+        partition = self._partition_of(endpoint, call)
         has_cells = self._service is not None and self._service.residency is not None
         is_copy = not key and endpoint.method != "GET" and (forwarder.may_forward or has_cells)
         if is_copy:
             key = secrets.token_urlsafe(12)  # a change of owner may repeat the request
 
         def target() -> int:
-            nonlocal partition
-            partition = self._partition_of(endpoint, call)
             return forwarder.home() if partition is None else partition
 
         def request() -> ForwardedRequest:
@@ -287,12 +280,10 @@ class Routes:
             return self._handle(endpoint, self._rebuild(request()) if is_copy else call)
 
         try:
-            reply = await forwarder.run(target, local, _REQUEST, request, deadline + wait_time(call))
+            return await forwarder.run(target, local, _REQUEST, request, deadline + wait_time(call))
         finally:
             if "wait" not in plan.parameters and not endpoint.has_records:
                 self.durations[endpoint.handler].add(self._loop.time() - began)
-        self._heard_of_spreading |= reply.personas_are_spread
-        return reply
 
     def _rebuild(self, request: ForwardedRequest) -> Call:
         """Turn a forwarded request into a call that its handler can read."""
@@ -311,49 +302,34 @@ class Routes:
         if request.partition is not None and not self._forwarder.serves(request.partition):
             raise NotOwnerError
         endpoint, _ = self._routes[request.handler]
-        return await self._handle(endpoint, self._rebuild(request))
+        call = self._rebuild(request)
+        partition = self._partition_of(endpoint, call)
+        if partition is not None and not self._forwarder.serves(partition):  # see `Reply.follows_layouts`
+            return await self._dispatch(endpoint, call)
+        return await self._handle(endpoint, call)
 
     async def _handle(self, endpoint: DocumentEndpoint, call: Call) -> Reply:
-        assert self._service is not None
-        if endpoint.needs_data and not self._service.has_joined:
-            await self._service.wait_joined(self._loop.time() + call.plan.timeout_s)
-        if self._spreading_extension(endpoint, call) is not None:
-            return await self._handle_spreadable(endpoint, call)
+        if endpoint.needs_data:
+            await self._wait_for_data(endpoint, call)
         return await self.handle_in_cell(endpoint, call)
 
-    async def _handle_spreadable(self, endpoint: DocumentEndpoint, call: Call) -> Reply:
-        """The sender may not know the layout, and a read that overlaps the start of spreading may have looked in the wrong place."""
-        assert self._requests is not None
-        layout = self._requests.layout
-        await layout.spread_if_unused()
-        was_spread = layout.is_spread
-        partition = self._partition_of(endpoint, call)
-        if partition is not None and not self._forwarder.serves(partition):
-            await self._requests.service.refresh()  # the sender may know more than this agent
-            return await self._dispatch(endpoint, call)
-        try:
-            reply = await self.handle_in_cell(endpoint, call)
-        except ApiError as error:
-            if was_spread == layout.is_spread or not (endpoint.is_read or error.applied == NO):
-                raise
-            raise NotOwnerError from None
-        if endpoint.is_read and was_spread != layout.is_spread:
-            raise NotOwnerError
-        return reply
+    async def _wait_for_data(self, endpoint: DocumentEndpoint, call: Call) -> None:
+        requests = self._requests
+        assert requests is not None
+        if not requests.service.has_joined:
+            await requests.service.wait_joined(requests.deadline(call))
+        if requests.migrating:
+            await requests.wait_migrated(_collection_of(endpoint, call.plan), requests.deadline(call))
 
     async def run_request(self, request: ForwardedRequest) -> Reply:
         """Handle a request here, once it has been taken to its cell."""
-        assert self._requests is not None
         if request.handler not in self._handlers:
             raise ApiError(501, "not_implemented", "the user's cell does not support this request; upgrade it", NO)
         endpoint, _ = self._routes[request.handler]
         call = self._rebuild(request)
-        if not self._requests.service.has_joined:
-            await self._requests.service.wait_joined(self._requests.deadline(call))
-        if not self._is_spread and self._spreading_extension(endpoint, call) is not None:
-            await self._requests.layout.spread_if_unused()
+        await self._wait_for_data(endpoint, call)
         return await self.run_handler(endpoint, call)
 
     async def run_handler(self, endpoint: DocumentEndpoint, call: Call) -> Reply:
         response = await self._handlers[endpoint.handler](call)
-        return Reply(wire.to_json(response), str(response.get("etag", "")), self._is_spread)
+        return Reply(wire.to_json(response), str(response.get("etag", "")))

@@ -154,6 +154,8 @@ class SubjectApi:
     async def export(self, call: Call) -> Response:
         service = self._service
         subject = check_name("subject", path_name(call))
+        for collection in list(self._requests.migrating):
+            await self._requests.wait_migrated(collection, self._requests.deadline(call))
         since = self._service.now()
         config = service.config
         restricted = {name: policy.regions for name, policy in config.collections.items() if not config.allows(name, service.region)}
@@ -310,7 +312,8 @@ class SubjectApi:
         response["not_covered"] = [*NOT_COVERED, *copies, *([NAMESAKE] if user_only else [])]
         if destinations := sorted({name for part in parts for name in part.stale_destinations}):
             response |= {"complete": False, "stale_destinations": destinations}  # not pending, because waiting would not help
-        if not pending and any(await self._scatter(call, _HAS_DATA, subject, user_only=user_only)):
+        has_data = [] if pending else await self._scatter(call, _HAS_DATA, subject, user_only=user_only)
+        if any(has_data):
             response |= {"complete": False, "written_again": True}
         return response
 

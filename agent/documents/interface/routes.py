@@ -1,6 +1,6 @@
 """How an application adds routes to the store.
 
-It declares `DocumentEndpoint`s. The store authorizes each request, and takes it to the owner of the partition that the `Layout`
+It declares `DocumentEndpoint`s. The store authorizes each request, and takes it to the owner of the partition that `partition_by`
 chooses. There the handler uses `Requests` to read or write at the request's consistency level, and adds the `envelope` to its response.
 A `Watcher` lets the client's own agent serve a route's long polls, and a `PlannedWrite` lets plain writes travel in batches.
 """

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from agent.documents.api import endpoints
+from agent.documents.api.extension import layouts_of
 from agent.documents.api.requests import Requests
 from agent.documents.api.routes import Routes
 from agent.documents.changes.broadcasts import Broadcasts
@@ -136,7 +137,7 @@ class DocumentsFeature(Feature):
         if control := agent.get(CONTROL):
             control.report("documents", lambda: status.report() if service.state.leads or service.storage_error else None)
         self._consistency = Consistency(service, status, self._forwarder, *self._registers())
-        requests = self._requests = Requests(service, status, self._consistency, self._forwarder)
+        requests = self._requests = Requests(service, status, self._consistency, self._forwarder, layouts_of(EXTENSIONS))
         agent.provide(spec.DOCUMENT_REQUESTS, requests)
         agent.provide(spec.DOCUMENT_SCANNER, scanner)
         subjects = SubjectApi(requests, scanner, EXTENSIONS)

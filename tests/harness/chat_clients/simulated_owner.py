@@ -20,7 +20,6 @@ from agent.chat.personas.layout import ChatRequests
 from agent.chat.replies.live import Replies
 from agent.chat.search.context_api import ContextApi
 from agent.chat.search.searches import Searches
-from agent.chat.spreading.mover import Mover
 from agent.chat.turns.api import TurnApi
 from agent.core.http.head import RequestHead
 from agent.documents.api.subjects import SubjectApi
@@ -87,9 +86,6 @@ async def simulated_owner(folder, embedder=None, **settings):
     await Upkeep(service, status).start()
     forwarder = Forwarder(service, None, service.stats, Mock())
     requests = ChatRequests(service, status, Consistency(service, status, forwarder, None), forwarder, ChatConfig(**settings))
-    Mover(requests, scanner)
-    await requests.layout.spread_if_unused()
-    requests.layout._moved.update(service.partitions)  # as the mover finds in an empty store
     try:
         async with asyncio.timeout(10_000):
             yield Owner(requests, scanner, embedder)

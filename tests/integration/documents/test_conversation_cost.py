@@ -14,7 +14,6 @@ from agent.chat.handlers.user_chats import UserChatApi
 from agent.chat.personas.layout import ChatRequests
 from agent.chat.replies.live import Replies
 from agent.chat.search.searches import Searches
-from agent.chat.spreading.mover import Mover
 from agent.documents.api.record_writer import RecordRoute, RecordWriter
 from agent.documents.api.records import WriteRecord
 from agent.documents.consistency.levels import Consistency
@@ -39,10 +38,6 @@ async def apis(folder):
         forwarder = Forwarder(service, None, service.stats, Mock())
         requests = ChatRequests(service, status, Consistency(service, status, forwarder, None), forwarder)
         with closing(Scanner(service, [database])) as scanner:
-            mover = Mover(requests, scanner)
-            await requests.layout.spread_if_unused()
-            for partition in service.partitions:
-                await mover.sweep(partition)
             yield ConversationApi(requests, scanner, Replies(service, Mock())), UserChatApi(requests, scanner, Searches(requests, scanner))
 
 

@@ -24,7 +24,6 @@ from agent.chat.personas.layout import ChatRequests
 from agent.chat.replies.live import Replies
 from agent.chat.search import message_indexer, message_search, postings
 from agent.chat.search.searches import Searches
-from agent.chat.spreading.mover import Mover
 from agent.documents.api.subjects import SubjectApi
 from agent.documents.consistency.levels import Consistency
 from agent.documents.crdt.editor import EditError
@@ -106,8 +105,6 @@ async def chats_in(database, config=None, **settings):
     async with running(database, **settings) as service:
         status, forwarder, scanner = Status(service), Forwarder(service, None, service.stats, Mock()), Scanner(service, [database])
         requests = ChatRequests(service, status, Consistency(service, status, forwarder, None), forwarder, config)
-        Mover(requests, scanner)
-        await requests.layout.spread_if_unused()
         try:
             yield Chats(requests, scanner)
         finally:

@@ -8,7 +8,6 @@ import socket
 import pytest
 
 from tests.harness.documents.regions import DocumentRegions
-from tests.harness.wait import wait_until
 
 GENERAL_ROUTE = "level=causal"
 """A request that names its level is no record."""
@@ -37,7 +36,6 @@ def read_response(responses):
 def fleet(tmp_path_factory):
     with DocumentRegions(tmp_path_factory.mktemp("records"), "eu", "eu-client", relayed=False) as fleet:
         fleet.client("eu-client").persona("mira").add_message("ann/first", "ann", "hello")
-        wait_until(lambda: fleet.status("eu")["personas"] == "by_user", "personas to be spread")
         fleet.client("eu-client").persona("mira").add_message("ann/first", "ann", "again")
         yield fleet
 

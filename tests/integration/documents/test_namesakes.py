@@ -7,7 +7,7 @@ from tests.harness.completions import ScriptedModel
 from tests.harness.documents.cells import Cells
 from tests.harness.documents.regions import DocumentRegions
 from tests.harness.wait import BOUND_S, wait_until
-from tests.integration.documents.test_spreading import Upgraded
+from tests.integration.chat_migrations.test_first_layout import Upgraded
 
 
 def write_both(sidecar, name):
@@ -75,17 +75,15 @@ def test_every_cell_spares_the_persona(tmp_path):
 
 
 @pytest.mark.slow
-def test_spreading_keeps_the_persona_while_the_users_erasure_is_pending(tmp_path):
+def test_migration_keeps_the_persona_while_the_users_erasure_is_pending(tmp_path):
     with Upgraded(tmp_path, "eu", "us") as regions:
         documents = regions.client("eu").documents
         write_both(regions.client("us"), "tove")
         assert counts(documents.export("tove", wait_s=BOUND_S)) == (5, 4)
-        with regions.without_sweep():
-            regions.spread("eu")
-            regions.cut()
-            assert documents.erase("tove", user_only=True, wait_s=0).pending
-            assert len(regions.client("eu").persona("tove").history("bo/inn")) == 2  # the read moves it
+        regions.cut()
+        assert documents.erase("tove", user_only=True, wait_s=0).pending
+        regions.upgrade()
+        assert len(regions.client("eu").persona("tove").history("bo/inn")) == 2
         regions.heal()
-        regions.wait_moved()
         assert documents.erasure("tove", wait_s=BOUND_S).complete
         assert counts(documents.export("tove", wait_s=BOUND_S)) == (0, 4)

@@ -11,11 +11,11 @@ from agent.chat.handlers.personas import PersonaApi
 from agent.chat.handlers.user_chats import UserChatApi
 from agent.chat.memories.recall import Recall
 from agent.chat.memories.writes import Memories
+from agent.chat.migrations.mover import Mover
 from agent.chat.personas.layout import ChatRequests
 from agent.chat.personas.relationships import Relationships
 from agent.chat.replies.live import Replies
 from agent.chat.search.searches import Searches
-from agent.chat.spreading.mover import Mover
 from agent.documents.api.requests import _NO_HEADERS
 from agent.documents.api.subjects import SubjectApi
 from agent.documents.consistency.levels import Consistency
@@ -61,7 +61,6 @@ def test_cost_does_not_grow_with_other_users(tmp_path, monkeypatch):
             personas = PersonaApi(requests, Memories(requests, scanner), recall, Relationships(requests, scanner))
             conversations, chats = ConversationApi(requests, scanner, Replies(service, Mock())), UserChatApi(requests, scanner, searches)
             subjects, mover = SubjectApi(requests, scanner, EXTENSIONS), Mover(requests, scanner)
-            await requests.layout.spread_if_unused()
             for partition in service.partitions:
                 await mover.sweep(partition)
 

@@ -2,18 +2,20 @@
 
 import asyncio
 import time
-from unittest.mock import patch
+from unittest.mock import AsyncMock, patch
 
 import pytest
 from msgspec import json
 from msgspec.structs import replace
 
+from agent.cells import migrations
 from agent.cells.config import CellConfig
-from agent.cells.directory import adoption, census, records
+from agent.cells.directory import census, records
 from agent.cells.directory.census import Census
 from agent.cells.directory.homes import Homes
 from agent.cells.directory.records import Home, Record, Stage
 from agent.documents.replication.core.partitions import PARTITIONS, partition_of
+from agent.runtime.api.errors import ApiError
 from tests.sim.cells.world import about, first_layout_chats, neighbours, refusal
 
 
@@ -92,15 +94,16 @@ def test_only_the_directory_is_the_home_of_data_from_before_cells(eu, us):
         agent.write_unrouted("ann")
     assert [agent.call("cells.find", "ann") for agent in (eu, us)] == [Home(0, "eu"), None]
     assert eu.call("cells.find", "bob") is None
-    with patch.object(eu.cell.spreading, "wait", return_value=False):
-        assert eu.call("cells.find", "bob") == Home(0, "eu")
+    still_migrating = AsyncMock(side_effect=ApiError(503, "catching_up", ""))
+    with patch.dict(eu.cell.requests.migrating, personas=still_migrating), pytest.raises(ApiError, match="catching_up"):
+        eu.call("cells.find", "bob")
 
 
 def test_another_cell_with_earlier_data_takes_no_users_and_keeps_it(world, eu):
     former = world.start("us", b"", region="us-backup")  # which does not mark its store as a cell
     former.write_unrouted("ann", "from before cells")
     us = world.start("us", former.backup())
-    world.tick(adoption)
+    world.tick(migrations)
     assert "give it an empty one" in dict(statuses(eu, "name", "problem"))["us"]
     for response in (us.attempt("PUT", "documents/notes/bob", {}), us.attempt("GET", "documents/notes")):
         assert (response.status, response["error"]) == (503, "cell_unavailable")
@@ -113,7 +116,7 @@ def test_another_cell_with_earlier_data_takes_no_users_and_keeps_it(world, eu):
 
 
 def test_earlier_users_are_counted_once_a_second_cell_responds(world, eu, monkeypatch):
-    monkeypatch.setattr(adoption, "STEP_DOCUMENTS", 2)
+    monkeypatch.setattr(migrations, "STEP_DOCUMENTS", 2)
     moved, *earlier = neighbours("ann", 4)
     for name in (moved, *earlier):
         eu.write_unrouted(f"{name}/1")
@@ -121,12 +124,12 @@ def test_earlier_users_are_counted_once_a_second_cell_responds(world, eu, monkey
         eu.write_unrouted(chat, collection="personas")
     eu.set_record(moved, Record(Home(1, "us")))
     world.cut_off.add("eu")
-    world.tick(adoption)
+    world.tick(migrations)
     world.cut_off.clear()
     with patch.object(eu.cell, "obstacle", return_value="its store is catching up"):
-        world.tick(adoption)
+        world.tick(migrations)
     assert eu.record(earlier[0]) is None
-    world.tick(adoption)
+    world.tick(migrations)
     stored_in = eu.service.database.query("SELECT part FROM partition_documents WHERE id = ?", records.key_of(moved).id)
     assert stored_in == [(partition_of(moved),)]
     assert [eu.record(name).home for name in (moved, *earlier)] == [Home(1, "us"), *[Home(0, "eu")] * 3]
@@ -138,7 +141,7 @@ def test_earlier_users_are_counted_once_a_second_cell_responds(world, eu, monkey
 @pytest.mark.parametrize("region", ["us", "us-backup"])
 def test_only_its_home_region_marks_a_new_store_as_a_cell(world, region):
     new = world.start("us", b"", region=region)
-    world.tick(adoption, 0.1)
+    world.tick(migrations, 0.1)
     assert world.run(records.load_summary(new.service, 0)).is_adopted == (region == "us")
     assert new.service.state.has_received(records.COLLECTION) == (region == "us")
 

@@ -4,7 +4,8 @@ from unittest.mock import patch
 
 import pytest
 
-from agent.cells.directory import adoption, placements, records
+from agent.cells import migrations
+from agent.cells.directory import placements, records
 
 
 def place(agent, user, region):
@@ -64,7 +65,7 @@ def test_private_names_take_no_capacity(eu):
 
 def test_adoption_finds_a_user_without_a_name_of_her_own(world, eu):
     eu.write_unrouted("77c1", subject="ann")
-    world.tick(adoption, 2)
+    world.tick(migrations, 2)
     assert (eu.home_of("ann"), counts(eu)["eu"]) == ("eu", (1, 2))
 
 
@@ -136,7 +137,7 @@ def test_chat_of_an_earlier_release_gets_its_owner_once_she_is_placed_again(worl
     with patch.object(eu.router, "admit_writer", None):
         eu.say("f3a9", "hello", "ann")
         eu.say("f3a9", "Night falls", "narrator")
-    world.tick(adoption, 2)
+    world.tick(migrations, 2)
     place(eu, "ann", "eu")
     assert private_names(eu, "ann") == ["f3a9"]
 

@@ -255,9 +255,9 @@ def test_an_update_has_every_field_of_a_conversation_but_only_its_changed_messag
 
 def test_only_a_personas_document_tells_its_partition_that_personas_are_spread():
     for collection in ("notes", "personas", "tables"):
-        with patch.object(parcels, "record_spreading") as record_spreading:
+        with patch.object(parcels, "record_layout") as record_layout:
             parcels.install(None, Parcel(DocumentKey(collection, "ann"), []))
-        assert record_spreading.called == (collection == "personas")
+        assert record_layout.called == (collection == "personas")
 
 
 def test_a_long_document_travels_in_several_parcels_and_the_last_has_the_first_page_of_requests(eu):

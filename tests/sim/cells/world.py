@@ -24,8 +24,9 @@ from msgspec import json
 from msgspec.msgpack import encode
 from msgspec.structs import replace
 
+from agent.cells import migrations
 from agent.cells.config import CellConfig, CellsConfig
-from agent.cells.directory import adoption, births, forgetting, placements, records, started
+from agent.cells.directory import births, forgetting, placements, records, started
 from agent.cells.moves import abandoned, recovery, removal, revocations, shared, source
 from agent.documents.config import DocumentsConfig
 from agent.documents.erasure.records import erasure_state, repeat_erasure
@@ -349,7 +350,7 @@ class World(ExitStack):
         }
         for module in (
             abandoned,
-            adoption,
+            migrations,
             births,
             forgetting,
             placements,
@@ -387,7 +388,7 @@ class World(ExitStack):
         database = Database(folder.name if is_restored else name, folder, name)
         with patch.object(DocumentsFeature, "_databases", lambda *_: [database]):
             self.run(agent.start(folder, region or name, members))
-        self.run(agent.cell.spreading.complete.wait())
+        self.run(agent.cell.requests.wait_migrated("personas", self.loop.time() + 60))
         agent.log.clear()
         return agent
 

@@ -3,10 +3,13 @@
 import pytest
 from msgspec.json import encode
 
-from agent.chat.personas import ids, ownership
-from agent.chat.personas.layout import record_spreading
+from agent.chat.extension import ChatExtension
+from agent.chat.migrations.first_layout import MoveProgress, move_progress, progress_flag
+from agent.chat.migrations.indexes import restore_marker
+from agent.chat.personas import ids
+from agent.chat.personas.layout import record_layout
 from agent.chat.personas.model import COLLECTION
-from agent.chat.personas.ownership import MoveProgress, indexing_conversation, move_progress, persona_documents, progress_flag
+from agent.chat.personas.ownership import indexing_conversation
 from agent.documents.crdt.editor import Editor
 from agent.documents.keys import DocumentKey
 from agent.documents.replication.core.partitions import PARTITIONS, partition_of
@@ -23,11 +26,11 @@ def conversation(name, persona="inn"):
 
 def write(node, key, edit=None):
     assert node.write(key, indexing_conversation(key, edit or setting("title", "Chat")))
-    run(node, lambda: record_spreading(node.replica(key)))
+    run(node, lambda: record_layout(node.replica(key)))
 
 
 def documents_of(node, subject):
-    return run(node, lambda: {key for replica in node.store.replicas() for key in persona_documents(replica, subject)})
+    return run(node, lambda: {key for replica in node.store.replicas() for key in ChatExtension().documents_of(replica, subject)})
 
 
 def markers(node, key):
@@ -93,7 +96,7 @@ def test_a_deletion_stays_recognizable_so_that_it_can_go_in_steps():
 
 @pytest.fixture
 def hidden(node):
-    """A conversation whose marker version 0.4 has removed from the index."""
+    """A conversation whose marker is missing from the index."""
     key = conversation("0007/1")
     write(node, key)
     node.database.query("UPDATE partition_entries SET subject = NULL")
@@ -113,5 +116,5 @@ def test_a_hidden_conversation_is_found_while_the_index_is_being_repaired(node, 
 def test_the_repair_puts_a_hidden_conversation_back(node, hidden, state):
     set_index_state(node, hidden, state)
     assert documents_of(node, "0007") == set()
-    run(node, lambda: ownership.restore_marker(node.replica(hidden), hidden))
+    run(node, lambda: restore_marker(node.replica(hidden), hidden))
     assert documents_of(node, "0007") == {hidden}

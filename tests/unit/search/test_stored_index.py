@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from agent.chat import words
 from agent.chat.indexes import message_index
 from agent.chat.indexes.message_index import Manifest, Segment
+from agent.chat.migrations.indexes import drop_former
 from agent.chat.search import message_indexer, postings
 from agent.chat.search.corpus import Corpus
 from agent.chat.search.message_indexer import Conversation, Indexer
@@ -235,14 +236,11 @@ def test_a_job_stores_pages_until_it_has_48_kibibytes(chat, size, pages):
 
 
 @pytest.mark.parametrize("deleted", [4, 5, 6])
-@pytest.mark.parametrize(
-    ("checked_max", "has_owner", "is_deferred"), [(11, True, False), (10, True, False), (9, True, True), (9, False, False)]
-)
+@pytest.mark.parametrize(("checked_max", "is_deferred"), [(11, False), (10, False), (9, True)])
 def test_a_deletion_drops_its_segment_at_once_and_a_long_chats_edited_ones_in_steps(
-    indexed, monkeypatch, deleted, checked_max, has_owner, is_deferred
+    indexed, monkeypatch, deleted, checked_max, is_deferred
 ):
     monkeypatch.setattr(message_index, "CHECKED_ENTRIES_MAX", checked_max)
-    indexed.has_owner = has_owner
     indexed.remove(deleted)
     indexed.remove(8)  # by an earlier edit
     assert message_index.drop_removed(indexed, KEY, SimpleNamespace(removes=[("eu", deleted, 0)])) is is_deferred
@@ -266,9 +264,9 @@ def test_a_removed_chat_loses_one_segment_at_a_time(indexed):
 
 
 def test_an_index_of_an_earlier_version_is_removed(indexed):
-    assert not message_index.drop_former(indexed, KEY)
+    assert not drop_former(indexed, KEY)
     indexed.execute("UPDATE terms SET name = ? WHERE NOT length(key)", terms.name_hash(IndexName.MESSAGE_MANIFEST, 1, KEY.id))
-    assert message_index.drop_former(indexed, KEY)
+    assert drop_former(indexed, KEY)
     assert indexed.query("SELECT * FROM terms") == []
 
 

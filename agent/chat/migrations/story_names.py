@@ -1,6 +1,6 @@
 """Tells stories from chats that a backend has merely named `USER/story:…`, as before version 0.6.
 
-A story's chat is marked when it begins. Version 0.6 did not do that, so an unmarked chat counts as
+A story's chat is marked when it begins. Version 0.6 left its marker empty, so an unmarked chat counts as
 a story's if no earlier version has used the store, or if a turn has begun one of that story's chats.
 Turns came with stories, and only they store a question and its reply in one change, with
 consecutive stamps and IDs of their own making.

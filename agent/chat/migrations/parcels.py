@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from agent.chat.conversations.conversation_model import as_announced
 from agent.chat.indexes import memory_model
 from agent.chat.personas import ids
-from agent.chat.personas.layout import record_spreading
+from agent.chat.personas.layout import record_layout
 from agent.chat.personas.model import COLLECTION
 from agent.chat.personas.ownership import indexing_conversation, share_of_namesake
 from agent.chat.personas.routing import user_in
@@ -173,7 +173,7 @@ def install(replica: Replica, parcel: Parcel) -> Change:
             users_only.add(subject)
     key = DocumentKey(COLLECTION, parcel.target)
     edit = indexing_conversation(key, partial(_copy, parcel, missed, users_only), marks_story=False)
-    return replica.write(key, Write(edit, unlimited=True, guard=record_spreading))
+    return replica.write(key, Write(edit, unlimited=True, guard=record_layout))
 
 
 def drop(replica: Replica, parcels: list[Parcel]) -> Change:
@@ -189,7 +189,7 @@ def drop(replica: Replica, parcels: list[Parcel]) -> Change:
         entries = editor.document.entries
         editor.drop([entries[entry_id] for entry_id in entry_ids if entry_id in entries])
 
-    record_spreading(replica)
+    record_layout(replica)
     changes = []
     for source, moved in by_source.items():
         key = DocumentKey(COLLECTION, source)

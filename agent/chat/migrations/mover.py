@@ -1,11 +1,12 @@
-"""Moves a spread cluster's documents out of the personas' own partitions.
+"""Moves documents out of the personas' own partitions.
 
-A move copies entries, and drops them at the source once the copy is durable. A request moves what it needs first. A sweep moves the rest
-in the background, and keeps following the change feed, since a replica that was cut off may still have written in the first layout.
+A sweep follows each partition's change feed. It goes on after the migration, since a replica that was cut off may still bring writes
+in the first layout.
 """
 
 from contextlib import suppress
 from functools import partial
+from itertools import compress
 from typing import Final
 
 from msgspec import Struct
@@ -13,22 +14,22 @@ from msgspec.json import encode
 from msgspec.structs import replace
 
 from agent.chat.indexes import memory_model
-from agent.chat.memories.writes import move_shared
+from agent.chat.migrations import parcels
+from agent.chat.migrations.first_layout import MoveProgress, move_progress, progress_flag
+from agent.chat.migrations.parcels import Parcel
+from agent.chat.migrations.shared_memories import is_shared_document, split_some
 from agent.chat.personas import ids
-from agent.chat.personas.layout import MOVE, ChatRequests, MoveRequest
+from agent.chat.personas.layout import record_layout
 from agent.chat.personas.model import COLLECTION
-from agent.chat.personas.ownership import MoveProgress, move_progress, progress_flag
-from agent.chat.spreading import parcels
-from agent.chat.spreading.parcels import Parcel
 from agent.documents.interface.jobs import PREFETCH_DOCUMENTS, Need, Phase, Replica
 from agent.documents.interface.owners import Operation
+from agent.documents.interface.routes import Requests
 from agent.documents.interface.scans import Reader, Scanner, id_scans
 from agent.documents.interface.service import Changed, NotOwnerError, State
 from agent.documents.keys import DocumentKey
+from agent.documents.stored_names import InternalCollection
 from agent.runtime.api.errors import ApiError
-from agent.runtime.ticks import next_tick
 
-SWEEP_INTERVAL_S: Final = 1.0
 INSTALL_S: Final = 30.0
 CATCH_UP_S: Final = 5.0
 SAVE_AFTER_REVISIONS: Final = 2000
@@ -38,13 +39,24 @@ class Shipment(Struct, frozen=True, array_like=True):
     parcels: list[Parcel]
 
 
+class MoveRequest(Struct, frozen=True, array_like=True):
+    """An owner of 0.8.0 asks the owner of a persona's partition to move the documents that a request needs."""
+
+    partition: int
+    documents: list[str]
+    user: str = ""
+
+
+_MOVE: Final = Operation("personas.move", MoveRequest, bool)
+"""Returns whether the whole partition has been moved."""
 _INSTALL: Final = Operation("personas.install", Shipment, bool)
 
 
 class Mover:
-    """Moves the documents that a request needs at once, and sweeps this agent's partitions for the rest."""
+    """Sweeps this agent's partitions."""
 
-    def __init__(self, requests: ChatRequests, scanner: Scanner) -> None:
+    def __init__(self, requests: Requests, scanner: Scanner) -> None:
+        self.moved_documents = 0
         self._requests = requests
         self._service = requests.service
         self._scanner = scanner
@@ -55,7 +67,7 @@ class Mover:
         self._untouched: set[int] = set()
         """The partitions in which no document of the first layout has changed since a sweep began that reached the end."""
         self._service.change_listeners.append(self._on_changes)
-        requests.forwarder.handle(MOVE, self._move_requested)
+        requests.forwarder.handle(_MOVE, self._move_requested)
         requests.forwarder.handle(_INSTALL, self._install)
 
     # -- moving
@@ -66,6 +78,7 @@ class Mover:
         if self._progress.get(request.partition, MoveProgress()).is_complete:
             return True
         if request.documents:
+            await self._catch_up()
             await self._move(request.partition, [DocumentKey(COLLECTION, name) for name in request.documents], request.user)
         return False
 
@@ -75,20 +88,17 @@ class Mover:
         needs = [Need(source) for source in sources]
         pack = partial(parcels.pack, sources=sources, user=user, others=service.replicas)
         while packed := await service.on_replica(partition, pack, need=needs, fresh=True):
-            if not self._has_caught_up:
-                await self._catch_up()
-                continue
             targets = {parcel.partition for parcel in packed}
             deadline = self._requests.loop.time() + INSTALL_S
             await self._requests.forwarder.scatter(targets, _INSTALL, partial(_share, packed), deadline)
             await service.transact(sources[0], partial(parcels.drop, parcels=packed), needs)
 
     async def _catch_up(self) -> None:
-        """A replica that learns of spreading late first receives what the others have moved. Its own copy would undo their deletions."""
+        """Receive what the other replicas have moved, once. A second copy would undo their deletions."""
         service = self._service
         status = self._requests.status
         since = service.now()
-        if service.replicas:
+        if service.replicas and not self._has_caught_up:
             await service.wait_for(lambda: not status.unsynced(COLLECTION, since), self._requests.loop.time() + CATCH_UP_S)
         self._has_caught_up = True
 
@@ -101,16 +111,13 @@ class Mover:
 
     # -- the sweep
 
-    async def run(self) -> None:
-        """Sweep until cancelled."""
+    async def sweep_all(self) -> None:
         service = self._service
-        while True:
-            await next_tick(SWEEP_INTERVAL_S)
-            self._progress = {partition: progress for partition, progress in self._progress.items() if service.serves(partition)}
-            if service.has_joined and self._requests.layout.is_spread:
-                for partition in sorted(service.state.owned):
-                    with suppress(ApiError, NotOwnerError):  # the service logs storage failures
-                        await self.sweep(partition)
+        self._progress = {partition: progress for partition, progress in self._progress.items() if service.serves(partition)}
+        if service.has_joined and any(map(service.state.has_received, (COLLECTION, InternalCollection.PERSONA_LAYOUT))):
+            for partition in sorted(service.state.owned):
+                with suppress(ApiError, NotOwnerError):  # the service logs storage failures
+                    await self.sweep(partition)
 
     def _on_changes(self, changed: Changed | None, before: State) -> None:
         if changed is None:
@@ -168,25 +175,27 @@ class Mover:
     async def _clear(self, partition: int, keys: list[DocumentKey]) -> bool:
         """Returns whether the documents now hold nothing that belongs elsewhere."""
         service = self._service
-        shared = [key for key in keys if key == memory_model.shared_key(ids.parse(key.id).persona)]
+        found = await service.inspect_each(keys, _has_work, if_damaged=lambda _: False)  # a repair puts it into the feed again
+        keys = list(compress(keys, found.value))
+        if not keys:
+            return True
+        await self._catch_up()
         if not self._is_sweeper():
-            found = await service.inspect_each(keys, partial(_has_work, shared=shared))
-            return not any(found.value)
-        for key in shared:
-            split = partial(_split_shared, persona=ids.parse(key.id).persona)
+            return False
+        for key in filter(is_shared_document, keys):
             await service.wait_verified()
-            while created := await service.on_replica(partition, split, Phase.WRITE, Need(key), fresh=True):
+            while created := await service.on_replica(partition, partial(split_some, shared=key), Phase.WRITE, Need(key), fresh=True):
                 await self._move(partition, created)
         await self._move(partition, keys)
+        self.moved_documents += len(keys)
         return True
 
     async def _advance(self, partition: int, progress: MoveProgress) -> None:
         saved = self._saved[partition]
         has_news = progress.is_complete and replace(progress, revision=0) != replace(saved, revision=0)
         if has_news or abs(progress.revision - saved.revision) >= SAVE_AFTER_REVISIONS:
-            flag = progress_flag(partition)
-            value = encode(progress).decode()
-            await self._service.on_replica(partition, lambda replica: replica.store.set_flag(flag, value), Phase.WRITE)
+            await self._service.wait_verified()
+            await self._service.on_replica(partition, partial(_save_progress, progress), Phase.WRITE, fresh=True)
             self._saved[partition] = progress
         self._progress[partition] = progress
 
@@ -209,17 +218,14 @@ def _load_progress(replica: Replica) -> MoveProgress:
     return move_progress(replica.store.flags, replica.partition)
 
 
-def _has_work(replica: Replica, key: DocumentKey, shared: list[DocumentKey]) -> bool:
+def _save_progress(progress: MoveProgress, replica: Replica) -> None:
+    if COLLECTION in replica.clocks:
+        record_layout(replica)  # even if nothing had to move, since 0.8.0 would otherwise go on in the first layout
+    replica.store.set_flag(progress_flag(replica.partition), encode(progress).decode())
+
+
+def _has_work(replica: Replica, key: DocumentKey) -> bool:
     document = replica.document(key)
-    if key in shared:
+    if is_shared_document(key):
         return bool(memory_model.read(key, document))
     return next(parcels.misplaced(key, document), None) is not None
-
-
-def _split_shared(replica: Replica, persona: str) -> list[DocumentKey]:
-    """Give some of the memories that version 0.2 wrote their own documents, and return those."""
-    shared = memory_model.shared_key(persona)
-    before = {stored.memory.id for stored in memory_model.read(shared, replica.document(shared))}
-    move_shared(replica, persona)
-    after = {stored.memory.id for stored in memory_model.read(shared, replica.document(shared))}
-    return [memory_model.own_key(persona, memory_id) for memory_id in sorted(before - after)]
