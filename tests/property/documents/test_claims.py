@@ -62,7 +62,7 @@ class Agent:
         network = Mock(has_settled=True, agents={}, regions=set(), connected=agents.keys() - {self.name}, place=("", 0))
         network.name = self.name
         network.leaders = lambda: network.connected
-        network.send = lambda peer, format, message: agents[peer].receive(self.name, format, message)
+        network.send = lambda peer, message: agents[peer].receive(self.name, message)
         self.service = DocumentService(DocumentsConfig(), [SqliteDatabase(folder / region, region)], region, region, Mock(), network)
         self.status = Status(self.service)
         self.upkeep = Upkeep(self.service, self.status)
@@ -80,9 +80,9 @@ class Agent:
 
         self.service.write = delayed_write
 
-    def receive(self, peer, format, message):
+    def receive(self, peer, message):
         if not self.is_deaf:
-            self.service._on_message(peer, format, decode_message(message))
+            self.service._on_message(peer, decode_message(message))
 
     async def read(self, name):
         await self.delay.step("read")

@@ -43,18 +43,18 @@ def test_range_holds_exactly_the_matching_values(values):
 def test_ranking_equals_scoring_every_memory(tmp_path, seed):
     random, database, scores = Random(seed), SqliteDatabase(tmp_path, "test"), []
     database.open()
-    database.create_terms()
+    database.create_partitioned()
     for number in range(random.choice((5, 300))):
         age = random.random() * (0.01, 3, 300)[seed % 3]
         importance = (0.5, random.random(), min(age, 1.0), random.choice((0, 1)))[seed % 4]
         with Editor(Document(), "a", 1, 1) as editor:
             memory_model.write(editor, memory_model.Memory("m", "", importance, 1000 - age, "ann"), b"")
             for term in memory_model.terms("p/memories/0", editor.document):
-                database.execute("INSERT INTO terms VALUES (0, '', ?, ?, ?, ?)", str(number), *term)
+                database.execute("INSERT INTO partition_terms VALUES (0, '', ?, ?, ?, ?)", str(number), *term)
         written_at = 1000 - age
         scores.append(memory_model.score(importance, 1000 - written_at, half_life=1))
     for lowest in (False, True):
-        ranks = Ranking("p", "ann", 1000, 1).select(Reader(database, None), 7, lowest=lowest)
+        ranks = Ranking("p", "ann", 1000, 1).select(Reader(database, [0]), 7, lowest=lowest)
         assert [rank.score for rank in ranks] == sorted(scores, reverse=not lowest)[:7]
     database.close()
 

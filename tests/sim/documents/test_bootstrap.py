@@ -9,6 +9,7 @@ from agent.cluster.config import ClusterDiscovery
 from agent.documents.config import DocumentsConfig
 from agent.documents.replication.network import Advertisement
 from agent.documents.replication.replicator import Replicator
+from agent.documents.storage.formats import FORMAT
 from agent.features.documents.discovery import STARTING_INTERVAL_S, ReplicaDiscovery
 from tests.sim.documents.services import Simulation
 from tests.sim.documents.test_idle import simulate
@@ -96,7 +97,7 @@ def test_replica_starts_once_it_has_the_expected_replicas_data(tmp_path):
         await asyncio.sleep(LONG_S)
         assert not service.has_joined
 
-        new_store = Advertisement(service.state.format, "b" * 12, joining=True, upgrades=False)
+        new_store = Advertisement(FORMAT, "b" * 12, joining=True, upgrades=False)
         service.network.agents = {"eu/eu-2": Mock(store=new_store)}
         await asyncio.sleep(LONG_S)
         assert not service.has_joined, "the other replica may have been restored"

@@ -8,9 +8,10 @@ from agent.documents.keys import DocumentKey
 from agent.documents.partitions.partition import INBOX_BYTES_WANTED
 from agent.documents.replication.core.messages import PartitionMessages
 from agent.documents.replication.core.partitions import partition_of
+from agent.documents.replication.sender import WINDOW_BYTES
 from agent.documents.store import JOINING
 from pilotfish import Update
-from tests.sim.documents.world import DECODERS, World
+from tests.sim.documents.world import World, decode_message
 
 CAUSE = DocumentKey("saves", "ann/first")
 EFFECTS = [DocumentKey("saves", f"bob/{number}") for number in range(200)]
@@ -20,11 +21,11 @@ TEXT_BYTES = 20_000
 def withhold_partition(patch, node, withheld):
     receive = node.receive
 
-    def receive_others(source, format, data):
-        message = DECODERS[format](data)
+    def receive_others(source, data):
+        message = decode_message(data)
         if isinstance(message, PartitionMessages):
             data = encode(PartitionMessages([(number, one) for number, one in message.messages if number != withheld]))
-        receive(source, format, data)
+        receive(source, data)
 
     patch.setattr(node, "receive", receive_others)
 
@@ -41,7 +42,7 @@ def test_a_full_inbox_slows_its_sender_without_stopping_it(tmp_path, monkeypatch
 
         world.run(3)
         size_at_first = partition.inbox.size
-        assert INBOX_BYTES_WANTED < size_at_first < INBOX_BYTES_WANTED + 3 * partition.window_bytes
+        assert INBOX_BYTES_WANTED < size_at_first < INBOX_BYTES_WANTED + 3 * WINDOW_BYTES
         world.run(6)
         assert size_at_first < partition.inbox.size < len(EFFECTS) * TEXT_BYTES / 2
 

@@ -59,7 +59,7 @@ def test_write_in_a_heartbeat_s_batch_is_sent_from_memory(world, monkeypatch):
     heartbeat = Job(lambda: eu.replicator.tick({"us/1"}, {"us/1"}), Phase.WRITE, object(), fresh=True)
     outcome = eu.engine.transact([write, heartbeat])
     for peer, message in outcome.messages:
-        world.nodes[peer].receive(eu.name, eu.store.format, message)
+        world.nodes[peer].receive(eu.name, message)
     assert statements == []
     assert len(world.nodes["us/1"].read(CHAT)["messages"]) == 3
 

@@ -31,7 +31,6 @@ class Chat:
     """Stands in for a replica with one conversation, so that a test can choose its entries' origins."""
 
     partition = 0
-    has_owner = True
 
     def __init__(self, connection):
         self._connection = connection
