@@ -161,10 +161,10 @@ def keys_changed(found: dict[str, Any]) -> RenderableType:
         )
     ]
     parts.extend(Text(f"  {plain(name)}: {plain(error)}", style="red") for name, error in sorted(found["errors"].items()))
-    parts.extend(Text(f"  {plain(name)}: has left; if it returns, it needs the new keys", style="yellow") for name in found.get("left", ()))
+    parts.extend(Text(f"  {plain(name)}: has left; if it returns, it needs the new keys", style="yellow") for name in found["left"])
     table = columns("fingerprint", "primary", "members", "primary on", right=("members", "primary on"))
     for row in found["keys"]:
-        counts = (f"{row.get(name, '?')} of {found['expected_acks']}" for name in ("members", "encrypting_members"))
+        counts = (f"{row[name]} of {found['expected_acks']}" for name in ("members", "encrypting_members"))
         table.add_row(plain(row["fingerprint"]), "yes" if row["primary"] else "", *counts)
     return Group(*parts, table)
 

@@ -76,7 +76,7 @@ def _members(admin: Admin, args: argparse.Namespace) -> int:
 def _health(admin: Admin, args: argparse.Namespace) -> int:
     found = admin.get("/cluster/health")
     text.print_result(args.json, found, lambda: text.health(found))
-    return 1 if found["unhealthy_members"] or found["health_score"] or found.get("problem") or found["health"]["level"] != "ok" else 0
+    return 1 if found["unhealthy_members"] or found["health_score"] or found["problem"] or found["health"]["level"] != "ok" else 0
 
 
 def _keys(admin: Admin, args: argparse.Namespace) -> int:

@@ -85,7 +85,7 @@ def _sets(found: dict[str, Any]) -> RenderableType:
         values = (row["owners"], row["slices"], row["moving"], row["pinned"], f"{row['imbalance']:.2f}", row["version"])
         table.add_row(Text(text.plain(row["name"])), row["mode"], *map(str, values))
     overrides = [f"{kind}: {', '.join(map(text.plain, found[kind]))}" for kind in ("drained", "removed") if found[kind]]
-    warnings = [text.plain(f"{row['name']}: {warning}") for row in found["sets"] for warning in row.get("warnings", ())]
+    warnings = [text.plain(f"{row['name']}: {warning}") for row in found["sets"] for warning in row["warnings"]]
     notes = overrides + warnings
     if not notes and not found["sets"]:
         notes = ["no agent has registered a shard set yet"]
@@ -118,7 +118,7 @@ def _set(found: dict[str, Any]) -> RenderableType:
                 f"{found['pinned']} slots are pinned because their owners crashed repeatedly. Run `pilotfish shards unpin` to release them"
             )
         )
-    parts.extend(Text(text.plain(warning)) for warning in found.get("warnings", ()))
+    parts.extend(Text(text.plain(warning)) for warning in found["warnings"])
     parts.extend(Text(text.plain(f"version {one['version']}: {one['plan']['reason']}")) for one in found["plans"][-5:])
     return Group(*parts)
 

@@ -169,7 +169,7 @@ def test_cpu_of_an_injected_pod_is_its_applications(stage: Stage) -> None:
     containers = [{"name": name, "usage": {"cpu": cpu, "memory": "9Mi"}} for name, cpu in (("web", "450000000n"), ("pilotfish", "3m"))]
     stage.kube.pod_metrics.append({"metadata": {"name": "busy-0"}, "containers": containers})
     config = {"agent": {"id": "busy-0.shop"}, "control": {**stage.agents[0].config["control"], "service": "busy"}}
-    with AgentProcess(config, environ=environ):
+    with AgentProcess(config, environ=environ | {"POD_NAME": "busy-0", "POD_NAMESPACE": "shop"}):
         assert ask(stage.head, "PUT", "/v1/scaling/busy", {"max_replicas": 50, "metrics": [{"metric": "cpu", "value": 0.31}]})[0] == 200
         stage.recommended("busy", 3)
         ask(stage.head, "DELETE", "/v1/scaling/busy")
@@ -178,7 +178,8 @@ def test_cpu_of_an_injected_pod_is_its_applications(stage: Stage) -> None:
 @pytest.mark.slow
 def test_without_metrics_server_an_injected_pod_scales_on_its_sidecar(stage: Stage) -> None:
     config = {"agent": {"id": "lone-0.unmetered"}, "control": {**stage.agents[0].config["control"], "service": "lone"}}
-    with AgentProcess(config, environ={"POD_PILOTFISH_CAPACITY": '{"cpu": 1, "memory": 1e9}', "PILOTFISH_MEMORY_LIMIT": "256MiB"}):
+    environ = {"POD_NAMESPACE": "unmetered", "POD_PILOTFISH_CAPACITY": '{"cpu": 1, "memory": 1e9}', "PILOTFISH_MEMORY_LIMIT": "256MiB"}
+    with AgentProcess(config, environ=environ):
         policy = {"max_replicas": 3, "metrics": [{"metric": "memory", "value": 0.001}]}
         assert ask(stage.head, "PUT", "/v1/scaling/lone", policy)[0] == 200
         stage.recommended("lone", 3)

@@ -120,7 +120,7 @@ def test_a_rolling_update_quarantines_nothing():
 
 def test_a_set_keeps_the_namespaces_of_its_owners_and_admits_no_other():
     planner = ShardPlanner("carts", ShardPolicy(mode="slices"), None, PlacementHistory())
-    look(planner, owners(planner, names=["a", "b"]), 0.0)  # as an earlier release placed them
+    look(planner, owners(planner, names=["a", "b"]), 0.0)
     staging = {"c": Owner(Member("c"), "alive", namespace="test", started_at=1.0)}
     assert not planner.bind_namespaces(owners(planner, names=["a", "b"]) | staging), "the owners have not reported yet"
     reported = {name: Owner(Member(name), "alive", namespace=f"shop-{name}", started_at=2.0) for name in "ab"}
