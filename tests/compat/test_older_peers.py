@@ -26,7 +26,7 @@ def members(tmp_path, count):
 
 
 def names(agent):
-    return {row["name"] for row in agent.get("/cluster/members")["members"]}
+    return {row["name"] for row in agent.get("/cluster/members")}
 
 
 def test_the_first_upgraded_agent_of_an_older_fleet_is_not_ready(older, tmp_path):
