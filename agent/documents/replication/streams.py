@@ -1,6 +1,6 @@
 """The change streams between one log and its peers. Connected peers subscribe to each other's logs."""
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -9,7 +9,7 @@ from msgspec.msgpack import encode
 from agent.documents.replica import Replica
 from agent.documents.replication import forks
 from agent.documents.replication.core.clock import EMPTY
-from agent.documents.replication.core.messages import Changes, Heartbeat, LogSample, Message, Progress, StreamMessage, Subscribe
+from agent.documents.replication.core.messages import Changes, Heartbeat, LogSample, Message, StreamMessage, Subscribe
 from agent.documents.replication.receiver import Receiver
 from agent.documents.replication.sender import WINDOW_BYTES, Sender
 
@@ -27,7 +27,6 @@ class Peer:
     heartbeat_due: bool = False
     unacknowledged_bytes: int = 0
     acknowledged_at: float = 0.0
-    relayed: dict[str, Progress] = field(default_factory=dict)
     forked: dict[forks.Source, int] = field(default_factory=dict)
     """The sources whose changes differ from the peer's, each with the last number that both have used."""
     is_compared: bool = False
@@ -119,7 +118,6 @@ class Streams:
         peer.is_compared = self._repair(peer, found)
         if peer.is_compared:  # otherwise the peer's heartbeats notice that no stream has begun, and it subscribes again
             peer.sender = Sender(replica, region, request, self._snapshotting)
-        peer.relayed.clear()
 
     def _repair(self, peer: Peer, found: list[forks.Fork]) -> bool:
         """Reissue our branches, and send the peer what it needs to reissue its own. Returns whether ours are done."""
@@ -136,7 +134,6 @@ class Streams:
         if heartbeat.sent != (receiver.stream, receiver.number) and (receiver.number or heartbeat.requested == receiver.stream):
             self._resubscribe(peer)
         peer.requested = heartbeat.received[0]
-        peer.relayed.update((progress.replica, progress) for progress in heartbeat.progress)
 
     def _on_stream(self, peer: Peer, message: StreamMessage) -> None:
         if not peer.receiver.receive(message):
@@ -149,11 +146,7 @@ class Streams:
             for collection, version in peer.receiver.delivered.items():
                 peer.sender.peer_has(collection, version)
 
-    @property
-    def heartbeat_due(self) -> bool:
-        return any(peer.heartbeat_due for peer in self.peers.values())
-
-    def flush(self, progress: Sequence[Progress] = (), *, catch_up: bool = True) -> list[tuple[str, bytes]]:
+    def flush(self, *, catch_up: bool = True) -> list[tuple[str, bytes]]:
         """The messages to send, by peer. Call it after the commit, and again while `has_work`.
 
         Without `catch_up`, the senders that would have to read the database wait.
@@ -168,7 +161,7 @@ class Streams:
             if sender is not None and may_send and (data := sender.next_message()):
                 messages.append((name, data))
             if peer.heartbeat_due:
-                messages.append((name, encode(self._heartbeat(peer, progress))))
+                messages.append((name, encode(self._heartbeat(peer))))
             peer.subscribe_due = peer.heartbeat_due = False
         return messages
 
@@ -176,9 +169,7 @@ class Streams:
         allows = self.replica.config.allows
         return [sample for sample in forks.samples(self.replica, peer.forked) if allows(sample.collection, region_of(name))]
 
-    def _heartbeat(self, peer: Peer, progress: Sequence[Progress]) -> Heartbeat:
-        news = [item for item in progress if peer.relayed.get(item.replica) != item]
-        peer.relayed = {item.replica: item for item in progress}
+    def _heartbeat(self, peer: Peer) -> Heartbeat:
         sent = (peer.sender.stream, peer.sender.number) if peer.sender is not None else (0, 0)
         now = self.replica.database.now()
         acknowledged = 0
@@ -187,4 +178,4 @@ class Streams:
             acknowledged = peer.receiver.number
             peer.acknowledged_at = now
             peer.unacknowledged_bytes = 0
-        return Heartbeat(sent, (peer.receiver.stream, acknowledged), peer.requested, news)
+        return Heartbeat(sent, (peer.receiver.stream, acknowledged), peer.requested, [])

@@ -6,7 +6,7 @@ from agent.documents.replication import sender as sender_module
 from agent.documents.replication import streams as streams_module
 from agent.documents.replication.core.messages import Changes, DocumentState, Heartbeat, SnapshotChunk, Subscribe
 from agent.documents.replication.streams import CONGESTED_ACK_S, Streams, peer_name, region_of
-from tests.unit.replication.builders import change, progress
+from tests.unit.replication.builders import change
 from tests.unit.replication.stores import decode_message, drop_from_log, first_changes, partition, staged_chunks, write
 
 pytestmark = pytest.mark.usefixtures("one_partition")
@@ -27,17 +27,17 @@ class Link:
         self.greeting = self.flush()
         self.incoming = self.greeting[0].stream
 
-    def flush(self, reports=(), **options):
+    def flush(self, **options):
         self.node.store.commit()
-        return [decode_message(data) for _, data in self.streams.flush(reports, **options)]
+        return [decode_message(data) for _, data in self.streams.flush(**options)]
 
     def deliver(self, message):
         self.streams.receive(PEER, message)
         return self.flush()
 
-    def heartbeat(self, reports=()):
+    def heartbeat(self):
         self.streams.tick([PEER])
-        return self.flush(reports)[-1]
+        return self.flush()[-1]
 
     def chunk(self, number):
         return SnapshotChunk(self.incoming, number, [DocumentState("notes", "a", [], [])])
@@ -62,10 +62,10 @@ def test_peer_name_starts_with_its_region():
 
 def test_new_peer_gets_one_subscription_and_a_heartbeat_per_tick(link):
     assert link.greeting == [Subscribe(link.incoming, {}, []), Heartbeat((0, 0), (link.incoming, 0), 0, [])]
-    assert link.streams.heartbeat_due is False
+    assert not link.streams.needs_flush
     assert link.flush() == []
     link.streams.tick([PEER])
-    assert link.streams.heartbeat_due
+    assert link.streams.needs_flush
     assert link.flush() == link.greeting[1:]
 
 
@@ -202,16 +202,6 @@ def test_full_inbox_delays_acknowledgements(world, link, monkeypatch, congestion
     monkeypatch.setattr(type(link.streams.replica), "congestion", congestion)
     world.now += waited_s
     assert link.heartbeat().received == (link.incoming, acknowledged)
-
-
-def test_progress_is_relayed_only_if_the_peer_lacks_it(link):
-    first, second, newer = progress("a"), progress("b"), progress("a", beat=(1, 1.0))
-    link.deliver(Heartbeat((0, 0), (0, 0), 0, [second]))
-    assert link.heartbeat([first, second]).progress == [first]
-    assert link.heartbeat([first, second]).progress == []
-    assert link.heartbeat([newer, second]).progress == [newer]
-    link.deliver(Subscribe(OUTGOING, {}, []))
-    assert link.heartbeat([newer, second]).progress == [newer, second]
 
 
 def test_lost_peer_leaves_no_chunks(eu, link):

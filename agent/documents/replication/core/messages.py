@@ -116,6 +116,7 @@ class Heartbeat(Struct, frozen=True, array_like=True, tag=5):
     requested: int
     """The stream that the other side's latest heartbeat expected."""
     progress: list[Progress]
+    """Always empty, but required on the wire. `Report` carries the progress."""
 
 
 StreamMessage = Changes | SnapshotChunk | SnapshotEnd
