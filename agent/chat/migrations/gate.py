@@ -20,14 +20,16 @@ SWEEP_INTERVAL_S: Final = 1.0
 REPORT_INTERVAL_S: Final = 5.0
 PATIENCE_S: Final = 5.0
 """How long the other replicas have to show that they have spread their personas, and gossip to drop an agent that has stopped."""
+_REFUSAL: Final = (
+    "agents of 0.8.0 serve personas that are not spread by user: {}; "
+    "return this agent to 0.8.0 and run `pilotfish documents spread-personas` there, or stop all agents and then start this version"
+)
 
 
 class Migration:
     """Migrates the store's personas. Until it has, they are in `Requests.migrating`."""
 
     def __init__(self, requests: Requests, scanner: Scanner) -> None:
-        self.refusal = ""
-        """Why the migration must not begin, and what the operator can do."""
         self._requests = requests
         self._service = requests.service
         self._mover = Mover(requests, scanner)
@@ -46,7 +48,7 @@ class Migration:
             async with asyncio.timeout_at(deadline):
                 await self._is_done.wait()
         except TimeoutError:
-            detail = self.refusal or "the personas of an earlier release are being migrated; the agent's log shows the progress"
+            detail = "the personas of an earlier release are being migrated; the agent's log shows the progress"
             raise ApiError(503, "catching_up", detail, NO) from None
 
     # -- agents of 0.8.0
@@ -55,8 +57,11 @@ class Migration:
         state = self._service.state
         return state.has_received(COLLECTION) and not state.has_received(InternalCollection.PERSONA_LAYOUT)
 
-    async def check_peers(self) -> None:
-        """Set `refusal` if an agent of 0.8.0 serves the first layout. It returns at once unless this store has that layout too."""
+    async def refusal(self) -> str:
+        """Why the agent must not start, and what the operator can do. Empty unless an agent of 0.8.0 serves the first layout.
+
+        It waits for gossip only if this store has that layout too.
+        """
         network = self._service.network
         deadline = self._requests.loop.time() + PATIENCE_S
         while network is not None and self._has_only_first_layout():
@@ -65,13 +70,9 @@ class Migration:
                 if not peers:
                     break
                 if self._requests.loop.time() > deadline:
-                    self.refusal = (
-                        f"agents of 0.8.0 serve personas that are not spread by user: {', '.join(peers[:10])}; return this agent to "
-                        "0.8.0 and run `pilotfish documents spread-personas` there, or stop all agents and then start this version"
-                    )
-                    return
+                    return _REFUSAL.format(", ".join(peers[:10]))
             await next_tick(POLL_S)
-        self.refusal = ""
+        return ""
 
     # -- the migration
 
@@ -79,11 +80,9 @@ class Migration:
         """Migrate, and then keep moving what arrives in the first layout. Runs until cancelled."""
         service = self._service
         await service.wait_for(lambda: service.has_joined, None)
-        await self.check_peers()  # a new replica has only now received the personas
-        if self.refusal:
-            service.log.error("personas_not_spread", text=self.refusal)
-        while self.refusal:
-            await self.check_peers()
+        if refusal := await self.refusal():  # a new replica has only now received the personas
+            service.on_refused(refusal)
+            return
         if self._pending_partitions():
             await self._migrate()
         del self._requests.migrating[COLLECTION]

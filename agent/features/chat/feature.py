@@ -39,14 +39,9 @@ class ChatFeature(Feature):
         routes.watches.feeds["replies.follow"] = TokenFeeds(forwarder).park
         TypedRoutes(agent.require(API), token_batches.API, forwarder, agent.log)
         TypedRoutes(agent.require(API), characters.API, routes.call, agent.log)
-        if self._owner is not None:
-            await self._owner.migration.check_peers()
-            if refusal := self._owner.migration.refusal:
-                await self.stop()
-                raise OSError(refusal)
-
-    def not_ready(self) -> str:
-        return "" if self._owner is None else self._owner.migration.refusal
+        if self._owner is not None and (refusal := await self._owner.migration.refusal()):
+            await self.stop()
+            raise OSError(refusal)
 
     def _embedder(self) -> "Embedder | None":
         config = self.agent.settings.chat.embeddings

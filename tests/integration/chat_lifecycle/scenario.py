@@ -17,15 +17,11 @@ TOPIC = "vessel"
 SYNONYM = "boat"
 """Some texts have the topic. No text has its synonym, so only their vectors can find them."""
 OPERATIONS = {}
-NEED_UPGRADE = set()
-"""The operations that release 0.5.0 lacks."""
 
 
-def operation(weight, *, needs_upgrade=False):
+def operation(weight):
     def register(method):
         OPERATIONS[method] = weight
-        if needs_upgrade:
-            NEED_UPGRADE.add(method)
         return method
 
     return register
@@ -36,8 +32,7 @@ def words_in(value):
 
 
 class Scenario:
-    def __init__(self, deployment, random, *, is_upgraded=True):
-        self.is_upgraded = is_upgraded
+    def __init__(self, deployment, random):
         self.deployment = deployment
         self.random = random
         self.numbers = count(100)
@@ -83,7 +78,7 @@ class Scenario:
 
     async def sign_in(self, user):
         groups = [f"{chat.persona}/{chat.name}" for chat in self.chats_of(user) if not chat.is_private]
-        await self.deployment.sign_in(user, groups, manage_memory=self.is_upgraded)
+        await self.deployment.sign_in(user, groups, manage_memory=True)
 
     async def any_message(self, chat, author=None):
         """A shown message, which is added if there is none."""
@@ -115,15 +110,13 @@ class Scenario:
                 await self.export(chat)
             await self.check(chat)
             await self.check_watchers(chat)
-        if self.is_upgraded:
-            await self.check_vector_count()
+        await self.check_vector_count()
         assert self.deployment.server_errors == []
 
     async def run_operations(self):
         """A round keeps to a few chats, so that their branches nest."""
         chats = [*self.random.sample(self.chats, 2), self.random.choice(self.story_chats[1:])]
         operations = [method for method, weight in OPERATIONS.items() for _ in range(weight)]
-        operations = [method for method in operations if self.is_upgraded or method not in NEED_UPGRADE]
         self.random.shuffle(operations)
         for method in operations:
             chat = self.random.choice(chats)
@@ -140,9 +133,8 @@ class Scenario:
         page = self.page(chat)
         history = await page.history(chat.name, 1000)
         assert list(map(view_of, history)) == chat.view()
-        if self.is_upgraded:
-            assert list(map(view_of, await page.history(chat.name, 100))) == chat.view()[-100:]
-            await self.backend(chat).context(chat.user, TOPIC)
+        assert list(map(view_of, await page.history(chat.name, 100))) == chat.view()[-100:]
+        await self.backend(chat).context(chat.user, TOPIC)
         stored = await page.history(chat.name, 1000, all_branches=True)
         assert sorted(map(view_of, stored)) == sorted(message.view() for message in chat.stored())
         if history:
@@ -175,7 +167,7 @@ class Scenario:
         expected = [message.id for message in shown if set(words) & set(message.selected.text.split())]
         assert sorted(match.message.id for match in matches) == sorted(expected)
 
-    @operation(2, needs_upgrade=True)
+    @operation(2)
     async def search_by_meaning(self, chat):
         """A vector must follow its message through edits, branches and deletions."""
 
@@ -347,18 +339,18 @@ class Scenario:
         del self.characters[chat.persona, user]
         await self.check_character(chat.persona, user)
 
-    @operation(1, needs_upgrade=True)
+    @operation(1)
     async def share_character(self, chat):
         await self.set_character(chat, None)
         await self.complete(chat)
 
-    @operation(1, needs_upgrade=True)
+    @operation(1)
     async def own_character(self, chat):
         await self.set_character(chat, chat.user)
         await self.complete(chat)
         await self.complete(self.random.choice([one for one in self.chats if one.persona == chat.persona and one.user != chat.user]))
 
-    @operation(1, needs_upgrade=True)
+    @operation(1)
     async def delete_character(self, chat):
         user = self.random.choice([None, chat.user])
         await self.set_character(chat, user)
@@ -406,7 +398,7 @@ class Scenario:
             assert model.request["messages"][0]["content"] == character.prompt
             assert recallable & words_in(question) <= words_in(model.recalled) <= recallable
 
-    @operation(1, needs_upgrade=True)
+    @operation(1)
     async def recall_each_story(self, _):
         chat = self.story_chats[0]
         question = self.question(chat)
@@ -434,13 +426,13 @@ class Scenario:
         chats = [one for one in self.chats_of(chat.user) if one.persona == chat.persona and one.is_private and one.exists]
         await self.deployment.everywhere(read, (facts, {one.name: one.story for one in chats}))
 
-    @operation(1, needs_upgrade=True)
+    @operation(1)
     async def pin(self, chat):
         self.facts.append(Fact(chat.persona, chat.user, chat.story, self.new_text()))
         await self.change_memory(chat, "pin", {"content": self.facts[-1].text, "story": chat.story})
         await self.check_memory_page(chat)
 
-    @operation(1, needs_upgrade=True)
+    @operation(1)
     async def forget_story(self, _):
         for chat in self.story_chats[1:]:
             await self.pin(chat)
@@ -478,14 +470,13 @@ class Scenario:
 
     @operation(1)
     async def erase(self, chat):
-        if self.is_upgraded:
-            await self.pin(chat)
-            await self.set_character(chat, chat.user)
+        await self.pin(chat)
+        await self.set_character(chat, chat.user)
         erasure = await self.deployment.client(chat.user).documents.erase(chat.user, wait_s=TIMEOUT_S)
         assert erasure.complete
         await self.sign_in(chat.user)
         self.facts = [fact for fact in self.facts if fact.user != chat.user]
-        for persona in PERSONAS if self.is_upgraded else ():
+        for persona in PERSONAS:
             self.characters.pop((persona, chat.user), None)
             await self.check_character(persona, chat.user)
         for erased in self.chats_of(chat.user):
@@ -497,9 +488,8 @@ class Scenario:
         await self.ask(chat)
         self.facts.append(Fact(chat.persona, chat.user, "", self.new_text()))
         await self.backend(chat).remember(self.facts[-1].text, user=chat.user)
-        if self.is_upgraded:
-            await self.check_memory_page(chat)
-            await self.complete(chat)
+        await self.check_memory_page(chat)
+        await self.complete(chat)
 
     # -- upkeep
 

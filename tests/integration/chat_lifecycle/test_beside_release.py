@@ -22,7 +22,7 @@ def test_chats_agree_with_the_model_beside_a_released_owner(agents, tmp_path):
 
     async def drive(regions):
         async with Deployment(regions, None, random) as deployment:
-            await Scenario(deployment, random, is_upgraded=False).run(int(os.environ.get("CHAT_ROUNDS", 1)))
+            await Scenario(deployment, random).run(int(os.environ.get("CHAT_ROUNDS", 1)))
 
     sections = {"api": {"timeout": "60s"}}
     with PostgresServer() as server, ChatRegions(tmp_path, *agents, network=network, server=server, sections=sections) as regions:

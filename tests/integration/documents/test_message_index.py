@@ -309,7 +309,7 @@ def test_the_last_word_of_a_search_may_be_unfinished(tmp_path):
     asyncio.run(scenario())
 
 
-def test_an_index_of_an_earlier_version_is_rebuilt_without_a_search(tmp_path, monkeypatch, indexed):
+def test_an_outdated_index_is_rebuilt_without_a_search(tmp_path, monkeypatch, indexed):
     monkeypatch.setattr(message_search, "REBUILD_INTERVAL_S", 0.01)
 
     async def scenario():

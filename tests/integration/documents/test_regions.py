@@ -162,11 +162,11 @@ def test_forgotten_memory_is_not_restored_by_a_concurrent_move(regions):
     regions.cut()
     eu.persona("wren").forget("forgotten")
     eu.persona("wren").remember("new text", id="changed", importance=0.9)
-    us.persona("wren").remember("moves all three", importance=0)
+    us.persona("wren").remember("another", importance=0)
     regions.heal()
     for client in (eu, us):
-        assert synced(client, "personas", "wren/memories") is None
-        assert [memory.content for memory in client.persona("wren").recall()] == ["new text", "kept", "moves all three"]
+        wait_until(lambda client=client: synced(client, "personas", "wren/memories") is None, "the memories to get their own documents")
+        assert [memory.content for memory in client.persona("wren").recall()] == ["new text", "kept", "another"]
 
 
 def test_unmet_levels_fail_or_fall_back(regions):

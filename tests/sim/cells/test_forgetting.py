@@ -121,7 +121,7 @@ def test_placed_user_and_owner_of_a_chat_in_another_cell_still_count(world, eu, 
     assert (counts(eu)["eu"], world.holders("her words")) == ((2, 2), {"us"})
 
 
-def test_record_of_an_earlier_release_stays_since_it_may_be_a_placement(world, eu):
+def test_record_without_its_flag_stays_since_it_may_be_a_placement(world, eu):
     eu.set_record("ann", Record(Home(0, "eu")))
     pass_history(world)
     assert (counts(eu)["eu"], eu.home_of("ann")) == ((0, 1), "eu")

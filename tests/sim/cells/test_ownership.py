@@ -133,7 +133,7 @@ def test_group_chat_stays_shared_after_a_member_has_gone(eu):
     assert private_names(eu, "ann") == []
 
 
-def test_chat_of_an_earlier_release_gets_its_owner_once_she_is_placed_again(world, eu):
+def test_chat_without_a_tenancy_gets_its_owner_once_she_is_placed_again(world, eu):
     with patch.object(eu.router, "admit_writer", None):
         eu.say("f3a9", "hello", "ann")
         eu.say("f3a9", "Night falls", "narrator")

@@ -99,7 +99,7 @@ def test_chat_whose_id_is_a_slash_moves_with_her(world, ap):
     assert world.holders("secret") == {"eu"}
 
 
-def test_chat_of_an_earlier_release_leaves_with_his_next_message(world, ap):
+def test_chat_without_a_tenancy_leaves_with_his_next_message(world, ap):
     ap.say("main", "her secret")
     with patch.object(ap.router, "admit_writer", None):
         ap.say("main", "his secret", "bob", "luna")

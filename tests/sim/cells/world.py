@@ -188,7 +188,7 @@ class Agent:
         settings = replace(settings, agent=replace(settings.agent, region=region))
         self.server = ApiServer(settings.api)
         self.provided = provided = {API: self.server}
-        context = SimpleNamespace(settings=settings, agent_id=self.name, log=self.log, loop=self.world.loop)
+        context = SimpleNamespace(settings=settings, agent_id=self.name, log=self.log, loop=self.world.loop, refuse_to_run=self.log.error)
         context.get, context.require, context.provide = provided.get, provided.__getitem__, provided.__setitem__
         documents, cells = DocumentsFeature(context), CellsFeature(context)
         cells.reconfigure(settings)

@@ -275,7 +275,7 @@ async def test_the_model_answers_unless_storage_is_required(require_storage, res
     assert response.headers.get("pilotfish-shed") == shed
 
 
-@pytest.mark.parametrize(("fields", "shed"), [({"shed": "recall"}, "recall"), ({}, "")])
+@pytest.mark.parametrize(("fields", "shed"), [({"shed": "recall"}, "recall"), ({"shed": ""}, "")])
 @in_virtual_time
 async def test_the_sdk_reports_what_was_shed(fields, shed):
     context = {"lore": [], "memories": [], "passages": []}

@@ -39,7 +39,7 @@ def test_a_query_has_limits(field, valid, invalid):
         convert({"user": "ann", field: invalid}, ContextQuery)
 
 
-def test_a_query_refuses_unknown_fields_and_so_omits_its_defaults_for_older_owners():
+def test_a_query_refuses_unknown_fields_and_so_omits_its_defaults():
     assert encode(ContextQuery("ann", bytes=0)) == b'{"user":"ann"}'
     with pytest.raises(ValidationError):
         convert({"user": "ann", "size": 1}, ContextQuery)

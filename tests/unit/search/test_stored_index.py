@@ -262,7 +262,7 @@ def test_a_removed_chat_loses_one_segment_at_a_time(indexed):
     assert steps == [(True, 9), (True, 6), (True, 3), (True, 0), (False, 0)]
 
 
-def test_an_index_of_an_earlier_version_is_removed(indexed):
+def test_an_outdated_index_is_removed(indexed):
     assert not drop_former(indexed, KEY)
     indexed.execute("UPDATE terms SET name = ? WHERE NOT length(key)", terms.name_hash(IndexName.MESSAGE_MANIFEST, 1, KEY.id))
     assert drop_former(indexed, KEY)
