@@ -108,7 +108,7 @@ _PERSONAS: Final = (
         query=CONSISTENCY,
         response=responses.Emotions,
         access=rules.read_persona,
-        partition_by=routing.persona_in_path,
+        partition_by=routing.no_user,
     ),
     _Endpoint(
         "POST",
@@ -119,7 +119,7 @@ _PERSONAS: Final = (
         body=model.EmotionChange,
         response=DocumentWritten,
         access=rules.write_persona,
-        partition_by=routing.persona_in_path,
+        partition_by=routing.no_user,
     ),
     _Endpoint(
         "GET",

@@ -24,8 +24,9 @@ def user_in(name: str) -> str:
     return user if slash else ""
 
 
-def persona_in_path(call: Call) -> str:
-    return call.plan.name.decode(errors="replace")
+def no_user(call: Call) -> str:
+    """For what concerns only the persona, such as its emotions."""
+    return ""
 
 
 def conversation_or_user_in_body(call: Call) -> str:

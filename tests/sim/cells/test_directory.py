@@ -94,8 +94,8 @@ def test_only_the_directory_is_the_home_of_data_from_before_cells(eu, us):
         agent.write_unrouted("ann")
     assert [agent.call("cells.find", "ann") for agent in (eu, us)] == [Home(0, "eu"), None]
     assert eu.call("cells.find", "bob") is None
-    still_migrating = AsyncMock(side_effect=ApiError(503, "catching_up", ""))
-    with patch.dict(eu.cell.requests.migrating, personas=still_migrating), pytest.raises(ApiError, match="catching_up"):
+    still_migrating = AsyncMock(side_effect=ApiError(503, "catching_up", "being migrated"))
+    with patch.dict(eu.cell.requests.migrating, personas=still_migrating), pytest.raises(ApiError, match="being migrated"):
         eu.call("cells.find", "bob")
 
 
