@@ -1,8 +1,11 @@
 """Both sides of SCRAM-SHA-256 (RFC 7677) in PostgreSQL's protocol, with scramp. Only the client has channel binding.
 
-Malformed messages raise ValueError, as does a password that SASLprep (RFC 4013) prohibits.
+Malformed messages raise ValueError.
 """
 
+import hashlib
+import hmac
+import secrets
 import ssl
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -10,13 +13,31 @@ from functools import lru_cache
 from typing import Final
 
 import scramp
+from scramp.utils import saslprep
 
 MECHANISM: Final = b"SCRAM-SHA-256"
 BINDING_MECHANISM: Final = b"SCRAM-SHA-256-PLUS"
 _ANY_USER: Final = "*"
 """PostgreSQL takes the user from the startup message, and ignores the one in SCRAM."""
 _mechanism: Final = scramp.ScramMechanism(MECHANISM.decode())
-_keys_of: Final = lru_cache(maxsize=256)(_mechanism.make_auth_info)
+_ITERATIONS: Final = 4096
+
+
+def _prepared(password: str) -> bytes:
+    """PostgreSQL uses a password as it is if SASLprep (RFC 4013) prohibits it, as it does most emoji."""
+    try:
+        return bytes(saslprep(password), "utf-8")
+    except scramp.ScramException:
+        return password.encode(errors="surrogateescape")
+
+
+@lru_cache(maxsize=256)
+def _keys_of(password: str) -> tuple[bytes, bytes, bytes, int]:
+    """The salt, stored key, server key and iteration count. scramp derives them only from passwords that SASLprep allows."""
+    salt = secrets.token_bytes(16)
+    salted = hashlib.pbkdf2_hmac("sha256", _prepared(password), salt, _ITERATIONS)
+    stored_key = hashlib.sha256(hmac.digest(salted, b"Client Key", "sha256")).digest()
+    return salt, stored_key, hmac.digest(salted, b"Server Key", "sha256"), _ITERATIONS
 
 
 @contextmanager
@@ -34,7 +55,8 @@ class ScramClient:
         self.mechanism = BINDING_MECHANISM if tls else MECHANISM
         binding = ("tls-server-end-point", tls) if tls else None
         with _as_value_error():
-            self._client = scramp.ScramClient([self.mechanism.decode()], _ANY_USER, password, binding)
+            self._client = scramp.ScramClient([self.mechanism.decode()], _ANY_USER, "", binding)
+        self._client.password = _prepared(password)
         self.first: bytes = self._client.get_client_first().encode()
 
     def respond(self, challenge: bytes) -> bytes:

@@ -5,9 +5,10 @@ import pytest
 from agent.database.postgres.scram import ScramClient, ScramServer
 
 
-def test_both_sides_prove_the_password():
-    client = ScramClient("pässword")
-    server = ScramServer("pässword", client.first)
+@pytest.mark.parametrize("password", ["pässword", "a\tb", "🐉"])
+def test_both_sides_prove_the_password(password):
+    client = ScramClient(password)
+    server = ScramServer(password, client.first)
     final = server.finish(client.respond(server.challenge))
     assert final.startswith(b"v=")
     client.verify(final)
@@ -31,8 +32,3 @@ def test_a_server_without_the_password_is_refused(final):
 def test_a_malformed_first_message_is_refused(first):
     with pytest.raises(ValueError, match="SCRAM"):
         ScramServer("right", first)
-
-
-def test_a_password_that_saslprep_prohibits_is_refused():
-    with pytest.raises(ValueError, match="control characters"):
-        ScramClient("a\tb")
