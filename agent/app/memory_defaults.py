@@ -11,7 +11,8 @@ from msgspec import Struct, structs
 from agent.consensus.config import ConsensusConfig
 from agent.core.objects.config import ObjectsConfig
 from agent.core.units import quantity
-from agent.framework.config import DocumentsSection, Settings
+from agent.documents.config import DocumentsConfig
+from agent.framework.config import Settings
 from agent.runtime.cgroup import OWN, ROOT, Cgroup
 
 MIB: Final = 1024 * 1024
@@ -59,7 +60,7 @@ def fit(settings: Settings, limit: int, in_file: Collection[str], in_environment
 
     The factor ignores sizes in the file: otherwise a reload that changed one would change others, which need a restart.
     """
-    defaults = Settings(consensus=ConsensusConfig(), objects=ObjectsConfig(), documents=DocumentsSection())
+    defaults = Settings(consensus=ConsensusConfig(), objects=ObjectsConfig(), documents=DocumentsConfig())
     paths = [path for path in COSTS if getattr(settings, path.partition(".")[0]) is not None and path not in in_environment]
     fixed = sum(attrgetter(path)(settings) * cost for path, cost in COSTS.items() if path in in_environment)
     wanted = sum(attrgetter(path)(defaults) * COSTS[path] for path in paths)

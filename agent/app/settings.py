@@ -204,7 +204,6 @@ def _parse(text: str, environ: Mapping[str, str], source: str, memory_limit: int
     if document is None:
         raise ConfigError(source, _explained(walker, text))
     origins = _override(walker, document, environ)
-    as_written = _copy_former_chat_settings(walker, document)
     if limit := environ.get("PILOTFISH_MEMORY_LIMIT"):
         memory_limit = walker.read_text(limit, Size, "$PILOTFISH_MEMORY_LIMIT")
     for spec in FEATURES:
@@ -222,7 +221,6 @@ def _parse(text: str, environ: Mapping[str, str], source: str, memory_limit: int
         mark_explicit(settings, document)
         unsure = {_section(problem.path) for problem in problems}
         for where, message in contradictions(settings):
-            where = as_written.get(where, where)
             if _section(where) not in unsure:
                 hint = f" (from ${origins[where]})" if where in origins else ""
                 problems.append(Problem(where, message + hint, _line(walker.lines, where)))
@@ -233,20 +231,6 @@ def _parse(text: str, environ: Mapping[str, str], source: str, memory_limit: int
             settings = fit(settings, memory_limit, walker.lines, origins)
             return LoadedSettings(settings, walker.warnings, empty=node is None or node.tag.endswith(":null"))
     raise ConfigError(source, _explained(walker, text))
-
-
-def _copy_former_chat_settings(walker: Walker, document: dict[str, Any]) -> dict[str, str]:
-    """Copy `documents.personas` to `chat`. Returns the path in the file for each copied setting."""
-    as_written = {}
-    former = (document.get("documents") or {}).get("personas") or {}
-    for field, value in former.items():
-        path = f"chat.{field}"
-        former_path = as_written[path] = f"documents.personas.{field}"
-        if document.setdefault("chat", {}).setdefault(field, value) != value:
-            walker.problems.append(Problem(former_path, f"found another value in {path}, expected only that", walker.lines[former_path]))
-        if former_path in walker.templates:
-            walker.templates[path] = walker.templates[former_path]
-    return as_written
 
 
 def _explained(walker: Walker, text: str) -> list[Problem]:

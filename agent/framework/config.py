@@ -52,13 +52,6 @@ class Log(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     access: AccessLog = AccessLog()
 
 
-class DocumentsSection(DocumentsConfig, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Documents that every region can write. Set either `data` or `postgres`, unless `role` is `client`."""
-
-    personas: ChatConfig = ChatConfig()
-    """The former name of the section `chat`, which takes over these values."""
-
-
 class Settings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """The top level of the configuration file."""
 
@@ -93,7 +86,7 @@ class Settings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Replicated state, locks and elections. Disabled if unset."""
     objects: ObjectsConfig | None = None
     """The application object cache. Disabled if unset."""
-    documents: DocumentsSection | None = None
+    documents: DocumentsConfig | None = None
     """Geo-replicated documents, which also hold personas and rooms. Absent: disabled."""
     chat: ChatConfig = ChatConfig()
     """Retention and recall for personas. Personas need only `documents`."""

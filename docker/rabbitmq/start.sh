@@ -8,7 +8,7 @@ if [ "$HOSTNAME" != rabbitmq ]; then
   until (: < /dev/tcp/rabbitmq/25672) 2> /dev/null; do sleep 1; done
 fi
 
-# A node's data belongs to its name. Version 0.3 named the first node after its container's ID, so such a node keeps that name.
+# A node's data belongs to its name. A first node whose data is named after a container's ID keeps that name.
 newest=
 for folder in "$FIRST_NODE_DATA"/rabbit@????????????; do
   if [ -d "$folder" ] && [ "$folder" -nt "$newest" ]; then newest=$folder; fi

@@ -184,8 +184,8 @@ def main() -> None:
     with ExitStack() as stack:
         server = stack.enter_context(database_server()) if args.postgres else None
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        settings = {"personas": {"memories_max": MEMORIES}}
-        fleet = Fleet(directory, "eu", postgres=server and {"eu": server.url()}, relayed=False, documents=settings)
+        settings = {"memories_max": MEMORIES}
+        fleet = Fleet(directory, "eu", postgres=server and {"eu": server.url()}, relayed=False, chat=settings)
         fleet.build = CURRENT if args.interpreted else current_build()
         fleet.server = server
         asyncio.run(measure(stack.enter_context(fleet), args.scale))

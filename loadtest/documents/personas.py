@@ -27,9 +27,9 @@ def agent(build: Build, postgres: bool, history: int) -> Iterator[Fleet]:
     """Retention is at its limit, so every turn also drops a memory and two messages."""
     with ExitStack() as stack:
         server = stack.enter_context(database_server()) if postgres else None
-        settings = {"personas": {"memories_max": history, "messages_max": history}}
+        settings = {"memories_max": history, "messages_max": history}
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        fleet = Fleet(directory, "eu", postgres=server and {"eu": server.url()}, relayed=False, documents=settings)
+        fleet = Fleet(directory, "eu", postgres=server and {"eu": server.url()}, relayed=False, chat=settings)
         fleet.build, fleet.server = build, server
         yield stack.enter_context(fleet)
 

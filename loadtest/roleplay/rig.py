@@ -67,7 +67,7 @@ class Rig(DocumentRegions):
         grants = [{"resource": resource, "prefix": "", "allow": "write"} for resource in ("state", "objects", "documents", "rooms")]
         self.eu_sections |= {
             "access": {"anonymous": "viewer", "tokens": [token(TOKEN)], "grants": {TOKEN: grants}},
-            "documents": self.config("eu")["documents"] | {"personas": {"qdrant": "local"}},
+            "chat": {"qdrant": "local"},
             "listen": {"ingress": ingress},
             "application": {"endpoints": [self.backend], "protocol": "http1", "shards": shards},
             "cluster": self.config("eu")["cluster"] | {"peers": {"bind": f"{self.hosts['eu']}:0"}},

@@ -13,7 +13,7 @@ ENGINES = ["sqlite", "postgres"]
 
 class Store(ExitStack):
     def start(self):
-        self.agent = self.enter_context(AgentProcess({"api": {"listen": self.api}, "documents": self.settings}))
+        self.agent = self.enter_context(AgentProcess({"api": {"listen": self.api}, "documents": self.settings, "chat": self.chat}))
 
     def restart(self, **settings):
         self.agent.kill()
@@ -27,9 +27,10 @@ class Store(ExitStack):
 
 
 @contextmanager
-def running_store(engine, directory, **settings):
+def running_store(engine, directory, chat=None, **settings):
     with Store() as store:
         store.api, store.settings = f"{loopback_address()}:15030", settings
+        store.chat = chat or {}
         if engine == "sqlite":
             store.settings["data"] = str(directory)
         else:

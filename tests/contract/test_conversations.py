@@ -16,7 +16,7 @@ MESSAGES_MAX = 600
 @pytest.fixture(scope="module", params=ENGINES)
 def sidecar(request, tmp_path_factory):
     with (
-        running_store(request.param, tmp_path_factory.mktemp("documents"), personas={"messages_max": MESSAGES_MAX}) as store,
+        running_store(request.param, tmp_path_factory.mktemp("documents"), chat={"messages_max": MESSAGES_MAX}) as store,
         Sidecar(store.api, timeout_s=30) as client,
     ):
         yield client

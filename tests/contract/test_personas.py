@@ -13,7 +13,7 @@ from pilotfish import Conflict, InvalidRequest, NotFound, Sidecar, TooLarge, Upd
 from tests.contract.document_stores import ENGINES, running_store
 from tests.harness.wait import wait_until
 
-SETTINGS = {"document_bytes_max": "100kB", "personas": {"memories_max": 20, "messages_max": 0}}
+SETTINGS = {"document_bytes_max": "100kB", "chat": {"memories_max": 20, "messages_max": 0}}
 
 
 @pytest.fixture(scope="module", params=ENGINES)
@@ -231,7 +231,7 @@ def test_payloads_come_back_unchanged(persona):
 
 
 def test_long_messages_never_fill_a_conversation(tmp_path):
-    settings = {"document_bytes_max": "100kB", "personas": {"messages_max": 4}}
+    settings = {"document_bytes_max": "100kB", "chat": {"messages_max": 4}}
     with running_store("sqlite", tmp_path, **settings) as store, Sidecar(store.api, timeout_s=30) as sidecar:
         persona, dropped = sidecar.persona("mira"), []
         for name in "abcdef":

@@ -19,7 +19,7 @@ SPEC = FeatureSpec(
     sections=("chat",),
     metrics="agent.features.chat.metrics:METRICS",
     commands={"characters": ("agent.cli.commands.characters", "define the characters that chat clients can select: set, get, delete")},
-    secrets=("chat.qdrant_api_key", "documents.personas.qdrant_api_key"),
+    secrets=("chat.qdrant_api_key",),
 )
 
 

@@ -4,7 +4,7 @@
 {{- $account := include "pilotfish.accountName" (list . "gateway") }}
 {{- $any := ternary "[::]" "0.0.0.0" (eq (first .Values.ipFamilies) "ipv6") }}
 {{- $region := required "region: expected the name that other regions' gateways list this one under" .Values.region }}
-{{- /* Under your own CA, gateways authenticate by certificate. Keys of their own then remain as a fallback for older peers. */}}
+{{- /* Under your own CA, gateways authenticate by certificate. Keys of their own then remain as a fallback for peers without one. */}}
 {{- $identified := and (include "pilotfish.mtls" .) (.Values.mtls).caSecret }}
 {{- $secret := $g.keysSecret }}
 {{- if not $identified }}

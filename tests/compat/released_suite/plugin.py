@@ -7,6 +7,7 @@ import tomllib
 from pathlib import Path
 
 import pytest
+import yaml
 
 from agent import __version__ as released_version
 from tests.harness.agent import AgentProcess
@@ -15,7 +16,16 @@ CHECKOUT = Path(os.environ["CURRENT_CHECKOUT"])
 EXPECTED_FAILURES = CHECKOUT / "tests/compat/released_suite/expected_failures.toml"
 
 
+def take_upgrade_steps(agent):
+    """Change the agent's file as the upgrade page asks an operator to."""
+    config = yaml.safe_load(agent.path.read_text())
+    if chat := config.get("documents", {}).pop("personas", None):
+        config["chat"] = chat | config.get("chat", {})
+        agent.path.write_text(yaml.safe_dump(config))
+
+
 def start_current_agent(agent, arguments):
+    take_upgrade_steps(agent)
     import_path = [str(CHECKOUT), str(CHECKOUT / "sdk"), *filter(None, [agent.environ.get("PYTHONPATH")])]
     environ = {**os.environ, **agent.environ, "PYTHONPATH": os.pathsep.join(import_path)}
     command = [*agent.wrapper, sys.executable, "-m", *arguments]

@@ -31,7 +31,7 @@ class Personas(Deployment):
         class Replicas(DocumentRegions):
             def config(self, name):
                 config = super().config(name)
-                config["documents"]["personas"] = {"qdrant": f"http://{links[name].address}", "qdrant_api_key": "first"}
+                config["chat"] = {"qdrant": f"http://{links[name].address}", "qdrant_api_key": "first"}
                 return config
 
         self.region = self.enter_context(Replicas(self.folder, *AGENTS, relayed=False, over=self.network, cluster={"preset": None}))

@@ -15,8 +15,8 @@ from tests.harness.documents.regions import CONSENSUS_PORT, DocumentRegions, imp
 GUIDES = Path(__file__).parents[3] / "docs" / "guides"
 
 
-def standalone(directory, **settings):
-    return AgentProcess({"api": {"listen": "127.0.0.1:0"}, "documents": {"data": str(directory), **settings}})
+def standalone(directory, chat=None, **settings):
+    return AgentProcess({"api": {"listen": "127.0.0.1:0"}, "documents": {"data": str(directory), **settings}, "chat": chat or {}})
 
 
 @pytest.mark.parametrize(
@@ -112,7 +112,7 @@ def test_strong_reads_and_conditions_see_the_latest_write(tmp_path):
 
 @pytest.mark.slow
 def test_similarity_recall(tmp_path):
-    with standalone(tmp_path, personas={"qdrant": "local"}) as agent, Sidecar(agent.addresses["api"][0], timeout_s=30) as sidecar:
+    with standalone(tmp_path, chat={"qdrant": "local"}) as agent, Sidecar(agent.addresses["api"][0], timeout_s=30) as sidecar:
         persona = sidecar.persona("mira")
         sidecar.persona("other").remember("foreign", embedding=[1, 0])
         for name, embedding in (("east", [1, 0]), ("between", [3, 4]), ("north", [0, 1]), ("longer", [1, 0, 0]), ("plain", None)):

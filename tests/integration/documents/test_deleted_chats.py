@@ -18,8 +18,8 @@ USERS = ("user_7", "42", "0000123", "ann@example.com")
 
 
 @contextmanager
-def running(folder, **settings):
-    config = {"api": {"listen": "127.0.0.1:0"}, "documents": {"data": str(folder), **settings}}
+def running(folder, chat=None, **settings):
+    config = {"api": {"listen": "127.0.0.1:0"}, "documents": {"data": str(folder), **settings}, "chat": chat or {}}
     with AgentProcess(config) as agent, Sidecar(agent.addresses["api"][0], timeout_s=30) as sidecar:
         yield sidecar
 
@@ -127,7 +127,7 @@ def test_the_fence_survives_a_restart_and_ends_in_time(tmp_path):
         erase_in_mid_turn(sidecar)
     with running(tmp_path, personas=FENCED) as sidecar, pytest.raises(Conflict, match="user_erased"):
         sidecar.persona("mira").remember("Lives on Elm Street", user="ann")
-    with running(tmp_path, personas={"erasure_fence": "1ms"}) as sidecar:
+    with running(tmp_path, chat={"erasure_fence": "1ms"}) as sidecar:
         sidecar.persona("mira").remember("Likes tea", user="ann")
 
 

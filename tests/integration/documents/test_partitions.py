@@ -24,8 +24,8 @@ def region(tmp_path_factory):
         server.query("CREATE SCHEMA pilotfish_documents AUTHORIZATION app")
         server.query("REVOKE EXECUTE ON FUNCTION pg_current_wal_lsn FROM PUBLIC")  # as on some managed services
         postgres = {"eu": server.url(user="app")}
-        settings = {"collections": {"ranks": {"indexes": ["score"]}}, "personas": {"memories_max": 10, "messages_max": 1000}}
-        with DocumentRegions(tmp_path_factory.mktemp("region"), *NAMES, postgres=postgres, relayed=False, documents=settings) as region:
+        sections = {"documents": {"collections": {"ranks": {"indexes": ["score"]}}}, "chat": {"memories_max": 10, "messages_max": 1000}}
+        with DocumentRegions(tmp_path_factory.mktemp("region"), *NAMES, postgres=postgres, relayed=False, **sections) as region:
             yield region
 
 

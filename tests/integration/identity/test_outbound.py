@@ -265,8 +265,8 @@ def test_the_qdrant_client_reaches_a_strict_server(mesh, tmp_path):
     with tcp_server(lambda connection: requests.append(connection.recv(65536).decode())) as address:
         port = split(address)[1]
         _, (host,) = behind_sidecar(mesh, "qdrant", port)
-        documents = {"data": str(tmp_path), "personas": {"qdrant": f"http://{host}:{port}"}}
-        with mesh.agent("web", {"api": {"listen": "127.0.0.1:0"}, "documents": documents}) as web:
+        sections = {"documents": {"data": str(tmp_path)}, "chat": {"qdrant": f"http://{host}:{port}"}}
+        with mesh.agent("web", {"api": {"listen": "127.0.0.1:0"}, **sections}) as web:
             with Sidecar(ready(web).addresses["api"][0], timeout_s=BOUND_S) as sidecar:
                 sidecar.persona("mira").remember("east", embedding=[1, 0])
                 wait_until(lambda: sidecar.persona("mira").recall(embedding=[1, 0]) and requests, "a request to Qdrant")

@@ -28,7 +28,7 @@ def test_explicit_sizes_stay(limited):
 
 
 def test_qdrant_client_is_reserved_for(limited):
-    with_qdrant = limited("documents: {data: d, personas: {qdrant: 'http://qdrant'}}", "256MiB")
+    with_qdrant = limited("documents: {data: d}\nchat: {qdrant: 'http://qdrant'}", "256MiB")
     assert with_qdrant.cache.size == limited("documents: {data: d}", "200MiB").cache.size == 32 * MIB
 
 
