@@ -155,7 +155,7 @@ def test_first_restarted_agent_warms_from_redis(cluster: dict[str, Any]) -> None
         with AgentProcess(config) as first:
             ready(first)
             told = wait_until(lambda: first.event("warm"), "the log event")
-            assert (told["outcome"], told["entries"], told["peers"]) == ("done", len(TARGETS), ["l2"])
+            assert (told["outcome"], told["things"], told["peers"]) == ("done", len(TARGETS), ["l2"])
             assert first.metric("pilotfish_warm_entries") == len(TARGETS)
             assert hits(first) == len(TARGETS)
         assert len(upstream.requests) == len(TARGETS) + 1
