@@ -6,7 +6,6 @@ from tests.harness.agent import ROOT
 
 LONG_S = 600
 SCHEMA = json.loads((ROOT / "config/pilotfish.schema.json").read_text())
-ALIASES = {"documents.personas.half_life"}
 CERTIFICATES = "lifetimes/test_credentials.py::test_the_ca_its_certificates_and_projected_tokens_expire"
 REPLICAS = "lifetimes/test_stores.py::test_links_history_and_departed_replicas_expire"
 PROXY = "lifetimes/test_proxy.py::test_idle_connections_and_the_sizing_window_expire"
@@ -44,7 +43,7 @@ def test_long_settings_are_documented():
 
 
 def test_long_settings_have_an_expiry_test():
-    assert set(long_settings(SCHEMA)) - ALIASES == EXPIRY_TESTS.keys()
+    assert set(long_settings(SCHEMA)) == EXPIRY_TESTS.keys()
     for setting, test in EXPIRY_TESTS.items():
         module, name = test.split("::")
         source = (ROOT / "tests/integration" / module).read_text()

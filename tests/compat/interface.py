@@ -183,11 +183,17 @@ def without_upgrade_step(changes):
     """The changes whose name the upgrade page does not give in code font."""
     code = re.findall(r"`([^`\n]+)`", (ROOT / "docs/operations/upgrading.md").read_text())
     listed = {word for span in code for word in WORD.findall(span)}
-    return [change for change in changes if last_word(change) not in listed]
+    routes = {re.sub(r"{.*?}", "{}", span) for span in code}
+
+    def is_listed(change):
+        route = re.fullmatch(r"removed: route \w+ (\S+) (\w+)", change)
+        return f"{route[2].upper()} {route[1]}" in routes if route else last_word(change) in listed
+
+    return [change for change in changes if not is_listed(change)]
 
 
 def breaking_changes(old, new):
-    """Names that were removed, and parameters that became required. Additions are compatible."""
+    """Names that were removed, and parameters that became required. The parts of a removed name are not listed."""
     changes = []
     for owner, names in old.items():
         if owner in new:
@@ -198,7 +204,7 @@ def breaking_changes(old, new):
         parent, _, function = owner.removesuffix("()").rpartition(".")
         if function in old.get(parent, set()) | old.get(parent.replace("python ", "module "), set()):
             changes += [f"now required: {owner} {name[:-1]}" for name in names - old.get(owner, set()) if name.endswith("!")]
-    return sorted(changes)
+    return sorted({change for change in changes if not change.startswith(tuple(f"{parent}." for parent in changes))})
 
 
 if __name__ == "__main__":

@@ -132,6 +132,8 @@ MOVED = {
     "agent.documents.yjs_versions": "agent.rooms.storage.versions",
 }
 """The same for whole modules and packages."""
+RENAMED_FIELDS = {"personas_are_spread": "follows_layouts"}
+"""Fields of array-like structs, whose names are not written."""
 
 
 def name_today(old_name: str, present: dict[str, type[msgspec.Struct]]) -> str:
@@ -209,6 +211,8 @@ def test_formats_are_compatible_with_earlier_builds(file: Path) -> None:
     wrong = {}
     for old_name, old in json.loads(file.read_bytes()).items():
         name = name_today(old_name, present)
+        if old["array"]:
+            old["fields"] = [[RENAMED_FIELDS.get(field, field), *rest] for field, *rest in old["fields"]]
         if name in PASSED:
             continue
         why = complaint(old, form(present[name])) if name in present else "is gone, and earlier builds write it"
