@@ -1,4 +1,4 @@
-"""The in-process service: Yjs updates between agents that share PostgreSQL, failover, and the similarity index."""
+"""The in-process service: Yjs updates on PostgreSQL, failover, and the similarity index."""
 
 import asyncio
 from contextlib import asynccontextmanager
@@ -58,27 +58,29 @@ def unprivileged(server):
     return PostgresDatabase(server.url(user="app"))
 
 
-def follow(service, deliver):
-    follower = Mock(on_stored=deliver, on_deleted=partial(deliver, None))
+def yjs_documents(service):
     forwarder = Forwarder(service, None, service.stats, Mock())
     subscriptions = Subscriptions(service, Scanner(service, service.databases), forwarder)
     broadcasts = Broadcasts(forwarder, service, subscriptions, None)
-    documents = YjsDocuments(service.config, "eu", forwarder, ChangeStreams(forwarder, Mock()), service, broadcasts)
+    return YjsDocuments(service.config, "eu", forwarder, ChangeStreams(forwarder, Mock()), service, broadcasts)
+
+
+def follow(documents, deliver):
+    follower = Mock(on_stored=deliver, on_deleted=partial(deliver, None))
     return documents.follow("rooms", "r", follower)
 
 
-def test_followers_get_other_agents_updates(server):
+def test_followers_get_the_others_updates(server):
     async def scenario():
-        async with running(unprivileged(server)) as writer, running(unprivileged(server)) as reader:
+        async with running(unprivileged(server)) as service:
             own, received, update = [], [], Doc({"text": Text("hello")}).get_update()
-            here, there = follow(writer, own.append), follow(reader, received.append)
+            documents = yjs_documents(service)
+            here, there = follow(documents, own.append), follow(documents, received.append)
             assert await here.load() == await there.load() == []
             await here.append(update)
-            await reader.refresh()
             await until(lambda: received)
-            assert await follow(writer, print).load() == [update]
-            await writer.write(DocumentKey("rooms", "r"), Write(Editor.delete))
-            await reader.refresh()
+            assert await follow(documents, print).load() == [update]
+            await service.write(DocumentKey("rooms", "r"), Write(Editor.delete))
             await until(lambda: (own, received) == ([None], [update, None]))
 
     asyncio.run(scenario())
@@ -92,7 +94,7 @@ def test_idle_room_stops_polling_and_wakes_for_an_edit(tmp_path, monkeypatch):
     async def scenario():
         async with running(SqliteDatabase(tmp_path, "agent")) as service:
             received, update = [], Doc({"text": Text("hello")}).get_update()
-            following = follow(service, received.append)
+            following = follow(yjs_documents(service), received.append)
             await following.load()
             await until(lambda: polls.call_count == 2, "the load, and a read after subscribing")
             await asyncio.sleep(0.2)
