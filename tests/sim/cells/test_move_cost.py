@@ -31,7 +31,8 @@ def instructions(others, work):
         place(us, "ann", "us")
         for chat in ("ann/1", "f3a9", "chats/1"):
             us.say(chat, "secret")
-        world.sleep(1)
+        world["eu"].say("zoe/1", "hello", "zoe")  # a store sweeps every partition once, after its first persona
+        world.sleep(3)
         counted.clear()
         work(us)
         return counted.total()
