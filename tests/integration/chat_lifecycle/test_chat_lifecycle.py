@@ -7,26 +7,10 @@ from random import Random
 import pytest
 
 from pilotfish.transport import Transport
-from tests.harness.completions import ScriptedModel
 from tests.harness.documents.networks import PlainNetwork, StrictMtls
-from tests.harness.embeddings import EmbeddingServer
 from tests.harness.postgres.server import PostgresServer
-from tests.integration.chat_lifecycle.deployment import ChatRegions, Deployment, MeshedChatRegions, embed_without_words
+from tests.integration.chat_lifecycle.deployment import ChatRegions, Deployment, MeshedChatRegions
 from tests.integration.chat_lifecycle.scenario import Scenario
-
-
-@pytest.fixture
-def model():
-    with ScriptedModel() as server:
-        yield server
-
-
-@pytest.fixture
-def sections(model):
-    """No character is configured, so the endpoint serves only those that the scenario stores."""
-    with EmbeddingServer(embed_without_words) as embedder:
-        completions = {"upstream": "http://llm/v1", "model": "small"}
-        yield embedder.added_to({"api": {"timeout": "60s"}, "services": model.sections()["services"], "completions": completions})
 
 
 @pytest.fixture(params=["plain", pytest.param("strict_mtls", marks=pytest.mark.slow)])
