@@ -315,7 +315,7 @@ def test_an_outdated_index_is_rebuilt_without_a_search(tmp_path, monkeypatch, in
     async def scenario():
         with monkeypatch.context() as former:
             former.setattr(words, "VERSION", 1)
-            former.setattr(message_index._manifest_name, "__defaults__", (1,))
+            former.setattr(message_index.manifest_name, "__defaults__", (1,))
             former.setattr(PersonaIndex, "version", "w1")
             former.setattr(memory_model, "terms_of", lambda _: [7])
             async with chats_in(SqliteDatabase(tmp_path, "agent")) as chats:
