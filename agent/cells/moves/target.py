@@ -99,6 +99,8 @@ def _check_erasures(shipment: Shipment, replica: Replica) -> None:
     erased_here = {subject: erasure_state(replica, subject).requested_at for subject in shipment.erasures}
     for parcel in shipment.parcels:
         for subject, stamp in parcel.oldest_stamps(shipment.attempt.name).items():
+            if subject not in erased_here:  # a scene's key gains its group on the way, after the source has listed the subjects
+                continue
             is_missed = erased_here[subject] > shipment.erasures[subject] and physical_ms(stamp) / 1000 <= erased_here[subject]
             if is_missed or subject in replica.erasing:
                 raise EditError("conflict", "an erasure has yet to complete")
