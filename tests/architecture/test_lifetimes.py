@@ -39,7 +39,7 @@ def long_settings(schema, path=()):
 
 def test_long_settings_are_documented():
     page = (ROOT / "docs/operations/lifetimes.md").read_text()
-    assert {setting for setting in long_settings(SCHEMA) if f"`{setting}`" not in page} == ALIASES
+    assert {setting for setting in long_settings(SCHEMA) if f"`{setting}`" not in page} == set()
 
 
 def test_long_settings_have_an_expiry_test():
