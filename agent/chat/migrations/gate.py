@@ -91,10 +91,10 @@ class Migration:
             await next_tick(SWEEP_INTERVAL_S)
             await self._mover.sweep_all()
 
-    def _pending_partitions(self) -> int:
+    def _pending_partitions(self) -> list[int]:
         state = self._service.state
         used = (partition for partition in ids.ALL_PARTITIONS if state.clock(partition, COLLECTION).seen)
-        return sum(not move_progress(state.flags, partition).is_complete for partition in used)
+        return [partition for partition in used if not move_progress(state.flags, partition).is_complete]
 
     async def _migrate(self) -> None:
         """Each owner sweeps its own partitions, and waits for the others."""
@@ -105,6 +105,8 @@ class Migration:
                 await self._mover.sweep_all()
                 with suppress(ApiError, NotOwnerError):  # the service logs storage failures
                     await service.worker.submit(service.worker.engine.store.load_flags, fresh=True)
+                    if service.database.is_full and not await self._mover.has_work(self._pending_partitions()):
+                        break  # a full or read-only database cannot record that
                 if not self._pending_partitions():
                     break
                 await next_tick(POLL_S)
@@ -116,4 +118,5 @@ class Migration:
     async def _report_progress(self) -> None:
         while True:
             await asyncio.sleep(REPORT_INTERVAL_S)
-            self._service.log.info("personas_migrating", documents=self._mover.moved_documents, partitions_left=self._pending_partitions())
+            left = len(self._pending_partitions())
+            self._service.log.info("personas_migrating", documents=self._mover.moved_documents, partitions_left=left)

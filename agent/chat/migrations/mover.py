@@ -172,11 +172,24 @@ class Mover:
             if is_last:
                 return True
 
+    async def has_work(self, partitions: list[int]) -> bool:
+        """Whether anything in these partitions must move. It only reads."""
+        for partition in partitions:
+            after = 0
+            while rows := (await self._scanner.run([partition], partial(_changed, after=after)))[0]:
+                if await self._misplaced([DocumentKey(COLLECTION, name) for _, name in rows]):
+                    return True
+                after = rows[-1][0]
+        return False
+
+    async def _misplaced(self, keys: list[DocumentKey]) -> list[DocumentKey]:
+        found = await self._service.inspect_each(keys, _has_work, if_damaged=lambda _: False)  # a repair puts it into the feed again
+        return list(compress(keys, found.value))
+
     async def _clear(self, partition: int, keys: list[DocumentKey]) -> bool:
         """Returns whether the documents now hold nothing that belongs elsewhere."""
         service = self._service
-        found = await service.inspect_each(keys, _has_work, if_damaged=lambda _: False)  # a repair puts it into the feed again
-        keys = list(compress(keys, found.value))
+        keys = await self._misplaced(keys)
         if not keys:
             return True
         await self._catch_up()

@@ -108,7 +108,7 @@ def test_a_turn_cannot_store_an_erased_user_again_until_they_return(tmp_path):
         lambda: mira.add_message("tavern", "ann", "I am back"),
         lambda: mira.add_message("ann/new", "mira", "Welcome", user="ann"),
     ]
-    with running(tmp_path, personas=FENCED) as sidecar:
+    with running(tmp_path, chat=FENCED) as sidecar:
         for come_back in returns:
             mira = erase_in_mid_turn(sidecar)
             for write in late_writes(mira):
@@ -125,7 +125,7 @@ def test_a_turn_cannot_store_an_erased_user_again_until_they_return(tmp_path):
 def test_the_fence_survives_a_restart_and_ends_in_time(tmp_path):
     with running(tmp_path) as sidecar:
         erase_in_mid_turn(sidecar)
-    with running(tmp_path, personas=FENCED) as sidecar, pytest.raises(Conflict, match="user_erased"):
+    with running(tmp_path, chat=FENCED) as sidecar, pytest.raises(Conflict, match="user_erased"):
         sidecar.persona("mira").remember("Lives on Elm Street", user="ann")
     with running(tmp_path, chat={"erasure_fence": "1ms"}) as sidecar:
         sidecar.persona("mira").remember("Likes tea", user="ann")
