@@ -14,7 +14,6 @@ from agent.chat.replies import token_batches
 from agent.chat.turns import api_keys
 from agent.core.access import Operation, RequiredGrant
 from agent.documents.api import endpoints as documents
-from agent.documents.api.records import WriteRecord
 from agent.documents.api.routes import ForwardedRequest
 from agent.documents.changes.subscriptions import Follow
 from agent.documents.replication.network import Broadcast
@@ -64,11 +63,6 @@ def _scene(request: SceneRequest) -> Iterator[ApiRequest]:
     yield ApiRequest(_SCENE_ENDPOINTS.get(request.route), request.name.encode(), request.parameters, request.body)
 
 
-def _records(records: list[WriteRecord]) -> Iterator[ApiRequest]:
-    for record in records:
-        yield ApiRequest(_ENDPOINTS.get(record.handler), record.name, {}, record.body)
-
-
 def _token(order: TokenOrder) -> Iterator[ApiRequest]:
     yield ApiRequest(TOKEN_ENDPOINTS[order.path], b"", {}, order.body)
 
@@ -93,7 +87,6 @@ RULES: Final[dict[str, Rule]] = {
     "owners": lambda _: [],
     "timeout_cause": lambda _: [],
     "request": _request,
-    "records.write": _records,
     "tokens.issue": _token,
     "changes.follow": _topics,
     "broadcast": _broadcast,

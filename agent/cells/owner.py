@@ -70,7 +70,7 @@ class CellOwner:
         LateWrites(cell, router)
         gathering = Gathering(cell, homes, router, recent, census)
         users = Users(cell, router, placements)
-        admission = Admission(cell, router, users, detached)
+        Admission(cell, router, users, detached)
         private_names = PrivateNames(cell, users, placements, detached)
         moves.keep_private_chats = private_names.keep_private_chats
         forgetting = Forgetting(cell, homes, private_names)
@@ -81,7 +81,7 @@ class CellOwner:
         RoomRouter(cell, router, broadcasts)
         router.handlers[SCENE.name] = scenes.serve
         cell.forwarder.handle(SCENE, self._route_scene)
-        cell.service.residency = CellResidency(cell, gathering, admission.guests, recovery)
+        cell.service.residency = CellResidency(cell, gathering, recovery)
         cell.service.change_listeners.insert(0, self._on_changes)
         work = [moves.resume_all(), recovery.run(), LogScrubber(cell).run(), self._keep_report()]
         work += [MetCells(cell).run(), births.run(), adopt_all(cell, private_names), revocations.run(), placements.run()]

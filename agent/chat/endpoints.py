@@ -199,7 +199,6 @@ _CONVERSATIONS: Final = (
         response=DocumentWritten,
         access=rules.write_persona,
         browser=rules.add_own_message,
-        has_records=True,
         partition_by=routing.conversation_or_user_in_body,
     ),
     _Endpoint(

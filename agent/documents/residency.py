@@ -20,11 +20,8 @@ def held_watch() -> ApiError:
 
 
 class Residency(Protocol):
-    def check_write(self, replica: Replica, key: DocumentKey, subject: str = "", *, is_routed: bool = True) -> None:
-        """Raise NotOwnerError, which routes the request again, if the document is in another cell or is leaving. Blocks.
-
-        A write that was not routed by its cell also needs a known home.
-        """
+    def check_write(self, replica: Replica, key: DocumentKey, subject: str = "") -> None:
+        """Raise NotOwnerError, which routes the request again, if the document is in another cell or is leaving. Blocks."""
 
     def is_away(self, replica: Replica, key: DocumentKey) -> bool:
         """Whether the document's home is another cell. Blocks."""

@@ -334,13 +334,13 @@ class DocumentService:
         await self.wait_verified()
         while True:
             try:
-                return await self.submit_write(key, write, partition)
+                return await self._submit_write(key, write, partition)
             except ApiError as error:
                 if error.code != _BEING_DELETED or self._loop.time() > deadline:
                     raise
             await asyncio.sleep(DELETION_POLL_S)
 
-    def submit_write(self, key: DocumentKey, write: Write, partition: int | None = None) -> "asyncio.Future[Versioned[None]]":
+    def _submit_write(self, key: DocumentKey, write: Write, partition: int | None = None) -> "asyncio.Future[Versioned[None]]":
         """One attempt at a write that is no deletion. Call it once this replica's ID is verified."""
         need = Need(key, write.selection, write.request) if key.id else None
         return self._submit_edit(

@@ -198,6 +198,7 @@ def complaint(old: dict[str, Any], new: dict[str, Any]) -> str:
 
 
 PASSED = {
+    "agent.documents.api.records.WriteRecord": "an owner refuses the operation, and the sender then forwards the request",
     "agent.core.clocks.dotted.DottedSet": "no build stored or sent it",
     "agent.core.clocks.dotted.Entry": "no build stored or sent it",
     "agent.consensus.member_state.MemberState": "floor is written while a group is founded, and no longer",

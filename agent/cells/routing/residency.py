@@ -9,13 +9,9 @@ from agent.cells.directory import records
 from agent.cells.directory.detached import has_detached_chats
 from agent.cells.directory.records import Record, Stage
 from agent.cells.directory.started import started_cells
-from agent.cells.directory.tenancy import role_of_write
 from agent.cells.moves.recovery import LOOKUP_S, Recovery
-from agent.cells.ownership.guests import Guests
 from agent.cells.routing.gathering import Gathering
 from agent.cells.routing.spans import SPANS
-from agent.chat.personas import ids
-from agent.chat.personas.model import COLLECTION as PERSONAS
 from agent.core.clocks.vector import Vector
 from agent.documents.interface.jobs import Replica
 from agent.documents.interface.owners import Operation, Q, R
@@ -38,11 +34,10 @@ def _record_of(replica: Replica, key: DocumentKey) -> Record | None:
 class CellResidency:
     """Implements the store's `Residency`."""
 
-    def __init__(self, cell: Cell, gathering: Gathering, guests: Guests, recovery: Recovery) -> None:
+    def __init__(self, cell: Cell, gathering: Gathering, recovery: Recovery) -> None:
         self._cell = cell
         self._service = cell.service
         self._gathering = gathering
-        self._guests = guests
         self._recovery = recovery
         self._own: set[str] = set()
         self._foreign: set[str] = set()
@@ -50,33 +45,20 @@ class CellResidency:
 
     # -- on the storage thread
 
-    def check_write(self, replica: Replica, key: DocumentKey, subject: str = "", *, is_routed: bool = True) -> None:
+    def check_write(self, replica: Replica, key: DocumentKey, subject: str = "") -> None:
         name = records.name_with_home(replica, key, subject)
         record_key = records.key_of(name)
         if not name or record_key.partition != key.partition:  # only the name's own partition moves
             return
         record = records.read(replica, record_key)
         if record is None:
-            is_allowed = is_routed and not records.was_dropped(replica, record_key)
+            is_allowed = not records.was_dropped(replica, record_key)
         else:
             is_allowed = record.home.cell == self._cell.name and record.stage != Stage.FROZEN
-            if not is_routed and (record.lost_at or self._changes_tenancy(replica, name, key, subject)):
-                is_allowed = False
         waiting = replica.inbox.documents if isinstance(replica, Partition) else ()
         may_be_frozen = record_key in waiting or records.key_of(names.narrowest_name(key) or name) in waiting
         if not is_allowed or may_be_frozen:
             raise NotOwnerError
-
-    def _changes_tenancy(self, replica: Replica, name: str, key: DocumentKey, subject: str) -> bool:
-        """Return whether the router must see a write first, to record the name's role or owner."""
-        is_persona = key.collection == PERSONAS and subject == ids.parse(key.id).persona
-        authors = [names.name_in(subject)] if subject and not is_persona else []
-        chat = names.narrowest_name(key)
-        tenancy = records.read_tenancy(replica, name)
-        if names.has_prefix(chat) and tenancy.may_have_guests and self._guests.unknown(chat, authors):
-            return True
-        role = role_of_write(name, authors, is_whole_name=names.has_prefix(name) or names.is_whole_name(key))
-        return not tenancy.covers(name, role, authors)
 
     def is_away(self, replica: Replica, key: DocumentKey) -> bool:
         record = _record_of(replica, key)

@@ -17,7 +17,7 @@ from agent.chat.conversations.conversation_model import MESSAGES
 from agent.chat.conversations.listing import PAGE_MAX, ConversationListing, ConversationQuery
 from agent.chat.conversations.pruning import Pruner
 from agent.chat.handlers.follow_ups import FollowUps
-from agent.chat.handlers.writes import ConversationWrite, MessageAddition, MessageWrite
+from agent.chat.handlers.writes import ConversationWrite, MessageAddition
 from agent.chat.indexes.message_cache import MessageCache
 from agent.chat.personas import ids, model
 from agent.chat.personas.erasure_fence import ErasureFence
@@ -183,25 +183,20 @@ class ConversationApi:
         served = await self._requests.consistency.read(key, self._requests.requirement(call, key), read)
         return served.session
 
-    def _message_write(self, call: Call, key: DocumentKey, new: model.NewMessage) -> MessageWrite:
-        addition = MessageAddition(key, persona_name(call), new.id or new_id(call), new, self._keep)
-        return MessageWrite(addition, self._fence(call, key, new.user or "", new.author), self._pruner, self._replies)
-
-    def plan_add_message(self, call: Call) -> MessageWrite:
-        """The write of a record."""
-        new = call.read_body(_NEW_MESSAGE)
-        return self._message_write(call, self._key(call, new.conversation), new)
-
     async def add_message(self, call: Call) -> Response:
         new = call.read_body(_NEW_MESSAGE)
         key = self._key(call, new.conversation)
-        message = self._message_write(call, key, new)
-        commit = partial(message.fence.run, partial(self._requests.commit, call, key, message.write()))
+        addition = MessageAddition(key, persona_name(call), new.id or new_id(call), new, self._keep)
+        fence = self._fence(call, key, new.user or "", new.author)
+        message = ConversationWrite(key, addition.edit, addition.subject, addition.selection, [fence.check, addition.find_path])
+        commit = partial(fence.run, partial(self._requests.commit, call, key, message.write()))
         has_cause = new.reply_to is not None or new.alternative_to is not None
         written = await (self._write_after_cause(call, key, commit) if has_cause else commit())
-        if (follow_up := message.on_commit()) is not None:
-            await follow_up
-        return {**message.response, **written}
+        if message.needs_pruning:
+            self._pruner.start(key)
+        if new.streaming:
+            await self._replies.expect_tokens(addition.reply_key)
+        return {**addition.response, **written}
 
     async def import_messages(self, call: Call) -> Response:
         batch = call.read_body(_IMPORT)

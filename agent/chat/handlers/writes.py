@@ -1,19 +1,17 @@
 """The writes to a conversation, with their guards and the work that follows them."""
 
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 
 from agent.chat.conversations import branches, deleted_branches, history, redaction
 from agent.chat.conversations import conversation_model as conversation
 from agent.chat.conversations.conversation_model import MESSAGES
-from agent.chat.conversations.pruning import Pruner
 from agent.chat.personas import model
-from agent.chat.personas.erasure_fence import ErasureFence
-from agent.chat.replies.live import Replies, ReplyKey
+from agent.chat.replies.live import ReplyKey
 from agent.documents.crdt.editor import Editor
 from agent.documents.crdt.partial import Selection
 from agent.documents.interface.jobs import Replica, Write
-from agent.documents.interface.routes import PlannedWrite, Response
+from agent.documents.interface.routes import Response
 from agent.documents.keys import DocumentKey
 
 Guard = Callable[[Replica], None]
@@ -85,22 +83,3 @@ class ConversationWrite:
     def _apply(self, editor: Editor) -> None:
         self._edit(editor)
         self.needs_pruning = bool(deleted_branches.pending(editor.document))
-
-
-class MessageWrite(ConversationWrite, PlannedWrite):
-    """Adds a message, whether its request is a record or takes the general route."""
-
-    def __init__(self, addition: MessageAddition, fence: ErasureFence, pruner: Pruner, replies: Replies) -> None:
-        super().__init__(addition.key, addition.edit, addition.subject, addition.selection, [fence.check, addition.find_path])
-        self.response = addition.response
-        self.fence = fence
-        self._addition = addition
-        self._pruner = pruner
-        self._replies = replies
-
-    def on_commit(self) -> Awaitable[object] | None:
-        if self.needs_pruning:
-            self._pruner.start(self.key)
-        if self._addition.new.streaming:
-            return self._replies.expect_tokens(self._addition.reply_key)
-        return None

@@ -33,8 +33,6 @@ class DocumentEndpoint(Endpoint[str]):
     """False: any agent with a store responds itself, even before it has joined."""
     is_query: bool = False
     """A POST that changes nothing."""
-    has_records: bool = False
-    """Its plain requests travel as records, which `API.plan_METHOD` turns into writes. See `records.py`."""
     partition_by: Callable[[Call], str] | None = None
     """Finds the name that selects the request's partition. If that is empty, the name in the path does."""
     collection: str = ""

@@ -203,8 +203,8 @@ class Requests:
         write = Write(edit, subject, selection=selection, unlimited=unlimited, guard=guard)
         return await self.commit(call, key, write, is_conditional=is_conditional)
 
-    def prepare(self, call: Call, key: DocumentKey, write: Write) -> Write:
-        """Add what the request and the layout require of a write. A record passes through here too, so both routes have the same guards."""
+    def _prepare(self, call: Call, key: DocumentKey, write: Write) -> Write:
+        """Add what the request and the layout require of a write."""
         requested = write_of(call, write.edit, write.subject, write.selection)
         requested = requested._replace(unlimited=write.unlimited, is_urgent=write.is_urgent).guarded_by(write.guard)
         layout = self.layouts.get(key.collection)
@@ -216,7 +216,7 @@ class Requests:
         tags: Response = {}
         if conditions:
             write = write._replace(edit=partial(_edit_if_unchanged, write.edit, conditions, tags), selection=None)
-        write = self.prepare(call, key, write)
+        write = self._prepare(call, key, write)
         if is_conditional or conditions:
             served = await self.consistency.write_conditional(key, required, write)
         else:

@@ -13,8 +13,6 @@ from msgspec import Struct
 from agent.core.histogram import Histogram
 from agent.documents.api.endpoints import DocumentEndpoint
 from agent.documents.api.extension import Extension, layouts_of
-from agent.documents.api.record_writer import RecordRoute, RecordWriter
-from agent.documents.api.records import WRITE_RECORDS, Declined, RecordSender
 from agent.documents.api.requests import Requests, Response, conditions_of, path_name, sender_of, wait_time
 from agent.documents.api.watches import Watches
 from agent.documents.changes.streams import ChangeStreams
@@ -109,7 +107,7 @@ class Routes:
         watchers = {handler: kind for extension in extensions for handler, kind in extension.watchers.items()}
         self.watches = Watches(streams, watchers)
         self.durations: dict[str, Histogram] = defaultdict(partial(Histogram, LAG_BOUNDS_S))
-        """By handler, in seconds. Without long polls, and without the routes whose requests mostly travel as records."""
+        """By handler, in seconds. Without long polls."""
         self._layouts = layouts_of(extensions)
         self._forwarder = forwarder
         self._service = service
@@ -119,11 +117,8 @@ class Routes:
         self._routes: dict[str, tuple[DocumentEndpoint, Route]] = {}
         self._warn_at: dict[str, float] = {}
         self._handlers: dict[str, Handler] = {}
-        self._records = RecordSender(forwarder, self._start_task, log)
-        self._record_routes: dict[str, RecordRoute] = {}
         forwarder.handle(_REQUEST, self._serve_forwarded)
         if requests is not None:
-            forwarder.handle(WRITE_RECORDS, RecordWriter(requests, self._record_routes).write)
             serve_causes(forwarder, requests.service)
 
     def serve(self, api: Api[DocumentEndpoint], owners: Mapping[str, object]) -> None:
@@ -136,8 +131,6 @@ class Routes:
             if owners:
                 owner, _, name = endpoint.handler.partition(".")
                 self._handlers[endpoint.handler] = getattr(owners[owner], name)
-                if endpoint.has_records:
-                    self._record_routes[endpoint.handler] = RecordRoute(endpoint.method, route, getattr(owners[owner], f"plan_{name}"))
 
     async def call(self, handler: str, name: str, parameters: dict[str, bytes], body: bytes, timeout_s: float) -> bytes:
         """Run a route at its owner for this agent's own features, without access control. Returns its JSON. Raises ApiError."""
@@ -152,27 +145,17 @@ class Routes:
     def _start(self, endpoint: DocumentEndpoint, call: Call) -> None:
         if endpoint.is_live and self.watches.serve_from_memory(endpoint.handler, call):
             return
-        if endpoint.has_records:
-            partition = self._partition_of(endpoint, call)
-            if partition is not None and self._records.take(endpoint, call, partition):
-                return
-        self._start_task(endpoint, call, Declined.NOT_APPLIED)
-
-    def _start_task(self, endpoint: DocumentEndpoint, call: Call, earlier: Declined) -> None:
-        """The general route. `earlier` is the outcome of the request's record."""
-        respond = partial(self._respond, endpoint, call, earlier)
+        respond = partial(self._respond, endpoint, call)
         on_timeout = partial(self._timeout_error, endpoint, call)
         self._tasks.start(call, respond, is_read=endpoint.is_read, ends_with_client=True, on_timeout=on_timeout)
 
-    async def _respond(self, endpoint: DocumentEndpoint, call: Call, earlier: Declined) -> None:
+    async def _respond(self, endpoint: DocumentEndpoint, call: Call) -> None:
         """Answer the request, and tell the client of a failure whether it may have been applied and whether to retry."""
         try:
             await self._answer(endpoint, call)
         except ApiError as error:
             if endpoint.is_read and error.applied == UNKNOWN:
                 error.applied = NO
-            if earlier is Declined.MAY_HAVE_RUN and error.status >= 429:
-                error.applied = UNKNOWN
             if self._service is not None:
                 self._service.mark_if_lasting(error)
             raise
@@ -282,7 +265,7 @@ class Routes:
         try:
             return await forwarder.run(target, local, _REQUEST, request, deadline + wait_time(call))
         finally:
-            if "wait" not in plan.parameters and not endpoint.has_records:
+            if "wait" not in plan.parameters:
                 self.durations[endpoint.handler].add(self._loop.time() - began)
 
     def _rebuild(self, request: ForwardedRequest) -> Call:

@@ -139,19 +139,12 @@ class Forwarder:
         name = self._network.name if self._network else ""
         return rank(name, "home")[0] % PARTITIONS
 
-    def reachable_owner(self, partition: int) -> str | None:
+    def _reachable_owner(self, partition: int) -> str | None:
         """The partition's owner, if it can be called now. Empty for this agent. None if a call would have to wait for an owner."""
         if self.serves(partition):
             return ""
         owner = self._remote_owner(partition)
         return owner if owner and self._relay is not None and self._relay.can_reach(owner) else None
-
-    def call_once(self, owner: str, operation: Operation[Q, R], query: Q, *, requests: int) -> Awaitable[R]:
-        """One attempt at a `reachable_owner`, for this many requests. Raises ApiError, NotOwnerError or PeerLostError."""
-        if owner:
-            return self._call(owner, operation, query, requests)
-        _, handler = self._handlers[operation.name]
-        return handler(query, "")
 
     async def call(self, partition: int, operation: Operation[Q, R], query: Q, deadline: float) -> R:
         return await self.call_anew(partition, operation, lambda: query, deadline)
@@ -182,7 +175,7 @@ class Forwarder:
         while True:
             partition = target() if callable(target) else target
             try:
-                owner = self.reachable_owner(partition)
+                owner = self._reachable_owner(partition)
                 if owner:
                     return await self._call(owner, operation, query())
                 if owner is not None:
@@ -297,11 +290,11 @@ class Forwarder:
             return service.storage_error
         return "it has no owner"
 
-    async def _call(self, owner: str, operation: Operation[Q, R], query: Q, requests: int = 1) -> R:
+    async def _call(self, owner: str, operation: Operation[Q, R], query: Q) -> R:
         if self._rpc is None or self._relay is None:
             raise NotOwnerError
         if operation is not _OWNERS:
-            self._stats.forwarded += requests
+            self._stats.forwarded += 1
         if operation.needs_connection:
             response = await self._rpc.call(owner, operation.name, encode(query))
         else:

@@ -2,12 +2,11 @@
 
 It declares `DocumentEndpoint`s. The store authorizes each request, and takes it to the owner of the partition that `partition_by`
 chooses. There the handler uses `Requests` to read or write at the request's consistency level, and adds the `envelope` to its response.
-A `Watcher` lets the client's own agent serve a route's long polls, and a `PlannedWrite` lets plain writes travel in batches.
+A `Watcher` lets the client's own agent serve a route's long polls.
 """
 
 from agent.documents.api.endpoints import AFTER, API, CONSISTENCY, ID, LIMIT, PREFIX, WAIT, DocumentEndpoint
 from agent.documents.api.extension import Extension
-from agent.documents.api.record_writer import PlannedWrite
 from agent.documents.api.requests import Layout, Requests, Response, envelope, path_name, wait_time, write_of
 from agent.documents.api.responses import DocumentWritten, Page, Served
 from agent.documents.api.watches import Watcher

@@ -40,7 +40,7 @@ _STATS.counter(
 )
 ROUTES.histogram(
     "pilotfish_documents_operation_seconds",
-    "Duration of document and chat operations, without long polls and batched message writes; `turns.begin` starts a chat turn",
+    "Duration of document and chat operations, without long polls; `turns.begin` starts a chat turn",
     lambda routes: routes.durations,
     by="operation",
 )

@@ -14,8 +14,6 @@ from agent.chat.handlers.user_chats import UserChatApi
 from agent.chat.personas.layout import ChatRequests
 from agent.chat.replies.live import Replies
 from agent.chat.search.searches import Searches
-from agent.documents.api.record_writer import RecordRoute, RecordWriter
-from agent.documents.api.records import WriteRecord
 from agent.documents.consistency.levels import Consistency
 from agent.documents.engine.jobs import Engine
 from agent.documents.forwarding.forwarder import Forwarder
@@ -23,7 +21,6 @@ from agent.documents.partitions.partition import Partition
 from agent.documents.replication.core.partitions import partition_of
 from agent.documents.scanner import Scanner
 from agent.documents.status import Status
-from agent.runtime.api.plan import Route
 from tests.integration.chat_lifecycle.deployment import eventually
 from tests.integration.chat_lifecycle.model import Chat, Version
 from tests.integration.documents.test_persona_cost import CountingDatabase, call
@@ -56,24 +53,6 @@ async def cost(work):
 async def least_cost(read):
     """Background work runs statements too."""
     return min([await cost(read()) for _ in range(3)])
-
-
-def test_plain_messages_are_committed_as_records(tmp_path):
-    """The general route would hide a planner that declines them all."""
-
-    async def scenario():
-        async with apis(tmp_path) as (conversations, _):
-            await conversations.add_message(call("mira", conversation="ann/1", id="first", author="ann", content="Hello"))
-            bodies = [
-                {"id": "plain", "author": "ann", "content": "Anybody?"},
-                {"id": "reply", "author": "mira", "user": "ann", "reply_to": "plain", "content": "Yes"},
-                {"id": "again", "author": "mira", "user": "ann", "alternative_to": "reply", "content": "Who asks?"},
-            ]
-            records = [WriteRecord("add", b"mira", body["id"], b"", b"", encode({"conversation": "ann/1", **body})) for body in bodies]
-            writer = RecordWriter(conversations._requests, {"add": RecordRoute("POST", Route("add", None), conversations.plan_add_message)})
-            assert [decode(answer)["id"] for answer in await writer.write(records, "")] == ["plain", "reply", "reply"]
-
-    asyncio.run(scenario())
 
 
 def test_the_latest_messages_skip_abandoned_branches(tmp_path):

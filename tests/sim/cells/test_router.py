@@ -168,16 +168,15 @@ def test_a_restored_cell_asks_the_others_before_it_serves_a_name(world, eu):
 def test_the_store_accepts_writes_only_for_names_that_are_at_home_and_not_frozen(eu):
     key, residency = DocumentKey("notes", "ann/a"), eu.service.residency
 
-    def accepts(replica, key=key, **options):
+    def accepts(replica, key=key):
         try:
-            residency.check_write(replica, key, **options)
+            residency.check_write(replica, key)
         except NotOwnerError:
             return False
         return True
 
     assert eu.commit("ann", accepts)
-    assert not eu.commit("ann", partial(accepts, is_routed=False))
-    assert eu.commit("ann", partial(accepts, key=DocumentKey("persona-characters", "ann"), is_routed=False))
+    assert eu.commit("ann", partial(accepts, key=DocumentKey("persona-characters", "ann")))
     assert not eu.commit("ann", partial(residency.is_away, key=key))
     eu.put("ann/a")
     for cell, stage, is_accepted in [
@@ -190,18 +189,15 @@ def test_the_store_accepts_writes_only_for_names_that_are_at_home_and_not_frozen
         eu.set_record("ann", Record(Home(0, cell), stage=stage))
         assert eu.commit("ann", accepts) == is_accepted
         assert eu.commit("ann", partial(residency.is_away, key=key)) == (cell != "eu")
-    assert eu.commit("ann", partial(accepts, is_routed=False))
-    eu.set_record("ann", Record(Home(1, "eu"), lost_at=1.0))
-    assert not eu.commit("ann", partial(accepts, is_routed=False))
     eu.set_record("ann", Record(Home(1, "us")))
     for chat in first_layout_chats("ann"):  # it has no moves
         unspread = DocumentKey("personas", chat)
-        assert eu.commit(chat, partial(accepts, key=unspread, is_routed=False))
+        assert eu.commit(chat, partial(accepts, key=unspread))
         assert not eu.commit(chat, partial(residency.is_away, key=unspread))
 
 
 def residency_of(cell):
-    return CellResidency(cell, gathering=None, guests=None, recovery=None)
+    return CellResidency(cell, gathering=None, recovery=None)
 
 
 @pytest.mark.parametrize(("timeout_s", "waited_s"), [(3.0, 1.5), (9.0, 2.0)])

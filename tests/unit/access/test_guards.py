@@ -309,7 +309,6 @@ def following(*keys):
         ("request", forwarded("documents.put", b"notes/a"), "allowed"),
         ("request", forwarded("documents.put", b"other/a"), "denied"),
         ("request", forwarded("of.a_later_release", b"notes/a"), "denied"),
-        ("records.write", [forwarded("documents.put", b"notes/a"), forwarded("documents.put", b"other/a")], "allowed denied"),
         ("changes.follow", following("notes/a", "other/a"), "denied"),
         ("yjs.poll", about("rooms", "inn"), ""),
         ("yjs.poll", about("rooms", "hall"), "denied"),

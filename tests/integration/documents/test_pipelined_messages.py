@@ -1,4 +1,4 @@
-"""Messages that travel as records get the same responses as those that take the general route."""
+"""Messages that arrive together succeed or fail alone, and a repeated one is stored once."""
 
 import json
 import os
@@ -9,12 +9,9 @@ import pytest
 
 from tests.harness.documents.regions import DocumentRegions
 
-GENERAL_ROUTE = "level=causal"
-"""A request that names its level is no record."""
-
 
 def exchange(address, *requests):
-    """Send the requests in one segment, so that they share a frame. Each is a query, an idempotency key and a body."""
+    """Send the requests in one segment. Each is a query, an idempotency key and a body."""
     data = b""
     for query, key, fields in requests:
         body = json.dumps({"author": "ann", "content": "hello", **fields}).encode()
@@ -45,7 +42,7 @@ def stored(fleet, conversation):
 
 
 @pytest.mark.parametrize("agent", ["eu", "eu-client"])
-def test_faulty_records_fail_alone(fleet, agent):
+def test_faulty_messages_fail_alone(fleet, agent):
     chat = {"conversation": f"ann/mixed-{agent}"}
     responses = exchange(
         fleet.api(agent),
@@ -59,20 +56,17 @@ def test_faulty_records_fail_alone(fleet, agent):
     assert stored(fleet, chat["conversation"]) == ["first", "last"]
 
 
-@pytest.mark.parametrize(("first", "second"), [("", GENERAL_ROUTE), (GENERAL_ROUTE, ""), ("", "")])
-def test_either_route_recognizes_the_other_s_request(fleet, first, second):
-    chat = {"conversation": f"ann/repeated-{len(first)}-{len(second)}"}
+def test_a_repeated_request_is_recognized(fleet):
+    chat = {"conversation": "ann/repeated"}
     address = fleet.api("eu-client")
-    (written,) = exchange(address, (f"timeout=30s&{first}", "key", chat))
-    repeated, changed = exchange(
-        address, (f"timeout=30s&{second}", "key", chat), (f"timeout=30s&{second}", "key", {**chat, "content": "bye"})
-    )
+    (written,) = exchange(address, ("timeout=30s", "key", chat))
+    repeated, changed = exchange(address, ("timeout=30s", "key", chat), ("timeout=30s", "key", {**chat, "content": "bye"}))
     assert repeated == written
     assert (changed[0], changed[1]["error"]) == (422, "idempotency_mismatch")
     assert stored(fleet, chat["conversation"]) == ["key"]
 
 
-def test_record_to_a_hung_owner_has_an_unknown_outcome(fleet):
+def test_message_to_a_hung_owner_has_an_unknown_outcome(fleet):
     request = "timeout=200ms", "hung", {"conversation": "ann/hung"}
     os.kill(fleet.agents["eu"].pid, signal.SIGSTOP)
     try:
