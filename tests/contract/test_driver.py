@@ -202,7 +202,7 @@ def test_stream_request_gets_a_response(kind: str) -> None:
         world = World(kind)
         asked, asking = Script(), Script()
         asked.answer = lambda event: (StreamReply(event.stream, state),) if isinstance(event, StreamRequest) else ()
-        envelope = Envelope("blue", KeyRing([bytes(16)], os.urandom), compress=True)
+        envelope = Envelope("blue", KeyRing([bytes(16)], os.urandom))
         one, two = driver(world, asked, envelope), driver(world, asking, envelope)
         await one.start()
         await two.start()

@@ -10,6 +10,7 @@ from agent.core.swim.errors import REASONS, WireError
 from agent.core.swim.keyring import KeyRing
 from agent.core.swim.stream import StreamReader
 from agent.core.swim.wire import decode_packet, pack
+from tests.harness.cluster.compression import compress
 from tests.harness.cluster.wire import encode_stream
 
 BOUND: Final = 50_000
@@ -65,7 +66,7 @@ def swim_lzw(data: bytes) -> None:
         assert len(lzw.decompress(data, BOUND)) <= BOUND
     except WireError as error:
         assert error.reason in REASONS, error.reason  # noqa: PT017
-    assert lzw.decompress(lzw.compress(data), len(data)) == data
+    assert lzw.decompress(compress(data), len(data)) == data
 
 
 SWIM_TARGETS: Final[dict[str, Callable[[bytes], None]]] = {

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from agent.core.swim.errors import WireError
 from agent.core.swim.replay import ReplayWindow
 from agent.core.swim.schema import ENCRYPTED, LABEL
-from agent.core.swim.wire import CRC_BYTES, compressed, with_crc
+from agent.core.swim.wire import CRC_BYTES, with_crc
 
 if TYPE_CHECKING:  # avoid importing `cryptography` when no keys are set
     from agent.core.swim.keyring import KeyRing
@@ -21,8 +21,6 @@ if TYPE_CHECKING:  # avoid importing `cryptography` when no keys are set
 LABEL_BYTES_MAX: Final = 255
 SEAL_BYTES: Final = 29
 """Encryption overhead: version, nonce and tag."""
-COMPRESS_BYTES_MAX: Final = 16 * 1024
-"""Larger frames are sent uncompressed. Compression blocks the event loop for about 200 µs per kilobyte, even when compiled."""
 NONCE_START: Final = 1
 NONCE_END: Final = 13
 """Position of the nonce in an encrypted frame."""
@@ -44,7 +42,6 @@ class Envelope:
         label: str = "",
         ring: "KeyRing | None" = None,
         *,
-        compress: bool = False,
         accept_plain: bool = False,
         send_plain: bool = False,
         stream_bytes_max: int = STREAM_BYTES_MAX,
@@ -55,7 +52,6 @@ class Envelope:
             raise ValueError(f"a label has at most {LABEL_BYTES_MAX} bytes")
         self.prefix = bytes((LABEL, len(self.label))) + self.label if self.label else b""
         self.ring = ring
-        self.compress = compress
         self.accept_plain = accept_plain
         self.send_plain = send_plain
         self.stream_bytes_max = stream_bytes_max
@@ -73,8 +69,6 @@ class Envelope:
 
     def close_packet(self, frame: bytes) -> bytes:
         """Wrap a frame in a datagram. Only plaintext gets a checksum, since encryption adds an authentication tag."""
-        if self.compress and len(frame) <= COMPRESS_BYTES_MAX:
-            frame = compressed(frame)
         ring = self.sealing
         return self.prefix + (with_crc(frame) if ring is None else ring.seal(frame, self.label))
 
@@ -109,8 +103,6 @@ class Envelope:
 
     def close_stream(self, frame: bytes) -> bytes:
         """Wrap a frame for one direction of a stream, excluding the label."""
-        if self.compress and len(frame) <= COMPRESS_BYTES_MAX:
-            frame = compressed(frame)
         ring = self.sealing
         if ring is None:
             return frame

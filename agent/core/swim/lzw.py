@@ -1,4 +1,4 @@
-"""LZW as Go's compress/lzw writes and reads it with LSB order and 8-bit literals: what memberlist compresses with.
+"""Decompresses LZW as Go's compress/lzw writes it, with LSB order and 8-bit literals. memberlist compresses frames; agents do not.
 
 Codes start 9 bits wide and grow to 12. 256 clears the table, 257 ends the data. (GIF89a, appendix F, is the nearest to a standard.)
 """
@@ -11,59 +11,6 @@ CLEAR: Final = 256
 END: Final = 257
 CODE_MAX: Final = 4095
 WIDTH_MAX: Final = 12
-
-
-def compress(data: bytes) -> bytes:
-    """Compress `data` to the same bytes as Go's `lzw.Writer`."""
-    out = bytearray()
-    bits = CLEAR
-    bit_count = 9
-    width = 9
-    high = END
-    overflow = 512
-    table: dict[int, int] = {}
-    code = -1
-    for byte in data:
-        if code < 0:
-            code = byte
-            continue
-        key = code << 8 | byte
-        longer = table.get(key)
-        if longer is not None:
-            code = longer
-            continue
-        bits |= code << bit_count
-        bit_count += width
-        code = byte
-        high += 1
-        if high == overflow:
-            width += 1
-            overflow <<= 1
-        if high == CODE_MAX:
-            bits |= CLEAR << bit_count
-            bit_count += width
-            width, high, overflow = 9, END, 512
-            table.clear()
-        else:
-            table[key] = high
-        while bit_count >= 8:
-            out.append(bits & 0xFF)
-            bits >>= 8
-            bit_count -= 8
-    if code >= 0:
-        bits |= code << bit_count
-        bit_count += width
-        high += 1
-        if high == overflow:
-            width += 1
-        if high == CODE_MAX:
-            bits |= CLEAR << bit_count
-            bit_count += width
-            width = 9
-    bits |= END << bit_count
-    bit_count += width
-    out += bits.to_bytes((bit_count + 7) // 8, "little")
-    return bytes(out)
 
 
 def decompress(data: bytes, bytes_max: int) -> bytes:

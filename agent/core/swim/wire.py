@@ -21,7 +21,6 @@ from agent.core.swim.schema import (
     ACK,
     ALIVE,
     COMPOUND,
-    COMPRESSED,
     CRC,
     DEAD,
     INDIRECT_PING,
@@ -32,7 +31,6 @@ from agent.core.swim.schema import (
     USER,
     WRITERS,
     natural,
-    pack_body,
     read_bytes,
     unpack_body,
 )
@@ -101,12 +99,6 @@ def pack(messages: Sequence[Message]) -> bytes:
 def with_crc(frame: bytes) -> bytes:
     """Prefix the frame with its CRC-32, which protocol version 5 and later verify."""
     return struct.pack(">BI", CRC, zlib.crc32(frame)) + frame
-
-
-def compressed(frame: bytes) -> bytes:
-    """Compress the frame if that makes it smaller."""
-    shorter = bytes((COMPRESSED,)) + pack_body({"Algo": 0, "Buf": lzw.compress(frame)})
-    return shorter if len(shorter) < len(frame) else frame
 
 
 def expanded(body: dict[bytes, object], bytes_max: int) -> bytes:

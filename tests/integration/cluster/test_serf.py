@@ -27,8 +27,8 @@ def ring(*keys: bytes) -> KeyRing:
 
 WAYS: Final[dict[str, tuple[list[str], Callable[[], Envelope]]]] = {
     "plain": (["-disable-compression"], Envelope),
-    "compressed": ([], lambda: Envelope(compress=True)),
-    "encrypted": ([f"-encrypt={text(KEY)}"], lambda: Envelope(ring=ring(KEY), compress=True)),
+    "compressed": ([], Envelope),
+    "encrypted": ([f"-encrypt={text(KEY)}"], lambda: Envelope(ring=ring(KEY))),
 }
 
 

@@ -14,6 +14,7 @@ from agent.core.swim.messages import Error, Message, NodeState, PushPull
 from agent.core.swim.sizes import size_of
 from agent.core.swim.stream import NODES_A_SLICE, StreamReader
 from agent.core.swim.wire import decode_packet, encoded_size, pack, pack_parts
+from tests.harness.cluster.compression import CompressingEnvelope, compress
 from tests.harness.cluster.wire import encode_stream, packed_size
 from tests.property.cluster.swim_messages import packet_messages, stream_messages
 
@@ -25,8 +26,9 @@ def counted(size: int, counter: "itertools.count[int]" = itertools.count()) -> b
 KEYS = [bytes(range(16)), bytes(range(24)), bytes(range(32))]
 
 
-def envelope(label: str, keyed: bool, compress: bool) -> Envelope:
-    return Envelope(label, KeyRing(KEYS, counted) if keyed else None, compress=compress)
+def envelope(label: str, keyed: bool, compresses: bool) -> Envelope:
+    kind = CompressingEnvelope if compresses else Envelope
+    return kind(label, KeyRing(KEYS, counted) if keyed else None)
 
 
 envelopes = st.builds(envelope, st.sampled_from(["", "blue", "ü" * 120]), st.booleans(), st.booleans())
@@ -73,7 +75,7 @@ def test_a_large_state_is_read_in_slices(count: int, envelope: Envelope, step: i
 
 @given(st.binary(max_size=3000) | st.binary(max_size=8).map(lambda seed: seed * 2000))
 def test_lzw_round_trips(data: bytes) -> None:
-    packed = lzw.compress(data)
+    packed = compress(data)
     assert lzw.decompress(packed, len(data)) == data
     if data:
         with pytest.raises(WireError):

@@ -10,7 +10,8 @@ from agent.core.swim.envelope import Envelope
 from agent.core.swim.keyring import KeyRing
 from agent.core.swim.messages import Ack, Alive, Error, Foreign, IndirectPing, Message, Nack, NodeState, Ping, PushPull, Suspect
 from agent.core.swim.stream import StreamReader
-from agent.core.swim.wire import compressed, decode_packet, pack, with_crc
+from agent.core.swim.wire import decode_packet, pack, with_crc
+from tests.harness.cluster.compression import compress, compressed
 from tests.harness.cluster.wire import encode_stream
 from tests.unit.swim.serf_frames import PACKETS, STREAMS
 
@@ -79,7 +80,7 @@ def test_a_push_pull_is_read_with_serfs_state_left_out() -> None:
 
 def test_compression_matches_serf_byte_for_byte() -> None:
     packed = msgpack.unpackb(stream("compressed pushpull")[1:], raw=True)[b"Buf"]
-    assert lzw.compress(lzw.decompress(packed, 10_000)) == packed
+    assert compress(lzw.decompress(packed, 10_000)) == packed
 
 
 def test_a_sealed_push_pull_is_opened_with_its_key() -> None:

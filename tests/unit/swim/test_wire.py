@@ -3,14 +3,14 @@
 import msgpack
 import pytest
 
-from agent.core.swim import lzw
 from agent.core.swim.envelope import Envelope
 from agent.core.swim.errors import WireError
 from agent.core.swim.keyring import KeyRing
 from agent.core.swim.messages import Ack, Alive, Error, Foreign, Ping, PushPull, User
 from agent.core.swim.serf import decode_tags, encode_tags, leave_intent
 from agent.core.swim.stream import StreamReader
-from agent.core.swim.wire import compressed, decode_packet, encode, pack, with_crc
+from agent.core.swim.wire import decode_packet, encode, pack, with_crc
+from tests.harness.cluster.compression import compress, compressed
 from tests.harness.cluster.wire import encode_stream
 
 KEY = bytes(range(32))
@@ -58,12 +58,12 @@ BAD_PACKETS = {
     "a compound with more than its parts": (b"\x07\x01\x00\x01\x08\x08", "malformed"),
     "an empty part": (b"\x07\x01\x00\x00", "truncated"),
     "a compound in a compound": (pack([Ack(1), Ack(2)]).replace(b"\x02\x82", b"\x07\x82"), "unsupported"),
-    "compressed in compressed": (packed(9, Algo=0, Buf=lzw.compress(packed(9, Algo=0, Buf=b"x"))), "unsupported"),
+    "compressed in compressed": (packed(9, Algo=0, Buf=compress(packed(9, Algo=0, Buf=b"x"))), "unsupported"),
     "another algorithm": (packed(9, Algo=1, Buf=b"x"), "out_of_bounds"),
-    "compressed nothing": (packed(9, Algo=0, Buf=lzw.compress(b"")), "truncated"),
-    "compressed without an end": (packed(9, Algo=0, Buf=lzw.compress(b"abc")[:-2]), "truncated"),
+    "compressed nothing": (packed(9, Algo=0, Buf=compress(b"")), "truncated"),
+    "compressed without an end": (packed(9, Algo=0, Buf=compress(b"abc")[:-2]), "truncated"),
     "a code that is none": (packed(9, Algo=0, Buf=b"\x00\xff\xff\xff"), "malformed"),
-    "a bomb": (packed(9, Algo=0, Buf=lzw.compress(b"\x08" + bytes(70_000))), "too_large"),
+    "a bomb": (packed(9, Algo=0, Buf=compress(b"\x08" + bytes(70_000))), "too_large"),
     "a checksum cut off": (b"\x0c\x00\x00", "truncated"),
     "another checksum": (b"\x0c\x00\x00\x00\x00" + encode(Ack(1)), "checksum"),
     "a checksum in a checksum": (with_crc(with_crc(encode(Ack(1)))), "unsupported"),
@@ -93,8 +93,8 @@ BAD_STREAMS = {
     ),
     "a label": (b"\xf4\x01a" + encode_stream(Ping(1, "a")), "label"),
     "encrypted": (b"\x0a\x00\x00\x00\x40" + bytes(64), "not_encrypted"),
-    "compressed without an end": (packed(9, Algo=0, Buf=lzw.compress(b"\x06\x80"[:1])), "truncated"),
-    "compressed in compressed": (packed(9, Algo=0, Buf=lzw.compress(packed(9, Algo=0, Buf=lzw.compress(b"\x00")))), "unsupported"),
+    "compressed without an end": (packed(9, Algo=0, Buf=compress(b"\x06\x80"[:1])), "truncated"),
+    "compressed in compressed": (packed(9, Algo=0, Buf=compress(packed(9, Algo=0, Buf=compress(b"\x00")))), "unsupported"),
 }
 
 
