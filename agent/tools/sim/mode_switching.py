@@ -1,11 +1,9 @@
 """Simulates switches between ordered, fast and Byzantine epochs under faults.
 
-Clients retry until they get a response, and an operator proposes the next epoch at successive members. Member 1 may be Byzantine
-(`liar`), but only in Byzantine epochs, as the other modes assume.
+Clients retry until they get a response, and an operator proposes the next epoch at successive members.
 """
 
 from collections.abc import Callable
-from random import Random
 from typing import Final
 from zlib import crc32
 
@@ -14,19 +12,16 @@ from msgspec.structs import replace
 
 from agent.consensus.modes.core import messages as wire
 from agent.consensus.modes.core.cores import maker
-from agent.consensus.modes.core.epoch import BYZANTINE, FAST, KEY_BYTES, Epoch, Tuning, encode_epoch
+from agent.consensus.modes.core.epoch import FAST, KEY_BYTES, Epoch, Tuning, encode_epoch
 from agent.consensus.modes.core.epochs import Epochs
-from agent.consensus.modes.core.messages import EpochMessage
-from agent.consensus.modes.core.signing import Keys, context_of
+from agent.consensus.modes.core.signing import Keys
 from agent.consensus.pbft.config import PbftConfig
-from agent.consensus.pbft.messages import Message as PbftMessage
 from agent.consensus.raft.config import RaftConfig
 from agent.consensus.replica import io
 from agent.consensus.replica.log import COMMAND, EPOCH, Entry, Members, Peer, Recovered, SnapshotMeta
 from agent.tools.sim.byzantine import keys as fast_keys
-from agent.tools.sim.byzantine.adversaries import ADVERSARIES, Adversary
 from agent.tools.sim.byzantine.node import Machine, Node
-from agent.tools.sim.byzantine.oracle import ADVERSARY_PREFIX, Violation
+from agent.tools.sim.consensus.oracle import Violation
 from agent.tools.sim.engine import Engine
 from agent.tools.sim.network import Network, NetworkConfig
 
@@ -36,7 +31,6 @@ GROUP: Final = b"simulated"
 KEY: Final = b"simulated keys are elsewhere".ljust(KEY_BYTES)
 RETRY_S: Final = 0.15
 TIMEOUT_S: Final = 4.0
-Spoil = Callable[[Epochs], None]
 
 
 class SwitchingScenario(Struct, frozen=True):
@@ -57,9 +51,7 @@ class SwitchingScenario(Struct, frozen=True):
     crashes: int = 4
     blackouts: int = 1
     partitions: int = 4
-    liar: str = ""
     loss: float = 0.03
-    spoil: Spoil | None = None
     raft: RaftConfig = RAFT
     network: NetworkConfig = NetworkConfig()
     shared: float = 0.0
@@ -83,17 +75,18 @@ class ClientRequest(Struct, gc=False):
 
 
 class Group:
-    def __init__(self, plan: SwitchingScenario) -> None:
+    def __init__(self, plan: SwitchingScenario, faulty: tuple[int, ...] = ()) -> None:
+        """Clients and invariants ignore the `faulty` members, which have the lowest priority as leaders."""
         self.plan = plan
         self.engine = engine = Engine(plan.seed)
         ids = tuple(range(1, plan.nodes + 1))
-        self.members = Members(voters=ids, peers=tuple(Peer(i, f"node-{i}", priority=int(i > 1 or not plan.liar), key=KEY) for i in ids))
+        self.members = Members(voters=ids, peers=tuple(Peer(i, f"node-{i}", priority=int(i not in faulty), key=KEY) for i in ids))
         network = replace(plan.network, loss=plan.loss, duplication=0.02, reordering=0.1)
         self.network = Network(network, [(0, 0)] * (plan.nodes + 1), engine.random)
         self.keys = fast_keys.Keys(plan.seed)
         data = Machine(b"\x92\x01\xc4\x00").to_bytes()
         beginning = SnapshotMeta(1, 1, self.members, 0, len(data), b"")
-        self.correct = tuple(one for one in ids if not (plan.liar and one == 1))
+        self.correct = tuple(one for one in ids if one not in faulty)
         self.decided: dict[int, tuple[Entry, int]] = {}
         self.where: dict[bytes, int] = {}
         self.asked: list[ClientRequest] = []
@@ -101,7 +94,6 @@ class Group:
         """Commands acknowledged on the fast path. All must eventually appear in the log."""
         self.by_ticket: dict[tuple[int, int], ClientRequest] = {}
         self.ticket = 0
-        self.adversaries: dict[int, Adversary] = {}
         self.nodes = {me: Node(engine, me, self.make, self.send, beginning, data) for me in ids}
         for node in self.nodes.values():
             node.snapshot_every = 30
@@ -109,42 +101,21 @@ class Group:
 
     def make(self, me: int, recovered: Recovered) -> Epochs:
         keys = Keys(self.keys.signer(me), self.keys.verify)
-        epochs = Epochs(me, maker(me, GROUP, self.plan.raft, PBFT, self.engine.random, lambda state: keys), recovered, self.engine.now)
-        if self.plan.spoil is not None:
-            self.plan.spoil(epochs)
-        return epochs
+        return Epochs(me, maker(me, GROUP, self.plan.raft, PBFT, self.engine.random, lambda state: keys), recovered, self.engine.now)
 
     # -- the network
 
     def send(self, source: int, to: int, message: object) -> None:
         assert isinstance(message, wire.Message)
-        if self.plan.liar and source == 1 and isinstance(message, EpochMessage) and message.mode == BYZANTINE:
-            assert isinstance(message.message, PbftMessage)
-            for delay, target, sent in self._adversary(message.epoch).on_send(to, message.message):
-                self._carry(source, target, EpochMessage(message.epoch, BYZANTINE, sent), delay)
-        else:
-            self._carry(source, to, message, 0.0)
+        self.carry(source, to, message, 0.0)
 
-    def _adversary(self, epoch: int) -> Adversary:
-        if epoch not in self.adversaries:
-            context = context_of(GROUP, self.nodes[1].core.state)
-            signers = {1: self.keys.signer(1)}
-            self.adversaries[epoch] = ADVERSARIES[self.plan.liar](
-                1, self.members.voters, context, signers, Random(self.engine.random.random())
-            )
-        return self.adversaries[epoch]
-
-    def _carry(self, source: int, to: int, message: wire.Message, delay_s: float) -> None:
+    def carry(self, source: int, to: int, message: wire.Message, delay_s: float) -> None:
         if to in self.nodes and to != source:
             data = wire.encode(message)
             for latency_s in self.network.delays(source, to):
-                self.engine.after(delay_s + latency_s, self._arrive, source, to, data)
+                self.engine.after(delay_s + latency_s, self.receive, source, to, wire.decode(data))
 
-    def _arrive(self, source: int, to: int, data: bytes) -> None:
-        message = wire.decode(data)
-        if to == 1 and isinstance(message, EpochMessage) and message.epoch in self.adversaries:
-            assert isinstance(message.message, PbftMessage)
-            self.adversaries[message.epoch].on_receive(message.message)
+    def receive(self, source: int, to: int, message: wire.Message) -> None:
         self.engine.mark(to)
         self.nodes[to].feed(io.Receive(source, message))
 
@@ -159,8 +130,8 @@ class Group:
         if known is None:
             self.decided[entry.index] = (entry, node.core.state.number)
             self.engine.mark(entry.index)
-            if entry.kind == COMMAND and not entry.data.startswith(ADVERSARY_PREFIX):
-                self._first_time(entry)
+            if entry.kind == COMMAND:
+                self.check_command(entry)
         for request in [one for one in self.by_ticket.values() if one.node == node.me and one.index == entry.index]:
             del self.by_ticket[request.node, request.ticket]
             if request.term == entry.term and request.data == entry.data:
@@ -168,7 +139,7 @@ class Group:
             else:
                 self._again(request)
 
-    def _first_time(self, entry: Entry) -> None:
+    def check_command(self, entry: Entry) -> None:
         request = next((one for one in self.asked if one.data == entry.data), None)
         if request is None:
             raise Violation(f"validity: {entry.data!r} was proposed by nobody")
@@ -286,7 +257,7 @@ class Group:
             node.restart()
 
 
-def simulate(plan: SwitchingScenario, kind: type[Group] = Group) -> Group:
+def simulate(plan: SwitchingScenario, kind: Callable[[SwitchingScenario], Group] = Group) -> Group:
     """Run a plan. Raises `Violation` if safety is violated."""
     group = kind(plan)
     engine, random = group.engine, group.engine.random

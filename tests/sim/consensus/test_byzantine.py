@@ -13,9 +13,9 @@ from msgspec.structs import replace
 from agent.consensus.pbft.core import Pbft
 from agent.consensus.pbft.evidence import PROOFS
 from agent.consensus.pbft.replica_state import Diverged
-from agent.tools.sim.byzantine.adversaries import ADVERSARIES
-from agent.tools.sim.byzantine.oracle import Violation
+from agent.tools.sim.consensus.oracle import Violation
 from tests.harness.budget import sampled_seeds
+from tests.harness.consensus.adversaries import ADVERSARIES
 from tests.harness.consensus.byzantine_swarm import ByzantineScenario, Swarm, simulate
 
 SEEDS = int(os.environ.get("PILOTFISH_SIM_SEEDS", "2"))

@@ -13,12 +13,13 @@ from agent.consensus.modes.core.epoch import BYZANTINE, FAST, ORDERED, Tuning, d
 from agent.consensus.modes.core.epochs import Epochs
 from agent.consensus.modes.core.messages import EpochEnded, EpochMessage, EpochRequest
 from agent.consensus.replica import io
-from agent.consensus.replica.log import EPOCH, Entry
+from agent.consensus.replica.log import EPOCH, Entry, Recovered
 from agent.tools.sim.byzantine.node import Node
-from agent.tools.sim.byzantine.oracle import Violation
+from agent.tools.sim.consensus.oracle import Violation
 from agent.tools.sim.mode_switching import RAFT, Group, SwitchingScenario, simulate
 from agent.tools.sim.network import NetworkConfig
 from tests.harness.budget import sampled_seeds
+from tests.harness.consensus.switching_adversary import simulate_with_adversary
 
 SEEDS = int(os.environ.get("PILOTFISH_SIM_SEEDS", "4"))
 WAYS = (
@@ -48,13 +49,13 @@ def check(group: Group) -> None:
 @pytest.mark.parametrize(("liar", "modes"), WAYS)
 @pytest.mark.parametrize("seed", sampled_seeds(range(1, SEEDS + 1)))
 def test_mode_switches_keep_invariants(liar: str, modes: tuple[int, ...], seed: int) -> None:
-    check(simulate(SwitchingScenario(seed, modes, liar=liar)))
+    check(simulate_with_adversary(SwitchingScenario(seed, modes), liar))
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("liar", "modes"), WAYS)
 def test_mode_switches_keep_invariants_with_unbounded_delays(liar: str, modes: tuple[int, ...]) -> None:
-    check(simulate(SwitchingScenario(1, modes, liar=liar, network=NetworkConfig(stragglers=0.05))))
+    check(simulate_with_adversary(SwitchingScenario(1, modes, network=NetworkConfig(stragglers=0.05)), liar))
 
 
 class Reading(Group):
@@ -81,8 +82,8 @@ class Reading(Group):
         else:
             super().on_answer(node, effect)
 
-    def _first_time(self, entry: Entry) -> None:
-        super()._first_time(entry)
+    def check_command(self, entry: Entry) -> None:
+        super().check_command(entry)
         self.places.setdefault(entry.data, entry.index)
 
 
@@ -224,12 +225,19 @@ def test_a_switch_that_breaks_a_rule_is_caught(spoil: Callable[[Epochs], None], 
         # Each epoch has terms of its own as well, so that Raft tells one's messages from another's even without tags.
         for module in (initial_state, epoch_storage, cores):
             monkeypatch.setattr(module, "first_term", lambda state: state.term)
+
+    class Spoiled(Group):
+        def make(self, me: int, recovered: Recovered) -> Epochs:
+            epochs = super().make(me, recovered)
+            spoil(epochs)
+            return epochs
+
     plan = SwitchingScenario(0, (ORDERED,) * 5, every_s=0.7, commands=200, good_s=5.0, partitions=8)
     caught = 0
     for seed in seeds:
         simulate(replace(plan, seed=seed))
         try:
-            simulate(replace(plan, seed=seed, spoil=spoil))
+            simulate(replace(plan, seed=seed), Spoiled)
         except (Violation, AssertionError) as error:
             caught += 1
             print(seed, error)

@@ -1,6 +1,5 @@
 """Creates an epoch's core from the group's configuration and the epoch's batch and timeout tuning."""
 
-from collections.abc import Callable
 from functools import partial
 
 from msgspec.structs import replace
@@ -52,9 +51,8 @@ def maker(
     random: Rng,
     keys_of: KeysOf | None,
     acceptable: Acceptable = accept_all,
-    spoil: Callable[[Replica], None] | None = None,
 ) -> Make:
-    """Return a core factory. Without `keys_of`, it raises ValueError for Byzantine epochs. `spoil` injects faults in tests."""
+    """Return a core factory. Without `keys_of`, it raises ValueError for Byzantine epochs."""
 
     def make(state: EpochState, recovered: Recovered, now: float, blank: bool, how: int) -> Replica:
         core: Replica
@@ -79,8 +77,6 @@ def maker(
             core = Raft(me, raft_for(raft, state), random, recovered, now)
             if how != RESTARTED:
                 core.begin_epoch(how == LED)
-        if spoil is not None:
-            spoil(core)
         return core
 
     return make

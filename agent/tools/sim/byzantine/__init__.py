@@ -1,1 +1,1 @@
-"""Simulation of PBFT groups with Byzantine members."""
+"""Simulated members and keys for groups that can run PBFT."""

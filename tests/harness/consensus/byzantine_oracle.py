@@ -5,13 +5,10 @@ from msgspec import Struct
 from agent.consensus.replica import io
 from agent.consensus.replica.log import COMMAND, Entry
 from agent.tools.sim.byzantine.node import CoreT, Node
+from agent.tools.sim.consensus.oracle import Violation
 
 ADVERSARY_PREFIX = b"liar's "
 """Prefix of commands that a Byzantine member proposes in its own name, which is legitimate."""
-
-
-class Violation(AssertionError):
-    """An invariant was violated."""
 
 
 class ClientRequest(Struct, gc=False):
