@@ -67,7 +67,6 @@ class UserGateway:
         self.outcomes: Counter[str] = Counter()
         self._api = api
         self._origins = {origin.lower().encode() for origin in origins}
-        self._secrets = secrets
         self._verify = lru_cache(RECENT_TOKENS)(partial(verify, secrets=secrets))
         self._log = log
         self.audit: UserAudit | None = None

@@ -43,7 +43,6 @@ class Snapshots:
         self._incoming: tuple[SnapshotMeta, SnapshotSink] | None = None
         self._tasks = TaskSet()
         self.newest = SnapshotMeta()
-        self.taken_at = 0.0
         self.waiters: list[Callable[[str, int], None]] = []
         host.applier.on_mark = self.take_exactly
         host.applier.watchers.append(self._on_applied)
@@ -143,7 +142,6 @@ class Snapshots:
         self._sink = None
         if ok:
             self.newest = meta
-            self.taken_at = time.monotonic()
             self._host.stats.snapshots += 1
             self._host.feed(SnapshotTaken(meta))
         waiters, self.waiters = self.waiters, []

@@ -128,10 +128,6 @@ def mapping(item: Schema) -> Schema:
     return {"type": "object", "additionalProperties": item}
 
 
-def one_of(*values: str) -> Schema:
-    return {"type": "string", "enum": list(values)}
-
-
 def ref(name: str) -> Schema:
     return {"$ref": f"#/components/schemas/{name}"}
 

@@ -36,7 +36,6 @@ class Gateway:
         """The tunnels that cannot deliver a new connection, each with the reason. Their ports refuse, so that callers go elsewhere."""
         self.export_errors: dict[str, str] = {}
         """The exports whose last connection failed."""
-        self._log = log
         self._agreed_relays: dict[str, frozenset[str]] = {}
         self._pathless_ticks: Counter[str] = Counter()
         self._reached: set[str] = set()

@@ -10,8 +10,8 @@ import pytest
 from agent.core.clocks.hybrid import make
 from agent.core.objects import record as records
 from agent.runtime.redis.interfaces import ABSENT, LOG_END, Continuity, Found, Key, Leased, Mismatch, Older, Purge, Stored, Tier, Void, Wait
-from agent.runtime.redis.layout import split
 from agent.runtime.redis.tier import RedisTier
+from tests.harness.redis.leases import split
 from tests.harness.redis.memory_tier import MemoryTier
 from tests.harness.redis.servers import RedisCluster, RedisSentinel, RedisServer
 from tests.harness.redis.tiers import TierRig, new_key, record, settings, started, version

@@ -159,14 +159,6 @@ class Registry:
             return ""
         return decoded[0]
 
-    def footprint(self, command: bytes) -> Footprint:
-        """Return the keys that an encoded command touches. None, also returned for malformed input, conflicts with everything."""
-        try:
-            decoded = self.decode(command)
-        except UNREADABLE:
-            return None
-        return self.footprint_of(decoded)
-
     def footprint_of(self, command: Any) -> Footprint:
         if isinstance(command, Idempotent):
             return None

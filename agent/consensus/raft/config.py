@@ -70,37 +70,3 @@ class RaftConfig(Struct, frozen=True):
     """Fast path commands that a witness may hold."""
     max_held_bytes: int = 128 << 10
     """The same limit in bytes. Held commands are included in every WAL write."""
-
-
-def validate(config: RaftConfig) -> list[str]:
-    """Return one message per invalid setting."""
-    problems = []
-    for name in ("heartbeat_s", "election_s", "snapshot_retry_s", "promotion_timeout_s", "disk_slow_s", "priority_settle_s"):
-        value = getattr(config, name)
-        if not value > 0:
-            problems.append(f"{name}: found {value}, expected more than 0")
-    if config.election_s < 5 * config.heartbeat_s:
-        problems.append(f"election_s: found {config.election_s}, expected at least 5 times heartbeat_s ({config.heartbeat_s})")
-    if not 0 <= config.clock_drift < 0.5:
-        problems.append(f"clock_drift: found {config.clock_drift}, expected 0 to 0.5")
-    if not 0 <= config.commit_notice_s <= config.heartbeat_s:
-        problems.append(f"commit_notice_s: found {config.commit_notice_s}, expected 0 to heartbeat_s ({config.heartbeat_s})")
-    for name in ("max_batch_bytes", "max_command_bytes", "max_inflight", "max_inflight_bytes", "max_uncommitted_bytes"):
-        if getattr(config, name) < 1:
-            problems.append(f"{name}: found {getattr(config, name)}, expected at least 1")
-    for name in ("fast_timeout_s", "fast_hold_s"):
-        if not getattr(config, name) > 0:
-            problems.append(f"{name}: found {getattr(config, name)}, expected more than 0")
-    if config.max_held_bytes > 4 << 20:
-        problems.append(f"max_held_bytes: found {config.max_held_bytes}, expected at most 4 MiB (they travel with a vote)")
-    for name in ("max_reads", "max_read_rounds", "promotion_rounds_max", "max_submissions", "max_held"):
-        if getattr(config, name) < 1:
-            problems.append(f"{name}: found {getattr(config, name)}, expected at least 1")
-    for name in ("max_batch_bytes", "max_command_bytes", "snapshot_chunk_bytes"):
-        if getattr(config, name) > 8 << 20:
-            problems.append(f"{name}: found {getattr(config, name)}, expected at most 8 MiB (a message's bound)")
-    if config.snapshot_chunk_bytes < 1:
-        problems.append(f"snapshot_chunk_bytes: found {config.snapshot_chunk_bytes}, expected at least 1")
-    if config.margin_entries < 0 or config.margin_bytes < 0:
-        problems.append("margin_entries, margin_bytes: found less than 0")
-    return problems

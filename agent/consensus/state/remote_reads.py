@@ -22,7 +22,6 @@ HOLD_S: Final = 10.0
 TIMEOUT_S: Final = 5.0
 PAUSE_S: Final = 0.2
 """The pause after a query that failed, or that the replica could not hold."""
-EVENTS_MAX: Final = 1000
 
 ReadCallback = Callable[[str, ReadResponse | None], None]
 _encoder: Final = msgspec.msgpack.Encoder()

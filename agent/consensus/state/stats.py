@@ -13,5 +13,3 @@ class StateStats:
         """Watches disconnected because the client stopped reading."""
         self.replayed = 0
         """Duplicate commands answered with a stored outcome."""
-        self.own_sessions = 0
-        """Sessions that the agent opened for commands without one."""

@@ -178,7 +178,6 @@ class Writes:
                 # These commands were never submitted, so they had no effect.
                 write.on_result("not_leader" if reason in ("timeout", "unknown") else reason, outcome)
             return
-        self._stats.own_sessions += 1
         self._session = outcome.value
         self._last = self._acked = 0
         self._done.clear()

@@ -26,8 +26,6 @@ class RealFolder:
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        self.syncs = 0
-        """System calls that made something durable."""
         self._folder = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
         self._open: dict[str, int] = {}
         self._dsync = DSYNC
@@ -57,15 +55,12 @@ class RealFolder:
         if isinstance(op, Write):
             self._write(op)
         elif isinstance(op, Sync):
-            self.syncs += 1
             sync_file(self._file(op.name))
         elif isinstance(op, SyncFolder):
-            self.syncs += 1
             sync_file(self._folder)
         elif isinstance(op, Truncate):
             file = self._file(op.name)
             os.ftruncate(file, op.size)
-            self.syncs += 1
             sync_file(file)
         elif isinstance(op, Rename):
             self.forget(op.old)
@@ -82,10 +77,8 @@ class RealFolder:
             written = self._pwrite(file, rest, offset, op.sync)
             offset += written
             rest = rest[written:]
-        if op.sync:
-            self.syncs += 1
-            if not self._dsync:
-                _datasync(file)
+        if op.sync and not self._dsync:
+            _datasync(file)
 
     def _pwrite(self, file: int, data: memoryview, offset: int, sync: bool) -> int:
         if sync and self._dsync:

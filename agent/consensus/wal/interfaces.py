@@ -26,7 +26,6 @@ class WalStats:
     """Counters since the log was opened."""
 
     def __init__(self) -> None:
-        self.persists = 0
         self.writes = 0
         self.written_bytes = 0
         self.synced_s = 0.0
@@ -38,7 +37,6 @@ class WalStats:
         self.bad_snapshots = 0
         self.segments = 0
         self.log_bytes = 0
-        self.snapshots_failed = 0
         self.snapshot_bytes = 0
         """Size of the newest snapshot."""
 

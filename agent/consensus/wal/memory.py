@@ -45,7 +45,6 @@ class MemoryWal:
         self._loop = asyncio.get_running_loop()
 
     def persist(self, batch: Persist) -> None:
-        self.stats.persists += 1
         self._stored = batch.number
         if self._notified and self._loop is not None:
             self._notified = False
@@ -117,8 +116,6 @@ class MemorySink:
         ok = not self._meta.digest or meta == self._meta
         if ok:
             self._owner.keep(meta, data)
-        else:
-            self._owner.stats.snapshots_failed += 1
         self._owner.call_soon(partial(done, meta if ok else self._meta, ok=ok))
 
     def abandon(self) -> None:

@@ -153,7 +153,6 @@ class FileSink:
                 self._error = str(error)
         if self._error:
             self._clear()
-            owner.stats.snapshots_failed += 1
             owner.log.warning("snapshot_failed", index=meta.index, error=self._error)
             owner.notify(partial(done, self._meta, ok=False))
             return

@@ -121,7 +121,6 @@ class Wal:
     def persist(self, batch: Persist) -> None:
         if self._closed:
             return
-        self.stats.persists += 1
         self._pending.append((batch.number, batch.sync, time.monotonic()))
         if batch.sync or batch.entries:
             self._put_lazy()

@@ -21,7 +21,6 @@ class Directives:
     """A parsed Cache-Control value. Numbers are seconds, or `ABSENT`."""
 
     __slots__ = (
-        "immutable",
         "max_age",
         "max_stale",
         "min_fresh",
@@ -30,7 +29,6 @@ class Directives:
         "no_cache",
         "no_cache_fields",
         "no_store",
-        "no_transform",
         "only_if_cached",
         "present",
         "private",
@@ -53,8 +51,6 @@ class Directives:
         self.must_revalidate = False
         self.proxy_revalidate = False
         self.must_understand = False
-        self.immutable = False
-        self.no_transform = False
         self.only_if_cached = False
         self.max_age = ABSENT
         self.s_maxage = ABSENT
@@ -187,10 +183,6 @@ def _apply_flag(directives: Directives, name: bytes) -> None:
         directives.proxy_revalidate = True
     elif name == b"must-understand":
         directives.must_understand = True
-    elif name == b"immutable":
-        directives.immutable = True
-    elif name == b"no-transform":
-        directives.no_transform = True
     elif name == b"only-if-cached":
         directives.only_if_cached = True
 

@@ -41,20 +41,6 @@ MUST_REVALIDATE: Final = Verdict(REVALIDATE, "must-revalidate", "RFC 9111 5.2.2.
 _SITE: Final = re.compile(rb'(?:host|proto)=(?:"[^"]*"|[^;, \t]*)')
 """The Forwarded parameters (RFC 7239) that describe the site, not the client."""
 
-VERDICTS: Final = (
-    FRESH,
-    MAX_STALE,
-    STALE_WHILE_REVALIDATE,
-    EXPIRED,
-    NO_CACHE,
-    REQUEST_NO_CACHE,
-    REQUEST_MAX_AGE,
-    REQUEST_MIN_FRESH,
-    PRAGMA,
-    MUST_REVALIDATE,
-)
-"""All verdicts, for the documentation."""
-
 
 def primary_key(service: str, head: RequestHead, policy: CachePolicy) -> bytes:
     """Return the key of service, authority, normalized target and forwarded site. GET and HEAD share it (RFC 9111 section 2)."""

@@ -23,7 +23,6 @@ class ClockTooFarAheadError(ValueError):
             "check the time synchronisation (NTP) of both hosts"
         )
         self.source = source
-        self.ahead_ms = ahead_ms
 
 
 def physical_ms(stamp: int) -> int:
@@ -60,8 +59,6 @@ class HybridClock:
         """The latest timestamp issued or observed."""
         self.rejected = 0
         """Timestamps rejected for being too far ahead."""
-        self.skew_seen_ms = 0
-        """The largest skew of any accepted timestamp."""
 
     def tick(self, wall_ms: int) -> int:
         """Return a timestamp for a local event or outgoing message, greater than all earlier ones."""
@@ -77,13 +74,5 @@ class HybridClock:
         if ahead_ms > self.skew_max_ms:
             self.rejected += 1
             raise ClockTooFarAheadError(source, ahead_ms, self.skew_max_ms)
-        self.skew_seen_ms = max(self.skew_seen_ms, ahead_ms)
         self.last = max(self.last + 1, stamp + 1, make(wall_ms))
         return self.last
-
-    def ahead_ms(self, wall_ms: int) -> int:
-        """Return how far this clock is ahead of wall time.
-
-        Exceeding the skew limit means that the wall clock jumped back, and peers reject our timestamps until it catches up.
-        """
-        return max(physical_ms(self.last) - wall_ms, 0)

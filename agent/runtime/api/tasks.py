@@ -29,7 +29,6 @@ class RequestTasks:
     def __init__(self, log: Logger, failure_event: str = "api_request_failed") -> None:
         self._log = log
         self._failure_event = failure_event
-        self._loop = asyncio.get_running_loop()
         self._tasks = TaskSet()
 
     def start(

@@ -9,8 +9,6 @@ INTERNAL: Final = 1
 SERVER: Final = 2
 CLIENT: Final = 3
 """Span kinds."""
-ERROR: Final = 2
-"""The status code of a failed span."""
 REMOTE_KNOWN: Final = 0x100
 REMOTE: Final = 0x200
 """Span `flags` bits: sampled, whether the parent's location is known, and whether the parent is remote."""

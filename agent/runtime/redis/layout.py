@@ -50,14 +50,6 @@ def leased(token: int, until_ms: int, behind: bytes) -> bytes:
     return _LEASE.pack(LEASE_MAGIC, token, until_ms) + behind
 
 
-def split(value: bytes) -> tuple[int, int, bytes]:
-    """Split a stored value into (token, until_ms, record). The token is 0 without a lease."""
-    if len(value) >= LEASE_BYTES and value[0] == LEASE_MAGIC:
-        _, token, until_ms = _LEASE.unpack_from(value)
-        return token, until_ms, value[LEASE_BYTES:]
-    return 0, 0, value
-
-
 def record_in(value: bytes | None) -> bytes | None:
     """Return the record in a stored value, unwrapping any lease."""
     if value is None or not value or value[0] != LEASE_MAGIC:

@@ -127,9 +127,6 @@ if reply.err and not string.find(reply.err, 'OOM') then return reply end
 return 1
 """
 
-ORDER: Final = _COMMON + "return above(ARGV[1], ARGV[2])"
-"""Compares two records' ranks (1, 0 or -1), to test that Python and Lua agree."""
-
 
 class Script:
     """A Lua script and its SHA-1 for EVALSHA."""

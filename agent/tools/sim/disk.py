@@ -15,11 +15,6 @@ SECTOR = 512
 class DiskConfig(Struct, frozen=True):
     write_s: float = 0.00002
     fsync_s: float = 0.002
-    slow_share: float = 0.0
-    """Fraction of fsyncs that take `slow_s` instead."""
-    slow_s: float = 1.0
-    lying_share: float = 0.0
-    """Fraction of fsyncs that report success without syncing, as some consumer disks do."""
 
 
 class Write(Struct, frozen=True):
@@ -64,7 +59,6 @@ class SimDisk:
         self._random = random
         self._names: dict[str, File] = {}
         self._durable_names: dict[str, File] = {}
-        self.crashes = 0
 
     def _file(self, name: str) -> File:
         file = self._names.get(name)
@@ -100,11 +94,8 @@ class SimDisk:
 
     def fsync(self, name: str) -> float:
         """Make the file's contents durable. Its directory entry needs `fsync_folder`."""
-        file = self._file(name)
-        config = self.config
-        if not (config.lying_share and self._random.random() < config.lying_share):
-            file.settle()
-        return config.slow_s if config.slow_share and self._random.random() < config.slow_share else config.fsync_s
+        self._file(name).settle()
+        return self.config.fsync_s
 
     def fsync_folder(self) -> float:
         self._durable_names = dict(self._names)
@@ -122,7 +113,6 @@ class SimDisk:
 
     def crash(self) -> None:
         """Simulate a power loss, leaving the state that a restart would find."""
-        self.crashes += 1
         random = self._random
         kept = self._names if random.random() < 0.5 else self._durable_names
         self._names = dict(kept)

@@ -9,12 +9,10 @@ class PowerLoss(Exception):
 
 
 class SimFolder:
-    """Implements `agent.consensus.wal.core.disk.Disk` on a `SimDisk`. `took_s` is the total time of its operations."""
+    """Implements `agent.consensus.wal.core.disk.Disk` on a `SimDisk`."""
 
     def __init__(self, disk: SimDisk) -> None:
         self.disk = disk
-        self.took_s = 0.0
-        self.steps = 0
         self.fails_after: int | None = None
         """Number of disk operations that succeed before the next raises PowerLoss."""
 
@@ -32,27 +30,23 @@ class SimFolder:
         disk = self.disk
         self._step()
         if isinstance(op, Write):
-            self.took_s += disk.write(op.name, op.offset, op.data)
+            disk.write(op.name, op.offset, op.data)
             if op.sync:
                 self._step()
-                self._sync(op.name)
+                disk.fsync(op.name)
         elif isinstance(op, Sync):
-            self._sync(op.name)
+            disk.fsync(op.name)
         elif isinstance(op, SyncFolder):
-            self.took_s += disk.fsync_folder()
+            disk.fsync_folder()
         elif isinstance(op, Truncate):
-            self.took_s += disk.truncate(op.name, op.size)
+            disk.truncate(op.name, op.size)
         elif isinstance(op, Rename):
-            self.took_s += disk.rename(op.old, op.new)
+            disk.rename(op.old, op.new)
         elif isinstance(op, Remove):
-            self.took_s += disk.remove(op.name)
-
-    def _sync(self, name: str) -> None:
-        self.took_s += self.disk.fsync(name)
+            disk.remove(op.name)
 
     def _step(self) -> None:
         if self.fails_after is not None:
             if self.fails_after == 0:
                 raise PowerLoss
             self.fails_after -= 1
-        self.steps += 1

@@ -25,6 +25,7 @@ from agent.runtime.redis.interfaces import (
     Wait,
 )
 from agent.runtime.redis.stats import TierStats
+from tests.harness.redis.leases import split
 
 FLOOR = TOMBSTONE | NEGATIVE
 
@@ -65,7 +66,7 @@ class MemoryTier:
         now_ms = int(self._wall_s() * 1000)
         lease_ms = min(lease_ms, layout.LEASE_MS_MAX)
         value = self._value(key)
-        held, until_ms, record = layout.split(value or b"")
+        held, until_ms, record = split(value or b"")
         rank = layout.rank(record)
         if rank is None:
             record = b""
@@ -82,7 +83,7 @@ class MemoryTier:
 
     async def release(self, key: Key, token: int) -> bool:
         self._check(writes=True)
-        held, _, record = layout.split(self._value(key) or b"")
+        held, _, record = split(self._value(key) or b"")
         if held != token:
             return False
         self._settle(key, record)
@@ -95,7 +96,7 @@ class MemoryTier:
         rank = layout.rank(record)
         if rank is None:
             raise ValueError("not a record")
-        held, _, found = layout.split(self._value(key) or b"")
+        held, _, found = split(self._value(key) or b"")
         there = layout.rank(found)
         if there is None:
             found = b""
@@ -124,7 +125,7 @@ class MemoryTier:
     async def delete(self, key: Key, tombstone: bytes, ttl_ms: int) -> Stored | Older:
         answer = await self.put(key, tombstone, ttl_ms)
         assert isinstance(answer, Stored | Older)
-        held, _, record = layout.split(self._value(key) or b"")
+        held, _, record = split(self._value(key) or b"")
         if held:
             self._settle(key, record)
         return answer

@@ -35,20 +35,18 @@ def test_reopened_log_keeps_entries_and_id(tmp_path: Path) -> None:
 
 
 def test_batches_share_syncs(tmp_path: Path) -> None:
-    async def main() -> tuple[Wal, int]:
+    async def main() -> Wal:
         wal, _ = opened(tmp_path / "log", WalConfig())
         heard = RecordingWalHost()
         wal.start(heard)
         for number in range(1, 1001):
             wal.persist(batch(number, number))
         await heard.until_stored(1000)
-        syncs = wal._folder.syncs
         await wal.close()
-        return wal, syncs
+        return wal
 
-    wal, syncs = asyncio.run(main())
-    assert wal.stats.persists == 1000
-    assert syncs < 200, "the thread writes what has been queued while it was busy in one write"
+    wal = asyncio.run(main())
+    assert 0 < wal.stats.writes < 200, "the thread writes what has been queued while it was busy in one write"
     close(opened(tmp_path / "log")[0])
 
 

@@ -53,13 +53,6 @@ def test_a_full_counter_carries_into_the_milliseconds() -> None:
     assert clock.tick(1000) == hybrid.make(1001, 0)
 
 
-def test_clock_rollback_is_visible() -> None:
-    clock = HybridClock()
-    clock.tick(10_000)
-    assert clock.ahead_ms(10_000) == 0
-    assert clock.ahead_ms(4_000) == 6_000
-
-
 @given(st.lists(st.integers(0, hybrid.STAMP_MAX), min_size=2, max_size=2))
 def test_the_encoding_sorts_as_the_stamps_do(stamps: list[int]) -> None:
     a, b = stamps

@@ -11,14 +11,17 @@ from hypothesis import strategies as st
 
 from agent.core.objects.version import Version, encode
 from agent.runtime.redis import layout
-from agent.runtime.redis.scripts import ORDER
+from agent.runtime.redis.scripts import _COMMON
 from tests.harness.budget import examples
+from tests.harness.redis.leases import split
 from tests.harness.redis.memory_tier import MemoryTier
 from tests.harness.redis.servers import RedisServer
 from tests.harness.redis.tiers import new_key, record
 
 pytestmark = pytest.mark.xdist_group("redis tiers")
 
+ORDER = _COMMON + "return above(ARGV[1], ARGV[2])"
+"""Compares two records' ranks: 1, 0 or -1."""
 STAMPS = st.one_of(
     st.integers(1, (1 << 64) - 1),
     st.sampled_from([1, (1 << 32) - 1, 1 << 32, (1 << 53) - 1, 1 << 53, (1 << 53) + 1, (1 << 63) - 1, 1 << 63, (1 << 64) - 1]),
@@ -66,14 +69,14 @@ def test_newest_write_wins_in_any_order(order: list[int]) -> None:
 @given(st.binary(max_size=80))
 def test_arbitrary_bytes_have_a_rank_or_none(octets: bytes) -> None:
     layout.rank(octets)
-    token, until_ms, rest = layout.split(octets)
+    token, until_ms, rest = split(octets)
     assert octets.endswith(rest) and (token or until_ms or rest == octets or octets[:1] == b"\xd1")
 
 
 @given(VERSIONS, st.integers(1, (1 << 64) - 1), st.integers(0, (1 << 64) - 1))
 def test_lease_is_distinguished_from_its_record(version: Version, token: int, until_ms: int) -> None:
     behind = record(version)
-    assert layout.split(layout.leased(token, until_ms, behind)) == (token, until_ms, behind)
+    assert split(layout.leased(token, until_ms, behind)) == (token, until_ms, behind)
     assert layout.record_in(layout.leased(token, until_ms, behind)) == behind
     assert layout.record_in(layout.leased(token, until_ms, b"")) is None
     assert behind[4:].startswith(encode(version))

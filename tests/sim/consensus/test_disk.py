@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from agent.tools.sim.disk import SECTOR, DiskConfig, SimDisk
+from agent.tools.sim.disk import SECTOR, SimDisk
 
 
 def test_writes_read_back_and_holes_are_zero() -> None:
@@ -65,20 +65,6 @@ def test_rename_is_atomic_and_durable_after_directory_sync() -> None:
         disk.crash()
         seen.add((seed % 2, disk.read("state")))
     assert seen == {(0, b"old"), (0, b"new"), (1, b"new")}
-
-
-def test_disks_can_be_slow_and_can_lie() -> None:
-    disk = SimDisk(Random(1), DiskConfig(slow_share=1.0, slow_s=3.0, lying_share=1.0))
-    disk.append("log", b"data" * 300)
-    assert disk.fsync("log") == 3.0
-    disk.fsync_folder()
-    lost = 0
-    for _ in range(20):
-        disk.append("log", b"more" * 300)
-        disk.fsync("log")
-        disk.crash()
-        lost += len(disk.read("log")) < 1200
-    assert lost or disk.crashes == 20
 
 
 def test_same_seed_gives_the_same_history() -> None:

@@ -178,8 +178,7 @@ def test_command_footprints() -> None:
         (BarrierEnter(b"a", 1, 1), None),
         (Tick(), None),
     ]:
-        assert registry.footprint(encode_command(command)) == keys, command
-    assert registry.footprint(b"\xc1") is None and registry.footprint(b"\x91\xa1\xff") is None
+        assert registry.footprint_of(command) == keys, command
     assert registry.commutes(encode_command(CounterAdd(b"a", 1, False)))
     assert not registry.commutes(encode_command(CounterAdd(b"a", 1)))
     assert not registry.commutes(encode_command(Put(b"a", b""))) and not registry.commutes(b"\xc1")

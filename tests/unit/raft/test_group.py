@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from agent.consensus.raft import wire
-from agent.consensus.raft.config import RaftConfig, validate
+from agent.consensus.raft.config import RaftConfig
 from agent.consensus.raft.core import Raft
 from agent.consensus.replica import io
 from agent.consensus.replica.log import COMMAND, Entry, Members, Peer, Recovered, SnapshotMeta
@@ -130,8 +130,3 @@ def test_unelectable_member_forgets_a_lost_leader() -> None:
     again = table.elect()
     table.run(1.0)
     assert {table.raft[one].leader for one in (full, 9)} == {again.me}
-
-
-def test_invalid_configurations_are_rejected() -> None:
-    assert validate(RaftConfig()) == []
-    assert len(validate(RaftConfig(heartbeat_s=0.5, clock_drift=0.7, max_inflight=0, max_batch_bytes=9 << 20))) == 4

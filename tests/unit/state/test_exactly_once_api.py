@@ -71,7 +71,7 @@ def test_expired_agent_session_is_replaced(rig: StateRig) -> None:
     assert rig.json("POST", "/v1/counters/c", {}) == {"value": 2}
     wait_until(lambda: rig.run(lambda: 1 not in rig.machine.sessions.table), "the first session's end")
     assert rig.json("POST", "/v1/counters/c", {}) == {"value": 3}
-    assert rig.run(lambda: rig.api.stats.own_sessions) == 2
+    assert rig.run(lambda: len(rig.machine.sessions.table)) == 1, "a new session has replaced it"
 
 
 def test_where_no_session_can_be_opened_the_commands_are_refused(rig: StateRig) -> None:

@@ -5,7 +5,6 @@ from typing import Final, NamedTuple
 POLICY_VIOLATION: Final = 1008
 SERVICE_RESTART: Final = 1012
 _FINAL: Final = 0x80
-_OPCODE: Final = 0x0F
 _CONTROL: Final = 0x08
 _TEXT: Final = 0x1
 _CLOSE: Final = 0x8
