@@ -2,6 +2,7 @@
 
 from typing import Final
 
+from agent.core.text import plural
 from agent.tools.demo.fleet import Fleet
 from agent.tools.demo.layout import FleetLayout
 from agent.tools.demo.services import NEXT, SHOP, TAVERN
@@ -18,10 +19,10 @@ def screen(fleet: Fleet, command: str) -> str:
     pids = {part.name: part.pid for part in fleet.parts}
     kinds = {part.kind for part in fleet.parts}
     regions = len({member.region for member in plan.members})
-    heads = _count(len(plan.coordinators), "coordinator")
+    heads = plural(len(plan.coordinators), "coordinator")
     lines = [
         "",
-        f"{_count(len(plan.members), 'agent')} in {_count(regions, 'region')}, an application beside each, {heads}",
+        f"{plural(len(plan.members), 'agent')} in {plural(regions, 'region')}, an application beside each, {heads}",
         "",
         f"  console      http://{console}/",
         f"  health       {command} fleet status{where}",
@@ -67,7 +68,3 @@ def _faults(plan: FleetLayout) -> list[str]:
         faults.append((f"cut the link from eu to us: {effect}", f"POST http://{plan.link}/cut", f"POST http://{plan.link}/heal"))
     # No trailing comments: an interactive zsh would pass them to the command.
     return [line for effect, start, undo in faults for line in (f"  {effect}", f"    curl -X {start}", f"    curl -X {undo}")]
-
-
-def _count(number: int, what: str) -> str:
-    return f"{number} {what}{'' if number == 1 else 's'}"
