@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from agent.coordinator.store.interfaces import COMMIT_KEYS_MAX, VALUE_BYTES_MAX, Change, Compacted, Conflict, Store, TermOver, TooLarge
+from agent.coordinator.store.interfaces import COMMIT_KEYS_MAX, VALUE_BYTES_MAX, Conflict, Store, TermOver, TooLarge
 from tests.harness.coordinator.store import BACKENDS, Backend
 
 WAIT_S = 60
@@ -38,17 +38,6 @@ async def opened(backend: Backend, count: int = 1) -> AsyncIterator[Any]:
     finally:
         for store in stores:
             await store.close()
-
-
-async def taken(store: Store, prefix: str, after: int, count: int) -> list[Change]:
-    """The next changes that a watch gives."""
-    found: list[Change] = []
-    async with asyncio.timeout(WAIT_S):
-        async for change in store.watch(prefix, after):
-            found.append(change)
-            if len(found) == count:
-                break
-    return found
 
 
 def test_committed_keys_are_read_and_listed_in_order(backend: Backend) -> None:
@@ -133,38 +122,6 @@ def test_limits_are_checked_before_commit(backend: Backend) -> None:
             half = [f"k{number}" for number in range(COMMIT_KEYS_MAX // 2)]
             await store.commit(dict.fromkeys(half, b""), expect=dict.fromkeys(half, 0))
             assert len((await store.list("k"))[0]) == len(half)
-
-    run(test)
-
-
-def test_watch_delivers_each_change_once_in_order(backend: Backend) -> None:
-    async def test() -> None:
-        async with opened(backend, 2) as (store, other):
-            start = await store.commit({"w/0": b"before"})
-            first = await store.commit({"w/1": b"1", "w/2": b"2", "v": b"no"})
-            watching = asyncio.create_task(taken(other, "w/", start, 5))
-            second = await store.commit({"w/3": b"3"}, ["w/1", "v"])
-            third = await store.commit({"w/3": b"4"})
-            found = await watching
-            assert [change.revision for change in found] == [first, first, second, second, third]
-            assert {(change.key, change.value) for change in found[:2]} == {("w/1", b"1"), ("w/2", b"2")}
-            assert {(change.key, change.value) for change in found[2:4]} == {("w/1", None), ("w/3", b"3")}
-            assert found[4] == Change("w/3", b"4", third)
-
-    run(test)
-
-
-def test_watch_reports_a_gap(backend: Backend) -> None:
-    async def test() -> None:
-        async with opened(backend) as store:
-            start = await store.commit({"w/0": b"0"})
-            await store.commit({"w/0": b"missed"})
-            await backend.forget(store)
-            with pytest.raises(Compacted):
-                await taken(store, "w/", start, 1)
-            _, revision = await store.list("w/")
-            change = await store.commit({"w/1": b"1"})
-            assert await taken(store, "w/", revision, 1) == [Change("w/1", b"1", change)]
 
     run(test)
 

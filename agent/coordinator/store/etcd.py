@@ -3,22 +3,18 @@
 import asyncio
 import base64
 import time
-from collections.abc import AsyncIterator, Collection, Mapping
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 from agent.coordinator.config import CoordinatorStore
 from agent.coordinator.store.etcd_client import EtcdClient, coded, end_of
-from agent.coordinator.store.interfaces import TERM_TTL_S, Change, Compacted, Entry, StoreError, Term
+from agent.coordinator.store.interfaces import TERM_TTL_S, Entry, StoreError, Term
 from agent.coordinator.store.remote import RemoteStore
-from agent.core.backoff import Backoff
 
 PAGE: Final = 1000
 KEEPS: Final = 4
 """Lease renewals per TTL."""
-PAUSE_S: Final = 0.1
-PAUSE_S_MAX: Final = 2.0
-"""Maximum backoff before a watch reconnects."""
 
 
 class GrantedLease(NamedTuple):
@@ -127,27 +123,6 @@ class EtcdStore(RemoteStore[GrantedLease]):
             return int(result["header"]["revision"]), {}
         items = [response["response_range"].get("kvs") for response in result["responses"]]
         return 0, {key: int(item[0]["mod_revision"]) if item else 0 for key, item in zip(wanted, items, strict=True)}
-
-    async def watch(self, prefix: str, after: int) -> AsyncIterator[Change]:
-        create = {"key": coded(self._data + prefix), "range_end": end_of(self._data + prefix)}
-        backoff = Backoff(PAUSE_S, PAUSE_S_MAX)
-        while True:
-            async for result in self._gateway.watch({**create, "start_revision": str(after + 1)}):
-                if int(result.get("compact_revision", 0)):
-                    raise Compacted(
-                        f"etcd has compacted changes before revision {result['compact_revision']}; the last one seen was {after}"
-                    )
-                if result.get("canceled"):
-                    break
-                events = result.get("events", [])
-                for event in events:
-                    item = event["kv"]
-                    value = None if event.get("type") == "DELETE" else base64.b64decode(item.get("value", ""))
-                    yield Change(self._name(item), value, int(item["mod_revision"]))
-                if events:  # a revision's events arrive together
-                    after = int(events[-1]["kv"]["mod_revision"])
-                    backoff.reset()
-            await asyncio.sleep(backoff.next_s())
 
     async def _grant(self) -> GrantedLease:
         sent_at = time.monotonic()

@@ -2,7 +2,6 @@
 
 import base64
 import time
-from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 from typing import Any, Final
@@ -16,9 +15,6 @@ from agent.runtime.http_client import client_session
 from agent.runtime.outbound_http import MeshConnector
 from agent.runtime.transport.cert_reload import ClientFiles
 
-SILENCE_S: Final = 15.0
-"""A watch that is idle for this long reconnects, since the member may have stalled."""
-LINE_BYTES_MAX: Final = 16 * 1024 * 1024
 CONNECT_S: Final = 1.0
 _NOT_APPLIED: Final = ("no leader", "too many requests", "etcdserver: not capable", "server stopped", "mvcc: database space exceeded")
 """Errors that guarantee nothing was applied (etcd's `rpctypes`). Any other leaves the outcome unknown."""
@@ -134,31 +130,6 @@ class EtcdClient:
             return Path(self._config.password_file).read_text(encoding="utf-8").strip() if self._config.password_file else ""
         except OSError as error:
             raise StoreUnavailable(f"coordinator.store.password_file cannot be read: {error}") from None
-
-    async def watch(self, create: dict[str, Any]) -> AsyncIterator[dict[str, Any]]:
-        """Yield the results of one watch stream until it ends, times out or fails to connect."""
-        url = self._config.endpoints[self._at]
-        timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_S, sock_read=SILENCE_S)
-        # With `hasleader`, a member that loses its leader ends the watch instead of stalling.
-        try:
-            headers = {**await self._headers(url, timeout), "Grpc-Metadata-hasleader": "true"}
-            async with self._post(f"{url}/v3/watch", json={"create_request": create}, headers=headers, timeout=timeout) as response:
-                rest = b""
-                async for chunk in response.content.iter_any():
-                    *lines, rest = (rest + chunk).split(b"\n")
-                    for line in lines:
-                        found = msgspec.json.decode(line, type=dict[str, Any])
-                        problem = str(found.get("error") or found.get("result", {}).get("cancel_reason", ""))
-                        if any(text in problem for text in (*_TOKEN, "permission denied")):  # how a watch reports a stale token
-                            self._token = ""
-                        if "result" not in found:
-                            self._next(url)
-                            return
-                        yield found["result"]
-                    if len(rest) > LINE_BYTES_MAX:
-                        return
-        except (aiohttp.ClientError, TimeoutError, msgspec.DecodeError, StoreUnavailable):
-            self._next(url)
 
 
 def _text(value: Any) -> str:

@@ -1,21 +1,18 @@
 """Storage backend for a Pilotfish consensus group, reached through the SDK and a local or remote state API."""
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping
-from typing import Any, Final, TypeVar
+from collections.abc import Awaitable, Callable, Collection, Mapping
+from typing import Any, TypeVar
 
 from agent.coordinator.config import UNAUTHENTICATED_STORE_TOKEN
-from agent.coordinator.store.interfaces import TERM_TTL_S, Change, Compacted, Entry, OutcomeUnknown, StoreUnavailable, Term, TooLarge
+from agent.coordinator.store.interfaces import TERM_TTL_S, Entry, OutcomeUnknown, StoreUnavailable, Term, TooLarge
 from agent.coordinator.store.remote import RemoteStore
 from pilotfish import AgentUnreachable, AsyncSidecar, Credentials, SidecarError, Unavailable
-from pilotfish import Compacted as HistoryGone
 from pilotfish import OutcomeUnknown as Unheard
 from pilotfish.leases import Lease
 from pilotfish.types import to_json
 
 T = TypeVar("T")
-SILENCE_S: Final = 15.0
-"""A watch that is idle for this long moves to the next agent, if there is one."""
 
 
 class GroupTerm(Term):
@@ -85,24 +82,6 @@ class GroupStore(RemoteStore[Lease]):
             return int(response["revision"]), {}
         gets = [result["get"] for result in response["results"]]
         return 0, {key: int(item["mod_revision"]) if item else 0 for key, item in zip(wanted, gets, strict=True)}
-
-    async def watch(self, prefix: str, after: int) -> AsyncIterator[Change]:
-        start = len(self._data)
-        at = self._at
-        while True:
-            watch = self._sidecars[at].kv.watch(self._data + prefix, after=after)
-            try:
-                while True:
-                    async with asyncio.timeout(SILENCE_S if len(self._sidecars) > 1 else None):
-                        event = await anext(watch)
-                    yield Change(event.item.key.decode()[start:], event.item.value if event.kind == "put" else None, event.revision)
-                    after = watch.revision or after  # advances only after all of a revision's events are delivered
-            except TimeoutError:
-                at = (at + 1) % len(self._sidecars)  # the agent may be gone, and the SDK would keep waiting for it
-            except HistoryGone as error:
-                raise Compacted(str(error)) from None
-            finally:
-                await watch.close()
 
     async def _grant(self) -> Lease:
         return await self._try(lambda sidecar: sidecar.leases.grant(TERM_TTL_S))

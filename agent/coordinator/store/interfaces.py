@@ -4,7 +4,7 @@ Keys are paths (`shards/web/map`) and values are bytes. Every commit increases t
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Collection, Mapping
+from collections.abc import Collection, Mapping
 from typing import Final, Protocol
 
 from msgspec import Struct
@@ -24,14 +24,6 @@ class Entry(Struct, frozen=True):
 
     key: str
     value: bytes
-    revision: int
-
-
-class Change(Struct, frozen=True):
-    """A watch event. A `value` of None is a deletion. Changes in one commit share a revision."""
-
-    key: str
-    value: bytes | None
     revision: int
 
 
@@ -58,10 +50,6 @@ class Conflict(StoreError):
 
 class TermOver(StoreError):
     """The commit's term has ended and nothing changed. The caller is no longer the leader."""
-
-
-class Compacted(StoreError):
-    """The requested revision has been compacted. List again, then watch from the listing's revision."""
 
 
 class TooLarge(StoreError):
@@ -109,9 +97,6 @@ class Store(Protocol):
         `expect` maps keys to their required revisions (0 for absent). `term`, if given, must still be current. Raises Conflict, TermOver,
         TooLarge, StoreUnavailable or OutcomeUnknown.
         """
-
-    def watch(self, prefix: str, after: int) -> AsyncIterator[Change]:
-        """Yield each change under the prefix after that revision, once and in order, across reconnects. Raises Compacted."""
 
     async def campaign(self, name: str, candidate: str) -> Term:
         """Campaign for leadership and return when elected. Outlasts store outages; cancel it to withdraw."""

@@ -1,22 +1,9 @@
 """In-memory storage backend, for tests and for a single replica without durability."""
 
 import asyncio
-from collections import deque
-from collections.abc import AsyncIterator, Collection, Mapping
-from typing import Final
+from collections.abc import Collection, Mapping
 
-from agent.coordinator.store.interfaces import Change, Compacted, Conflict, Entry, Term, TermOver, check_commit
-
-HISTORY_MAX: Final = 65_536
-"""Number of changes retained for watches."""
-HISTORY_BYTES_MAX: Final = 1024 * 1024
-"""The size of those changes. The latest commit's are retained whatever their size."""
-CHANGE_BYTES: Final = 200
-"""Approximate overhead per change."""
-
-
-def _size(change: Change) -> int:
-    return CHANGE_BYTES + len(change.key) + len(change.value or b"")
+from agent.coordinator.store.interfaces import Conflict, Entry, Term, TermOver, check_commit
 
 
 class MemoryTerm(Term):
@@ -29,19 +16,15 @@ class MemoryTerm(Term):
 
 
 class MemoryStore:
-    """Keeps `history_max` changes for watches. `terms_after` must exceed any term that agents remember from an earlier process."""
+    """`terms_after` must exceed any term that agents remember from an earlier process."""
 
-    def __init__(self, history_max: int = HISTORY_MAX, terms_after: int = 0) -> None:
+    def __init__(self, terms_after: int = 0) -> None:
         self.revision = 0
         self._entries: dict[str, Entry] = {}
-        self._changes: deque[Change] = deque()
-        self._history_max = history_max
-        self._history_bytes = 0
-        self._compacted = 0
         self._terms: dict[str, MemoryTerm] = {}
         self._numbers = terms_after
-        self._changed = asyncio.Event()
-        """Set and replaced on every change."""
+        self._term_ended = asyncio.Event()
+        """Set and replaced whenever a term ends."""
 
     async def get(self, key: str) -> Entry | None:
         return self._entries.get(key)
@@ -66,36 +49,13 @@ class MemoryStore:
         self.revision += 1
         for key, value in puts.items():
             self._entries[key] = Entry(key, value, self.revision)
-            self._retain(Change(key, value, self.revision))
         for key in deletes:
-            if self._entries.pop(key, None) is not None:
-                self._retain(Change(key, None, self.revision))
-        self._notify()
+            self._entries.pop(key, None)
         return self.revision
-
-    def _retain(self, change: Change) -> None:
-        changes = self._changes
-        changes.append(change)
-        self._history_bytes += _size(change)
-        while changes[0].revision < change.revision and (len(changes) > self._history_max or self._history_bytes > HISTORY_BYTES_MAX):
-            oldest = changes.popleft()
-            self._history_bytes -= _size(oldest)
-            self._compacted = oldest.revision
-
-    async def watch(self, prefix: str, after: int) -> AsyncIterator[Change]:
-        while True:
-            if after < self._compacted:
-                raise Compacted(f"changes after revision {after} are no longer kept; the oldest revision is {self._compacted + 1}")
-            upto = self.revision
-            for change in [one for one in self._changes if one.revision > after and one.key.startswith(prefix)]:
-                yield change
-            after = upto
-            if self.revision == upto:
-                await self._changed.wait()
 
     async def campaign(self, name: str, candidate: str) -> Term:
         while name in self._terms:
-            await self._changed.wait()
+            await self._term_ended.wait()
         self._numbers += 1
         term = self._terms[name] = MemoryTerm(self, name, candidate, self._numbers)
         return term
@@ -109,11 +69,8 @@ class MemoryStore:
         term.lost.set()
         if self._terms.get(term.name) is term:
             del self._terms[term.name]
-            self._notify()
-
-    def _notify(self) -> None:
-        changed, self._changed = self._changed, asyncio.Event()
-        changed.set()
+            self._term_ended.set()
+            self._term_ended = asyncio.Event()
 
     async def close(self) -> None:
         for term in list(self._terms.values()):

@@ -5,13 +5,15 @@ python -m tests.harness.coordinator.candidate NAME KIND PREFIX TTL_S ENDPOINT…
 
 import asyncio
 import sys
+from uuid import uuid4
 
 from agent.coordinator.config import CoordinatorStore
 from agent.coordinator.store import etcd, group
 from agent.coordinator.store.interfaces import Store, StoreError, TermOver
 
 LEADER_KEY = "chief"
-KEY = "beat"
+BEATS = "beats/"
+"""Each write has a key of its own, so a listing shows them all."""
 
 
 async def main(name: str, kind: str, prefix: str, ttl_s: str, *endpoints: str) -> None:
@@ -22,7 +24,7 @@ async def main(name: str, kind: str, prefix: str, ttl_s: str, *endpoints: str) -
         term = await store.campaign(LEADER_KEY, name)
         while True:  # even after losing leadership: the store must reject it
             try:
-                await store.commit({KEY: f"{term.number} {name}".encode()}, term=term)
+                await store.commit({BEATS + uuid4().hex: f"{term.number} {name}".encode()}, term=term)
                 await asyncio.sleep(0.005)
             except TermOver:
                 break

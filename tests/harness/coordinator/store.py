@@ -1,6 +1,5 @@
 """Coordinator storage backends for tests. `store()` returns one replica's client."""
 
-import asyncio
 import itertools
 
 import pytest
@@ -13,9 +12,6 @@ from agent.coordinator.store.memory import MemoryStore
 from tests.harness.consensus.group import Group as Agents
 from tests.harness.coordinator.etcd import BINARY, MISSING, Etcd
 from tests.harness.state.sidecar import StateThread
-
-HISTORY = 300
-"""Changes retained by backends that limit history by count."""
 
 
 class Backend:
@@ -42,17 +38,12 @@ class Backend:
         """This backend's arguments for `tests.harness.coordinator.candidate`."""
         raise NotImplementedError
 
-    async def forget(self, store: Store) -> None:
-        """Compact the history so far."""
-        for number in range(HISTORY + 1):
-            await store.commit({"forget": b"%d" % number})
-
 
 class Memory(Backend):
     name = "memory"
 
     def fresh(self) -> None:
-        self._store = MemoryStore(history_max=HISTORY)
+        self._store = MemoryStore()
 
     def store(self, place: str = "") -> Store:
         return self._store
@@ -98,7 +89,6 @@ class Consensus(Backend):
         self._group.__enter__()
         self._group.leader("a")
         agent = self._group.agents["a"]
-        agent.post("/consensus/limits", {"history_events": HISTORY})
         self.place = agent.addresses["api"][0]
         return self
 
@@ -137,11 +127,6 @@ class RealEtcd(Backend):
 
     def words(self, ttl_s: float) -> tuple[str, ...]:
         return ("etcd", self._prefix, str(ttl_s), f"http://{self.place}")
-
-    async def forget(self, store: Store) -> None:
-        await store.commit({"forget": b"1"})
-        revision = await store.commit({"forget": b"2"})  # survives compaction as the key's current value
-        await asyncio.to_thread(self._etcd.compact, revision)
 
 
 BACKENDS: tuple[type[Backend], ...] = (Memory, Consensus, RealEtcd)

@@ -12,10 +12,9 @@ from typing import Any
 import pytest
 
 from agent.coordinator.config import CoordinatorStore
-from agent.coordinator.store import group
 from agent.coordinator.store.etcd import EtcdStore
-from agent.coordinator.store.interfaces import Change, OutcomeUnknown, Store, StoreError, StoreUnavailable
-from tests.harness.coordinator.candidate import KEY, LEADER_KEY
+from agent.coordinator.store.interfaces import OutcomeUnknown, Store, StoreError, StoreUnavailable
+from tests.harness.coordinator.candidate import BEATS, LEADER_KEY
 from tests.harness.coordinator.etcd import BINARY, MISSING, Etcd
 from tests.harness.coordinator.store import Backend, Group, RealEtcd
 from tests.harness.state.sidecar import LossyRelay
@@ -63,19 +62,9 @@ async def settled(store: Store, key: str, value: bytes, revision: int) -> bool:
                     return entry.value == value
 
 
-def test_nothing_is_done_twice_and_a_watch_misses_nothing_while_connections_break(backend: Backend) -> None:
+def test_nothing_is_done_twice_while_connections_break(backend: Backend) -> None:
     async def test(wire: LossyRelay) -> None:
-        store, watcher = backend.store(wire.address), backend.store(wire.address)
-        start = await store.commit({"begin": b""})
-        seen: list[Change] = []
-
-        async def watch() -> None:
-            async for change in watcher.watch("n", start):
-                seen.append(change)
-                if change.value == b"39":
-                    return
-
-        watching = asyncio.create_task(watch())
+        store = backend.store(wire.address)
         revision = 0
         for number in range(40):
             if number % 8 == 3:
@@ -88,28 +77,22 @@ def test_nothing_is_done_twice_and_a_watch_misses_nothing_while_connections_brea
             entry = await store.get("n")
             assert entry is not None and entry.value == b"%d" % number
             revision = entry.revision
-        await watching
-        assert [change.value for change in seen] == [b"%d" % number for number in range(40)]
         assert wire.lost >= 8
-        await asyncio.gather(store.close(), watcher.close())
+        await store.close()
 
     with LossyRelay(backend.place) as wire:
         asyncio.run(asyncio.wait_for(test(wire), 60))
 
 
 @pytest.mark.slow
-def test_store_fails_over_to_another_agent(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(group, "SILENCE_S", 0.3)
-
+def test_store_fails_over_to_another_agent() -> None:
     async def test(state: Group, gone: LossyRelay) -> None:
         store = state.stores(gone.address, state.place)
         assert await settled(store, "x", b"1", 0)
         revision = await revision_of(store, "x")
-        watching = asyncio.create_task(anext(store.watch("x", revision)))  # type: ignore[arg-type]
-        await asyncio.sleep(0)
         await asyncio.to_thread(gone.close)
         assert await settled(store, "x", b"2", revision)
-        assert (await watching).value == b"2"
+        assert await revision_of(store, "x") > revision
         await store.close()
 
     with Group() as state, LossyRelay(state.place) as gone:
@@ -131,9 +114,6 @@ def test_etcd_authentication(tmp_path: Path) -> None:
         term = await store.campaign("chief", "a")
         store._gateway._token = "forgotten.1"  # as after a restart of etcd
         assert await store.commit({"x": b"2"}, expect={"x": revision}, term=term) > revision
-        async for change in store.watch("x", revision):
-            assert change.value == b"2"
-            break
         await term.resign()
         await asyncio.gather(store.close(), wrong.close())
 
@@ -152,22 +132,12 @@ def test_one_member_of_three_may_stop_at_any_time() -> None:
     async def test(etcd: Etcd) -> None:
         store = EtcdStore(CoordinatorStore(kind="etcd", endpoints=tuple(etcd.urls), timeout=6.0))
         term = await store.campaign("chief", "a")
-        revision = await store.commit({"x": b"0"}, term=term)
-        seen: list[bytes | None] = []
-
-        async def watch() -> None:
-            async for change in store.watch("x", revision):
-                seen.append(change.value)
-
-        watching = asyncio.create_task(watch())
+        await store.commit({"x": b"0"}, term=term)
         for number, kind in ((0, signal.SIGSTOP), (1, signal.SIGKILL)):
             etcd.signal(number, kind)
             assert await settled(store, "x", b"%d" % (number + 1), await revision_of(store, "x"))
             if kind == signal.SIGSTOP:
                 etcd.signal(number, signal.SIGCONT)
-        await until(lambda: len(seen) == 2)
-        assert seen == [b"1", b"2"]
-        watching.cancel()
         await store.close()
 
     if BINARY is None:
@@ -187,14 +157,15 @@ def test_one_candidate_leads_and_old_leaders_are_fenced(backend: Backend) -> Non
 
     async def test() -> None:
         store = backend.store()
-        start = await store.commit({"begin": b""})
         beats: list[tuple[int, str]] = []
 
-        async def watch() -> None:
-            async for change in store.watch(KEY, start):
-                assert change.value is not None
-                number, name = change.value.decode().split()
-                beats.append((int(number), name))
+        async def read_beats() -> None:
+            """Keep `beats` equal to all writes so far, in the order of their commits."""
+            while True:
+                entries, _ = await store.list(BEATS)
+                written = [entry.value.decode().split() for entry in sorted(entries, key=lambda entry: entry.revision)]
+                beats[:] = [(int(number), name) for number, name in written]
+                await asyncio.sleep(0.05)
 
         async def another(than: set[str]) -> str:
             """Wait until another candidate leads and writes."""
@@ -202,7 +173,7 @@ def test_one_candidate_leads_and_old_leaders_are_fenced(backend: Backend) -> Non
             assert (await store.leader(LEADER_KEY))[0] == beats[-1][1]
             return beats[-1][1]
 
-        watching = asyncio.create_task(watch())
+        reading = asyncio.create_task(read_beats())
         first = await another(set())
         processes[first].send_signal(signal.SIGSTOP)
         second = await another({first})
@@ -211,7 +182,7 @@ def test_one_candidate_leads_and_old_leaders_are_fenced(backend: Backend) -> Non
         third = await another({second})
         count = len(beats)
         await until(lambda: len(beats) > count + 50)  # both of those that are left have had their chance
-        watching.cancel()
+        reading.cancel()
         assert [number for number, _ in beats] == sorted(number for number, _ in beats)
         assert len(set(beats)) == len({number for number, _ in beats}) == 3 and beats[-1][1] == third
         await store.close()

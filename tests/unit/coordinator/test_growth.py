@@ -11,8 +11,7 @@ from agent.coordinator.fleet import Fleet
 from agent.coordinator.part import Context
 from agent.coordinator.shards.assigner import MAPS, ShardsPart
 from agent.coordinator.shards.policy import ShardPolicy
-from agent.coordinator.store.interfaces import Compacted
-from agent.coordinator.store.memory import HISTORY_BYTES_MAX, MemoryStore
+from agent.coordinator.store.memory import MemoryStore
 from agent.core.control.messages import VERSION, Heartbeat, Leave, Register
 from agent.core.control.report_delta import DeltaEncoder
 from tests.sim.loop import SimulatedLoop
@@ -85,15 +84,3 @@ def test_a_set_with_a_policy_is_never_replaced(leader):
     leader.leave("carts")
     leader.join("lore")
     assert leader.stored_sets() == ["carts"]
-
-
-def test_memory_store_drops_overwritten_values_by_size():
-    async def scenario():
-        store = MemoryStore()
-        for _ in range(20):
-            await store.commit({"map": bytes(HISTORY_BYTES_MAX // 10)})
-        assert (await anext(store.watch("", after=11))).revision == 12
-        with pytest.raises(Compacted):
-            await anext(store.watch("", after=10))
-
-    asyncio.run(scenario())
