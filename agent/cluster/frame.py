@@ -8,6 +8,7 @@ processed: gossip has its own versions, and clock skew must not lose an invalida
 
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
 from agent.core.clocks.hybrid import STAMP_BYTES, ClockTooFarAheadError, HybridClock, decode, encode, physical_ms
@@ -27,7 +28,6 @@ class FrameCodec:
         self.clock = HybridClock()
         self.wall_ms = wall_ms
         self._ahead: deque[int] = deque([0], maxlen=SKEW_WINDOW)
-        self.last_error = ""
 
     def now(self) -> int:
         """Return a timestamp for a local event."""
@@ -42,10 +42,8 @@ class FrameCodec:
         if len(frame) < HEAD_BYTES:
             raise ValueError("a frame ends early")
         stamp, wall = decode(frame[1:HEAD_BYTES]), self.wall_ms()
-        try:
+        with suppress(ClockTooFarAheadError):  # the clock counts it
             self.clock.receive(stamp, wall, source)
-        except ClockTooFarAheadError as error:
-            self.last_error = str(error)
         self._ahead[-1] = max(self._ahead[-1], physical_ms(stamp) - wall)
         return frame[0], frame[HEAD_BYTES:]
 

@@ -507,7 +507,6 @@ class ClusterNode(ClusterState):
             self.gateway.on_lan_invalidation(Invalidation(self.name, generation, sequence, kind, soft, host, value))
 
     def _refuse(self, text: str) -> None:
-        self.stats.refused += 1
         self.log.warning("cluster_gossip_refused", text=text)
 
     def _count_fault(self) -> None:

@@ -32,10 +32,6 @@ class Row(Struct, frozen=True):
     def zone(self) -> str:
         return self.profile.zone
 
-    @property
-    def tags(self) -> dict[str, str]:
-        return self.profile.tags
-
 
 def row(node: NodeState, since_s: float, rtt_s: float) -> Row:
     host, port = place_of(node.address, node.port)

@@ -11,8 +11,6 @@ class ClusterStats:
         self._cluster = cluster
         self.marked_stale = 0
         """Times that the cache was marked stale because invalidations were lost."""
-        self.refused = 0
-        """Local facts rejected for exceeding a limit."""
         self.bad_frames = 0
         self.faults = 0
         """Unexpected exceptions outside the protocol cores."""

@@ -7,7 +7,6 @@ from typing import Final
 import msgspec
 
 from agent.control.client import ControlClient
-from agent.core.models.forest import Forest
 from agent.core.models.spec import BATCH_MAX, Model, ModelSpec, Sample, SampleBatch
 
 UNSUPERVISED_S: Final = 60.0
@@ -31,11 +30,6 @@ class ModelClient:
         """The active version, or None while the rules decide."""
         lease_until = self._control.lease_until
         return self._model if lease_until > 0 and monotonic() < lease_until + UNSUPERVISED_S else None
-
-    @property
-    def forest(self) -> Forest | None:
-        model = self.model
-        return model.forest if model is not None else None
 
     def record(self, features: tuple[float, ...], label: float, rules: tuple[float, ...], at: float | None = None) -> None:
         """Offer a sample. Each report carries a uniform selection of at most `BATCH_MAX` (reservoir sampling)."""

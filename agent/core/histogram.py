@@ -21,15 +21,6 @@ class Histogram:
     def count(self) -> int:
         return sum(self.buckets)
 
-    def quantile(self, share: float) -> float:
-        """Return an upper bound of the quantile: 0 without samples, or infinity above the last bound."""
-        wanted, seen = share * self.count, 0
-        for bound, count in zip((*self.bounds, float("inf")), self.buckets, strict=True):
-            seen += count
-            if seen >= wanted and seen:
-                return bound
-        return 0.0
-
     def cumulative(self) -> list[tuple[str, float]]:
         """Return Prometheus-style (upper bound, cumulative count) pairs."""
         so_far = 0

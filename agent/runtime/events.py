@@ -62,10 +62,6 @@ class EventRing:
         for wake in self._wakes:
             wake.set()
 
-    def recent(self, count: int) -> list[dict[str, Any]]:
-        """Return the latest events, oldest first."""
-        return list(self._events)[-count:] if count > 0 else []
-
     def after(self, number: int) -> list[dict[str, Any]]:
         """Return a batch of events after `number`. Raises Overtaken if the next one was dropped."""
         oldest = self.newest - len(self._events) + 1

@@ -83,7 +83,6 @@ class Channel:
         self._down: set[str] = set()
         """Disconnected peers whose last connection attempt failed."""
         self._breakers: dict[str, CircuitBreaker] = {}
-        self.unreadable = 0
 
     async def start(self, place: Place) -> None:
         """Listen. Raises OSError if the address is in use."""
@@ -228,7 +227,6 @@ class Channel:
             try:
                 message = decode(frame.payload)
             except Unreadable:
-                self.unreadable += 1
                 continue
             if isinstance(message, PeerRequest):
                 self._serve(peer, message, lambda response, peer=peer, number=message.number: self._reply(peer, number, response))  # type: ignore[misc]

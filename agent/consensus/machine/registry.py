@@ -129,11 +129,6 @@ class Registry:
             self.by_structure[command.structure] = command
         self._envelopes = self._commands = None
 
-    @property
-    def tags(self) -> tuple[str, ...]:
-        """The supported command tags, sorted. Members compare them before proposing a new command type."""
-        return tuple(sorted(self.commands))
-
     def envelopes(self) -> Any:
         """Return a decoder for complete envelopes: (time_ms, session, request, acked, command)."""
         if self._envelopes is None:
@@ -163,14 +158,6 @@ class Registry:
         if isinstance(command, Idempotent):
             return None
         return self.by_structure[type(command)].keys(command)
-
-    def commutes(self, command: bytes) -> bool:
-        """Whether the command may be reordered with other commutative commands of its type on the same keys."""
-        try:
-            decoded = self.decode(command)
-        except UNREADABLE:
-            return False
-        return self.by_structure[type(decoded)].commutes(decoded)
 
     def _union(self) -> Any:
         structures = tuple(self.by_structure)

@@ -37,7 +37,6 @@ class Counters:
         self.ignored = 0
         """Stale or irrelevant messages."""
         self.reads = 0
-        self.fast_decided = 0
         self.fast_records = 0
         """Fast path commands received as leader."""
         self.fast_refused = 0

@@ -47,11 +47,6 @@ class RaftLog:
         return self.entries[-1].term if self.entries else self.offset_term
 
     @property
-    def members(self) -> Members:
-        """The latest membership, which takes effect as soon as it is appended (4.1)."""
-        return self.configs[-1][1]
-
-    @property
     def members_index(self) -> int:
         return self.configs[-1][0]
 

@@ -25,7 +25,6 @@ class Membership:
         self._context = context
         self._replication = replication
         self._append = append
-        self.why = ""
 
     def begin(self) -> None:
         self._begin_rounds()

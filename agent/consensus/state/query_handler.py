@@ -91,10 +91,6 @@ class QueryHandler:
         self._routes[LEASE_INFO.label] = LEASE_INFO
         self._held: set[_HeldQuery] = set()
 
-    @property
-    def held(self) -> int:
-        return len(self._held)
-
     def serve(self, data: bytes, respond: Callable[[bytes], None]) -> Callable[[], None] | None:
         """Respond now, or hold the query and return a function that drops it. Raises ValueError if it is malformed."""
         machine = self._api.service.machine

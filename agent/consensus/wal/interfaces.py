@@ -35,7 +35,6 @@ class WalStats:
         self.full = 0
         """How often the disk became full."""
         self.bad_snapshots = 0
-        self.segments = 0
         self.log_bytes = 0
         self.snapshot_bytes = 0
         """Size of the newest snapshot."""

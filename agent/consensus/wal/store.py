@@ -60,7 +60,6 @@ class Wal:
             lambda error: self._call_on_loop(partial(self._on_failed, error)),
         )
         self._snapshots = Snapshots(path, opened.log.group, opened.snapshots, config, self.stats, log, self._call_on_loop)
-        self.stats.segments = len(opened.log.segments)
         self.stats.log_bytes = opened.log.bytes_on_disk
         self.stats.snapshot_bytes = opened.snapshots[0].size if opened.snapshots else 0
         self._log_recovery(opened)

@@ -120,7 +120,6 @@ class Writer:
                 return
         if full:
             self._on_storage(writable=True, why="")
-        self._stats.segments = len(self._log.segments)
         self._stats.log_bytes = self._log.bytes_on_disk
         numbers = [batch.number for batch in batches if isinstance(batch, Persist)]
         if numbers:

@@ -142,15 +142,5 @@ class PurgeAnswer(Struct, frozen=True):
     missing: tuple[str, ...]
     early: tuple[str, ...] = ()
 
-    @property
-    def text(self) -> str:
-        """A summary, such as ``acked 19 of 20, missing web-7``."""
-        summary = f"acked {self.acked} of {self.total}"
-        if self.missing:
-            summary += f", missing {', '.join(self.missing)}"
-        if self.early:
-            summary += f", without what came before it {', '.join(self.early)}"
-        return summary
-
 
 Effect = SendPacket | Broadcast | SendStream | Changed | NodeForgotten | Apply | MarkStale | Issued | PurgeAnswer

@@ -51,8 +51,6 @@ class Nodes:
         self.limits = limits
         self.own = NodeState(name, generation, now)
         self.by_name: dict[str, NodeState] = {name: self.own}
-        self.refused = 0
-        """Deltas and nodes refused for exceeding a limit."""
         self._live: set[str] = {name}
         self._forgotten: dict[str, tuple[int, float]] = {}
         self._cursor = ""
@@ -184,7 +182,6 @@ class Nodes:
             return []
         state = self.by_name.get(delta.node)
         if not self._within_bounds(state, delta):
-            self.refused += 1
             return []
         if state is None:
             if not self._may_add(delta.node, delta.generation):
@@ -216,7 +213,6 @@ class Nodes:
 
     def _may_add(self, name: str, generation: int) -> bool:
         if len(self.by_name) >= self.limits.nodes_max:
-            self.refused += 1
             return False
         forgotten = self._forgotten.get(name)
         return forgotten is None or generation > forgotten[0] or name in self._live

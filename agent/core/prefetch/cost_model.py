@@ -45,7 +45,6 @@ class Budget:
 
     def __init__(self, fetches_s: float, bytes_s: float, at_once: int) -> None:
         self.fetches_s = fetches_s
-        self.bytes_s = bytes_s
         self.at_once = at_once
         self.in_flight = 0
         fetches_max = max(fetches_s * BURST_S, 1.0) if fetches_s else 0.0

@@ -19,14 +19,12 @@ class RetryBudget:
         """In-flight requests, updated by the cluster."""
         self.spent = 0
         """In-flight retries and hedges."""
-        self.refused = 0
 
     def try_start(self) -> bool:
         """Reserve a slot and return whether one was available."""
         if self.spent < self.at_least or self.spent < self.share * self.active:
             self.spent += 1
             return True
-        self.refused += 1
         return False
 
     def finish(self) -> None:

@@ -41,7 +41,6 @@ class KeySource:
     """Extracts a request's key from the first configured source that has one."""
 
     def __init__(self, places: tuple[str, ...]) -> None:
-        self.places = places
         self._kinds: list[int] = []
         self._names: list[bytes] = []
         self._paths: list[list[bytes]] = []

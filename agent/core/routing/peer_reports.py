@@ -150,9 +150,6 @@ class RemoteLoads:
         report = self._by_address.get(address)
         return report[0] if report is not None else float("-inf")
 
-    def forget(self, address: str) -> None:
-        self._by_address.pop(address, None)
-
     def refresh(self, endpoints: list[Endpoint], now: float) -> None:
         """Recompute `idle_load` for a service's endpoints. Call this about once a second and after reports."""
         fresh: list[tuple[Endpoint, float, float]] = []

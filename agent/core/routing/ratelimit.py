@@ -45,7 +45,6 @@ class Limiter:
         self._held: dict[bytes, int] = {}
         self.waiting: dict[bytes, list[object]] = {}
         """By key, the model calls that wait for held tokens, oldest first."""
-        self.refused = 0
 
     def inherit(self, old: "Limiter") -> None:
         """Take over the buckets of a limit that a reload has changed. Used tokens stay used."""
@@ -90,7 +89,6 @@ class Limiter:
             bucket[0] = tokens - 1.0
             return 0.0
         bucket[0] = tokens
-        self.refused += 1
         return missing / self.rate
 
     def charge(self, key: bytes, amount: int, now: float) -> None:

@@ -22,6 +22,8 @@ class SwimConfig(Struct, frozen=True):
     """Number k of members asked to ping indirectly. With packet loss p on independent paths, a live member is missed with probability about
     (1-(1-p)^2)·(1-(1-p)^4)^k. Only the stream probe then prevents suspicion.
     """
+    stream_probe: bool = True
+    """Also probe over a stream, so that a network that drops only datagrams does not cause false failures."""
 
     suspicion_mult: float = 3.0
     """A confirmed suspect has mult · max(1, log10 n) · probe_interval_s to refute: 0.9 s at 10 members, 1.8 s at 100, 2.7 s at 1,000.

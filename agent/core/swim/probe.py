@@ -116,9 +116,9 @@ class Prober:
             nack = config.nacks and peer.node.versions[1] >= NACK_PROTOCOL
             probe.nacks_due += nack
             context.post(peer.place, IndirectPing(probe.seq, node.address, node.port, node.name, nack, b"", 0, context.name))
-        # Also probe over a stream, so that a network that drops only datagrams does not cause false failures.
-        timeout_s = max(0.001, probe.end - context.now)
-        probe.stream = context.open_stream(probe.place, Ping(probe.seq, node.name, b"", 0, context.name), timeout_s=timeout_s)
+        if config.stream_probe:
+            timeout_s = max(0.001, probe.end - context.now)
+            probe.stream = context.open_stream(probe.place, Ping(probe.seq, node.name, b"", 0, context.name), timeout_s=timeout_s)
 
     def _fail(self, probe: Probe) -> None:
         """Suspect the target after all probes failed."""

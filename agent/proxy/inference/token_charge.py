@@ -111,8 +111,6 @@ class TokenCharge:
         self._stop_timer()
         if self._retry is not None:
             self._leave_queue()
-        if wait_s > 0.0:
-            self.limiter.refused += 1
         done(wait_s)
 
     def _leave_queue(self) -> None:

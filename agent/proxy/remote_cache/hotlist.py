@@ -48,7 +48,6 @@ class HotList:
         self.services = services
         self._ours = ours
         self._is_purged = is_purged
-        self.written = 0
 
     async def run(self) -> None:
         """Write the lists periodically until cancelled."""
@@ -79,7 +78,6 @@ class HotList:
         if keys:
             record = make_record(first(self._region, make(int(now * 1000)), self._origin), _encoder.encode(keys[:KEYS_MAX]), compress=True)
             await self._tier.put(Key(f"http.{service}", PLACE), record, int(LASTS_S * 1000))
-            self.written += 1
 
     async def fetch(self, service: str, bytes_left: int, on_loaded: Callable[[int], None]) -> bool:
         """Cache the listed responses, calling `on_loaded` with each size. Returns False if they exceed `bytes_left`. Raises TierError."""

@@ -76,8 +76,6 @@ class ApiConnection(ResponseWriter):
     def connection_made(self, transport: Any) -> None:
         self.transport = transport
         api = self.api
-        stats = api.stats
-        stats.connections += 1
         api.connections.add(self)
         if len(api.connections) > api.config.connections_max:
             self._refuse(ApiError(503, "busy", f"the API has reached its limit of {api.config.connections_max} connections", "no"))

@@ -3,7 +3,5 @@
 
 class ServerStats:
     def __init__(self) -> None:
-        self.connections = 0
-        """Total connections accepted."""
         self.errors: dict[str, int] = {}
         """Error responses by code."""

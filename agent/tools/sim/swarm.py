@@ -38,7 +38,6 @@ class Host:
     """A machine with one member on it."""
 
     __slots__ = (
-        "bytes_in",
         "bytes_out",
         "clock_offset",
         "clock_rate",
@@ -50,7 +49,6 @@ class Host:
         "left",
         "name",
         "overflows",
-        "packets_in",
         "packets_out",
         "paused",
         "place",
@@ -76,9 +74,7 @@ class Host:
         self.clock_offset = 0.0
         self.clock_rate = 1.0
         self.packets_out = 0
-        self.packets_in = 0
         self.bytes_out = 0
-        self.bytes_in = 0
         self.stream_bytes = 0
         self.overflows = 0
 
@@ -223,8 +219,6 @@ class Swarm:
         self._receive(host, source, messages, size)
 
     def _receive(self, host: Host, source: Place, messages: tuple[Message, ...], size: int) -> None:
-        host.packets_in += 1
-        host.bytes_in += size
         self.engine.mark(host.index * 64 + len(messages))
         now = self.engine.now * host.clock_rate + host.clock_offset
         core = host.core

@@ -241,7 +241,7 @@ def test_a_reader_that_does_not_read_is_cut_off_and_costs_no_memory(admin: Admin
             return bool(ring.readers == 0)
 
         wait_until(dropped, "the reader is cut off")
-    assert len(ring.recent(10_000)) == events.RING_MAX
+    assert len(ring._events) == events.RING_MAX
 
 
 def test_disconnected_reader_is_removed(admin: AdminThread) -> None:

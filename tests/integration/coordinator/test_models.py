@@ -39,7 +39,7 @@ def test_model_is_trained_takes_over_and_falls_back():
     async def scenario(head):
         (control, client), random = connect(head), Random(1)
         await until(lambda: feed(client, random), "takeover", 180)
-        assert client.forest.predict((0.9,) * len(FAILURE_MODEL.features)) > 0
+        assert client.model.forest.predict((0.9,) * len(FAILURE_MODEL.features)) > 0
         await until(lambda: not feed(client, random, drifted=True), "fallback")
         await control.stop()
 

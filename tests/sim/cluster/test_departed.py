@@ -102,7 +102,7 @@ def test_only_unseen_messages_restore_a_pruned_origin() -> None:
     host.core.invalidations.learn(Stream("web-1", 1, 3), net.now, "web-3")
     host.give(Invalidate(7, "all", wait_s=2.0, after=(Stream("web-1", 1, 3),)))
     net.run(3.0)
-    assert host.answers[-1].text == "acked 5 of 5"
+    assert host.answers[-1].acked == host.answers[-1].total == 5
     assert not knowing(net, "web-1")
     back = net.hosts["web-1"]  # it was partitioned, not dead, and has published since
     back.up = True

@@ -105,7 +105,7 @@ def test_remote_fence_is_acknowledged_after_the_purge() -> None:
     assert not asked.answers
     net.links = lambda source, to: False
     assert net.run(12.0, lambda: bool(asked.answers))
-    assert asked.answers[0].text == "acked 6 of 6"
+    assert asked.answers[0].acked == asked.answers[0].total == 6
     assert has_all(net, "r1", "r0-web-3", range(1, 2))
 
 

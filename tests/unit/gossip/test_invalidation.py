@@ -194,7 +194,7 @@ def test_waiting_purge_completes_when_all_acknowledge() -> None:
     host.give(url(7, wait_s=2.0))
     assert net.run(1.0, lambda: bool(host.answers))
     assert host.answers[0].request == 7
-    assert host.answers[0].text == "acked 20 of 20"
+    assert host.answers[0].acked == host.answers[0].total == 20
 
 
 def test_purge_names_silent_members_and_skips_dead_ones() -> None:
@@ -206,7 +206,7 @@ def test_purge_names_silent_members_and_skips_dead_ones() -> None:
     assert not host.answers
     host.give(MemberGone("web-8"))
     net.run(1.5)
-    assert [answer.text for answer in host.answers] == ["acked 18 of 19, missing web-7"]
+    assert [(answer.acked, answer.total, answer.missing) for answer in host.answers] == [(18, 19, ("web-7",))]
 
 
 def test_a_purge_that_waits_reaches_all_through_loss() -> None:
@@ -214,7 +214,7 @@ def test_a_purge_that_waits_reaches_all_through_loss() -> None:
     host = net.hosts["web-3"]
     host.give(url(7, wait_s=10.0))
     assert net.run(10.0, lambda: bool(host.answers))
-    assert host.answers[0].text == "acked 50 of 50"
+    assert host.answers[0].acked == host.answers[0].total == 50
 
 
 def test_acknowledgement_requires_the_callers_context() -> None:
@@ -238,7 +238,7 @@ def test_result_names_members_missing_causal_history() -> None:
     host = net.hosts["web-1"]
     host.give(url(9, wait_s=1.0, after=(Stream("web-9", 1, 1),)))  # seen by the caller, known to nobody here
     net.run(1.5)
-    assert [answer.text for answer in host.answers] == ["acked 0 of 3, without what came before it web-0, web-1, web-2"]
+    assert [(answer.acked, answer.missing, answer.early) for answer in host.answers] == [(0, (), ("web-0", "web-1", "web-2"))]
 
 
 def test_context_round_trips() -> None:

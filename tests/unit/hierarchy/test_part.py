@@ -171,8 +171,8 @@ def test_rejected_regional_write_is_retried_unchanged() -> None:
     one = acting(region)
     one.step(0.0, Wake())
     wanted = one.wanted()
-    assert wanted is not None and one.refused() == wanted
-    region.decide(one.refused())
+    assert wanted is not None and one.offered == wanted
+    region.decide(one.offered)
     one.progress(0.0)
     turn(region, one, 0.0)
     assert one.leads

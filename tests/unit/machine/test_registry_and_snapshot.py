@@ -22,7 +22,6 @@ from agent.consensus.machine.commands import (
     Txn,
 )
 from agent.consensus.machine.config import Limits
-from agent.consensus.machine.envelope import encode_command
 from agent.consensus.machine.machine import Machine, built_in
 from agent.consensus.machine.outcome import Outcome
 from agent.consensus.machine.registry import CommandType, Part, PartType, Registry, SnapshotError
@@ -64,7 +63,7 @@ def test_a_part_joins_by_registering() -> None:
     other = Machine(with_notes())
     other.restore(rig.machine.snapshot())
     assert other.parts["notes"].kept == ["old hello"]  # type: ignore[attr-defined]
-    assert "note.add" in rig.machine.registry.tags
+    assert "note.add" in rig.machine.registry.commands
 
 
 def test_registry_checks_names_and_command_format() -> None:
@@ -179,9 +178,8 @@ def test_command_footprints() -> None:
         (Tick(), None),
     ]:
         assert registry.footprint_of(command) == keys, command
-    assert registry.commutes(encode_command(CounterAdd(b"a", 1, False)))
-    assert not registry.commutes(encode_command(CounterAdd(b"a", 1)))
-    assert not registry.commutes(encode_command(Put(b"a", b""))) and not registry.commutes(b"\xc1")
+    for command, commutes in [(CounterAdd(b"a", 1, False), True), (CounterAdd(b"a", 1), False), (Put(b"a", b""), False)]:
+        assert registry.by_structure[type(command)].commutes(command) == commutes
 
 
 def test_nearly_full_machine_disables_the_fast_path() -> None:
@@ -231,7 +229,7 @@ def test_command_encoding_is_stable() -> None:
         "machine.tick": "",
         "machine.limits": "bounds",
     }
-    assert set(built_in().tags) == known.keys() - {"put", "delete", "get", "range"}
+    assert set(built_in().commands) == known.keys() - {"put", "delete", "get", "range"}
 
 
 def test_log_replay_result_is_stable() -> None:

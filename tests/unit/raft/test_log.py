@@ -137,7 +137,7 @@ def test_truncation_reverts_to_the_previous_membership(last, effective):
     log = log_with_memberships()
     log.cut(last)
     assert log.members_index == effective
-    assert log.members.voters == (effective,)
+    assert log.configs[-1][1].voters == (effective,)
 
 
 @pytest.mark.parametrize(("point", "kept"), [(6, [5, 7, 9]), (7, [7, 9]), (8, [7, 9]), (9, [9]), (11, [9])])

@@ -39,7 +39,7 @@ def test_key_is_free_as_soon_as_its_entry_commits():
     assert "-> 2: recorded 2 config 1 7:yes@4" in replica.step("2: record 2 7:k=x")
     replica.step("2: record 2 8:k=y 9:k=z")
     counters = replica.core.counters
-    assert (counters.fast_records, counters.fast_refused, counters.fast_decided) == (3, 2, 0)
+    assert (counters.fast_records, counters.fast_refused) == (3, 2)
 
 
 @pytest.mark.parametrize(("records", "answers"), [("7:k=x", "7:no@4"), ("7:k=x 8:k=y", "7:no@4 8:no@5")])

@@ -299,7 +299,7 @@ def test_waiting_writes_nothing_and_leaves_nothing_behind(stopped_rig: StateRig,
     rig.json("DELETE", f"/v1/locks/l?lease={one}")
     assert answer(waiter)["lease"] == two
     party.close()
-    wait_until(lambda: rig.run(lambda: not rig.replica_api.queries.held and not rig.machine.shared.watched), "the waits' end")
+    wait_until(lambda: rig.run(lambda: not rig.replica_api.queries._held and not rig.machine.shared.watched), "the waits' end")
 
 
 def test_waiter_learns_that_its_lease_was_revoked(rig: StateRig) -> None:

@@ -5,7 +5,7 @@ leader starts from `GlobalPart.recovered` after applying an entry of its own ter
 state. It stops on losing regional leadership.
 
 The host must call `step` with inputs in order; propose `wanted()` to the local replica, one at a time and never forwarded; call
-`refused` on failure; and call `progress` after applying entries. A core still awaiting a result is discarded with the term.
+retry `offered` on failure; and call `progress` after applying entries. A core still awaiting a result is discarded with the term.
 
 A deposed leader may still send messages, but it cannot persist, so they are equivalent to delayed ones, which Raft tolerates.
 Leadership confirmations are the exception, as they describe the present. A global core therefore never serves ReadIndex or lease
@@ -183,11 +183,6 @@ class Representative:
     @property
     def offered(self) -> bytes | None:
         """The command in flight, which is not yet known to be applied."""
-        return self._offered
-
-    def refused(self) -> bytes:
-        """Return the in-flight command for a later retry, after it was refused or lost while this member is still leader."""
-        assert self._offered is not None
         return self._offered
 
     def _next(self) -> PersistGlobal | SnapshotChunk | None:

@@ -145,7 +145,6 @@ class Submissions:
         if submission.config and submission.config == context.log.members_index and context.now < submission.until:
             if len([voter for voter in voters if voter in submission.accepted]) >= quorum_size:
                 self._forget(number, submission)
-                context.counters.fast_decided += 1
                 context.out.append(FastDecided(submission.ticket, submission.index, submission.term))
                 return
         if submission.index and len([voter for voter in voters if voter not in submission.refused]) < quorum_size:

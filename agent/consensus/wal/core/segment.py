@@ -36,7 +36,6 @@ class SegmentReader:
             raise WalCorrupt("head", name, 0, _hex_excerpt(data, 0), "a segment's first record")
         self.head: Head = self._head(first.payload)
         self.salt = first.crc
-        self.begin = first.end
         self.end = first.end
         self.crc = first.crc
         self.cut_bytes = 0

@@ -290,14 +290,12 @@ class Driver:
     def _run_out_of_space(self, host: Host) -> None:
         """Fail a write partway and undo it. It is retried when there is space."""
         self._run_ops(host, host.store.run_out(host.store.plan_append(host.queue)), self._wait_for_space, host)
-        host.writable = False
         self.feed(host, Storage(writable=False))
 
     def _wait_for_space(self, host: Host) -> None:
         if host.store.full:
             self.later(host, SPACE_S, self._wait_for_space, host)
             return
-        host.writable = True
         self._write(host)
         self.feed(host, Storage(writable=True))
 

@@ -91,7 +91,6 @@ class Host:
         self.clock_rate = 1.0
         self.disk_factor = 1.0
         """Multiplier on disk latency."""
-        self.writable = True
         self.up = False
         self.clear()
 

@@ -99,8 +99,6 @@ class Oracle(Watcher):
         """(committed index, membership from that index on)."""
         self.last_committed = 0
         self.digests: dict[int, bytes] = {}
-        self.requests: dict[tuple[int, int], int] = {}
-        """(session, request) → the index at which it was executed first."""
         self._acked: list[tuple[float, int]] = [(0.0, 0)]
         """(time, highest index acknowledged to any client by then)."""
         self.checks = 0
