@@ -274,12 +274,12 @@ def _save_erasures(args: argparse.Namespace) -> int:
         damaged, is_catching_up = sorted(reader.damaged), reader.is_catching_up
     else:
         with Admin(args.admin).download("/backup/erasures") as response:
-            body = json.load(response)  # version 0.6 sends only the erasures
-        found = erasures.Installation(set(body.get("replicas", ())), revocations=body.get("revocations", {}))
-        found.replayed.update(body.get("replayed", ()))
-        for line in body["erasures"] + body.get("repeats", []):
+            body = json.load(response)
+        found = erasures.Installation(set(body["replicas"]), revocations=body["revocations"])
+        found.replayed.update(body["replayed"])
+        for line in body["erasures"] + body["repeats"]:
             found.add(erasures.Line(**line))
-        damaged, is_catching_up = body.get("damaged", []), body.get("joining", False)
+        damaged, is_catching_up = body["damaged"], body["joining"]
     erasures.extend_list(args.directory, found)
     print(f"users with revoked keys: {len(found.revocations):,}")
     print(f"erased subjects: {len(found.erasures):,}")

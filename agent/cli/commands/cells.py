@@ -129,12 +129,7 @@ async def _move(sidecar: AsyncSidecar, args: argparse.Namespace) -> int:
 
 async def _accept_empty(sidecar: AsyncSidecar, cell: str) -> None:
     """Let a cell serve that has come back empty. It then learns which users had moved in."""
-    try:
-        accepted = await sidecar.documents.request("POST", f"/v1/cells/{quote(cell, safe='')}/accept-empty", {})
-    except SidecarError as error:
-        if error.code in ("not_found", "not_implemented"):  # an agent of 0.7
-            return
-        raise
+    accepted = await sidecar.documents.request("POST", f"/v1/cells/{quote(cell, safe='')}/accept-empty", {})
     if accepted["was_empty"]:
         print(f"{cell} now serves without its former data; if `pilotfish cells status` then reports lost users, repeat this command")
 
@@ -142,9 +137,7 @@ async def _accept_empty(sidecar: AsyncSidecar, cell: str) -> None:
 async def _move_all(sidecar: AsyncSidecar, users: list[str], args: argparse.Namespace, cells: dict[str, Any]) -> Counter[str]:
     """Move the users, several at a time, and count the outcomes."""
     is_partial_share = bool(args.share) and args.share < 1
-    order: dict[str, Any] = {"cell": args.to}
-    if args.accept_loss:  # agents of 0.6 refuse the field
-        order["accept_loss"] = True
+    order = {"cell": args.to, "accept_loss": args.accept_loss}
     crosses_regions = bool(args.source) and cells[args.source]["region"] != cells[args.to]["region"]
     searched = [] if args.source else _responding(cells)
     waiting = iter(users)

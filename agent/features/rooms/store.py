@@ -12,7 +12,7 @@ from agent.runtime.api.errors import ApiError
 
 COLLECTION: Final = "rooms"
 _RELAYED: Final = b"\0"
-"""Starts the broadcast of an update. Version 0.4 drops it as malformed presence."""
+"""Starts the broadcast of an update. Any other broadcast is presence."""
 _CLOSE_CODES: Final = {400: CloseCode.MALFORMED, 403: CloseCode.FORBIDDEN, 413: CloseCode.TOO_LARGE}
 
 

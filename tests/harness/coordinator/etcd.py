@@ -54,10 +54,6 @@ class Etcd:
         with urllib.request.urlopen(request, timeout=60) as response:
             return bool(response.status == 200)
 
-    def compact(self, revision: int) -> None:
-        """Discard earlier revisions."""
-        self.post("/v3/kv/compaction", {"revision": str(revision), "physical": True})
-
     def post(self, path: str, body: dict[str, Any]) -> None:
         """A call that must succeed."""
         urllib.request.urlopen(self.urls[0] + path, json.dumps(body).encode(), timeout=60).close()
