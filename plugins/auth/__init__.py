@@ -13,7 +13,18 @@ from urllib.parse import quote, unquote
 
 from msgspec.structs import replace
 
-from agent.hooks import REQUEST_RESERVED, Answer, Context, Plugin, RequestChanges, RequestView, Scope, any_path
+from agent.hooks import (
+    REQUEST_RESERVED,
+    Answer,
+    Context,
+    Plugin,
+    RequestChanges,
+    RequestView,
+    ResponseChanges,
+    ResponseView,
+    Scope,
+    any_path,
+)
 from plugins.auth.config import Access, AuthConfig
 from plugins.auth.exemptions import exempts, opens_guarded_path
 from plugins.auth.keys import KeyRing
@@ -56,6 +67,7 @@ class Auth(Plugin):
         forwarded = config.jwt.claims_to_headers if config.jwt is not None else {}
         self._unkeyed_claims = _REGISTERED_PER_TOKEN | _PROVIDER_PER_TOKEN.difference(forwarded)
         self._plain_names = frozenset(name.replace("_", "-") for name in self.own_headers)
+        self._vary = _credential_headers(config) if config.cache == "per-identity" else []
         self._files = [file for file in _files(config) if file]
         self._mark = self._file_versions()
         self._context: Context | None = None
@@ -171,6 +183,16 @@ class Auth(Plugin):
         rules = [rule for rule in rules if not self._applies_at(rule, original.service)]
         is_exempt = not rules and bool(self._exemptions(addressed, original))
         return self._check_again(addressed, original, rules, is_exempt=is_exempt)
+
+    def on_response(self, request: RequestView, response: ResponseView) -> ResponseChanges | None:
+        """Name the credential headers in Vary, so that caches nearer to the caller keep callers apart too."""
+        if not self._vary or request.method not in ("GET", "HEAD"):
+            return None
+        if not self._protects(request) or self._is_exempt(request):
+            return None
+        listed = {name.strip().lower() for name in (response.header("vary") or "").split(",")}
+        missing = [name for name in self._vary if name.lower() not in listed]
+        return ResponseChanges(add_headers={"Vary": ", ".join(missing)}) if missing else None
 
     def _check_again(
         self, addressed: RequestView, original: RequestView, rules: list[Access], *, is_exempt: bool
@@ -304,6 +326,15 @@ def _own_headers(config: AuthConfig) -> frozenset[str]:
         if name and (_TOKEN.fullmatch(name) is None or name.lower() in REQUEST_RESERVED):
             raise ValueError(f"{at}: found {name!r}, expected a header name that is not reserved")
     return frozenset(name.lower() for name, _ in names if name)
+
+
+def _credential_headers(config: AuthConfig) -> list[str]:
+    """Return the request headers from which credentials are read."""
+    places = [place for place in (config.jwt, config.api_keys) if place is not None]
+    names = {place.header for place in places if place.header}
+    if any(place.cookie for place in places):
+        names.add("Cookie")
+    return sorted(names)
 
 
 def _is_preflight(request: RequestView) -> bool:
