@@ -184,18 +184,10 @@ def _voter(members: Members, name: str) -> int:
 
 def _removed(host: Host, name: str) -> Members:
     members = host.members
-    member = _id(members, name)
-    voters = tuple(voter for voter in members.voters if voter != member)
-    if not voters:
+    remaining = members.without(_id(members, name))
+    if not remaining.voters:
         raise AdminCommandError(f"{name!r} is the only voter; a group needs at least one")
-    return replace(
-        members,
-        voters=voters,
-        learners=tuple(learner for learner in members.learners if learner != member),
-        peers=tuple(peer for peer in members.peers if peer.id != member),
-        target=(),
-        learners_next=(),
-    )
+    return remaining
 
 
 def _added(host: Host, seen: dict[str, ObservedMember], name: str) -> Members:

@@ -181,15 +181,7 @@ def added(members: Members, region: str, member: int) -> Members:
 
 def removed(members: Members, region: str) -> Members:
     """Remove the region. Raises RegionCommandError."""
-    member = _id(members, region)
-    voters = tuple(voter for voter in members.voters if voter != member)
-    if not voters:
+    remaining = members.without(_id(members, region))
+    if not remaining.voters:
         raise RegionCommandError(f"{region!r} is the only member; a group needs at least one")
-    return replace(
-        members,
-        voters=voters,
-        learners=tuple(learner for learner in members.learners if learner != member),
-        peers=tuple(peer for peer in members.peers if peer.id != member),
-        target=(),
-        learners_next=(),
-    )
+    return remaining

@@ -3,6 +3,7 @@
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 COMMAND: Final = 0
 """A state machine command in an envelope (`consensus/machine/envelope.py`)."""
@@ -70,6 +71,17 @@ class Members(Struct, frozen=True, gc=False, array_like=True):
     def established_voters(self, applied: "Members") -> tuple[int, ...]:
         """The old voters until the entry that ends joint consensus is applied, because the group depends on them until then."""
         return self.outgoing or applied.outgoing or self.voters
+
+    def without(self, member: int) -> "Members":
+        """The membership to request in order to remove a member. It cancels any pending promotion."""
+        return replace(
+            self,
+            voters=tuple(voter for voter in self.voters if voter != member),
+            learners=tuple(learner for learner in self.learners if learner != member),
+            peers=tuple(peer for peer in self.peers if peer.id != member),
+            target=(),
+            learners_next=(),
+        )
 
 
 class SnapshotMeta(Struct, frozen=True, gc=False, array_like=True):

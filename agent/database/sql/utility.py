@@ -40,10 +40,9 @@ def check_setting(name: str, value: str) -> None:
         raise unsupported(f'{name} "{value}" is not supported', f"Use {allowed[0]}.")
 
 
-def home_plan(pin: int = kinds.UNPINNED) -> StatementPlan:
+def home_plan() -> StatementPlan:
     plan = StatementPlan(kinds.QUERY)
     plan.writes = plan.needs_home = plan.cannot_prepare = plan.needs_session = True
-    plan.pin = pin
     return plan
 
 

@@ -37,7 +37,7 @@ def _one(core: Core, seed: int, voters: int, zone_s: float) -> float | None:
     engine = Engine(seed)
     network = NetworkConfig(same_zone_s=zone_s, same_region_s=zone_s)
     swarm = core.swarm(engine, core.factory, Settings(voters=voters, network=network, snapshot_every=100_000))
-    oracle = Oracle(swarm, durable_majorities=core.durable_majorities, one_leader=core.one_leader)
+    oracle = Oracle(swarm)
     swarm.watch(oracle)
     swarm.start()
     random = Random(f"{seed}/failover")

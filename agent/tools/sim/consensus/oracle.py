@@ -83,12 +83,10 @@ def put(terms: list[int], base: int, entries: tuple[Entry, ...]) -> None:
 
 
 class Oracle(Watcher):
-    """Checks invariants. `durable_majorities` requires delivered entries to be on a majority's disks; disable it for in-memory logs."""
+    """Checks Raft's invariants, including that delivered entries are on a majority's disks."""
 
-    def __init__(self, driver: Driver, *, durable_majorities: bool = True, one_leader: bool = True) -> None:
+    def __init__(self, driver: Driver) -> None:
         self.driver = driver
-        self.durable_majorities = durable_majorities
-        self.one_leader = one_leader
         self.shadows: dict[int, Shadow] = {}
         self.leaders: dict[int, int] = {}
         self.written: dict[tuple[int, int], tuple[int, int]] = {}
@@ -155,7 +153,7 @@ class Oracle(Watcher):
         if first > shadow.last() + 1:
             raise self.broken("a log has no gap", host, found=first, last=shadow.last())
         leads = host.role == "leader" and (hard is None or hard.term == host.term)
-        if leads and self.one_leader and first <= shadow.led_last:
+        if leads and first <= shadow.led_last:
             raise self.broken("leader append-only", host, index=first, last=shadow.led_last)
         self._match(host, entries, shadow.term_at(first - 1))
         put(shadow.terms, shadow.base, entries)
@@ -196,7 +194,7 @@ class Oracle(Watcher):
             return
         shadow = self.shadows[host.peer]
         first = self.leaders.setdefault(effect.term, host.peer)
-        if first != host.peer and self.one_leader:
+        if first != host.peer:
             raise self.broken("election safety", host, term=effect.term, other=first)
         shadow.led_last = shadow.last()
         known = self.committed.get(self.last_committed)
@@ -212,7 +210,7 @@ class Oracle(Watcher):
             raise self.broken("the commit index only grows", host, before=shadow.commit, now=commit)
         if commit > shadow.commit:
             shadow.commit = commit
-            if host.role == "leader" and self.one_leader and shadow.term_at(commit) not in (host.term, 0, -1):
+            if host.role == "leader" and shadow.term_at(commit) not in (host.term, 0, -1):
                 # Term 0 is allowed: the leader's own disk may lag behind the majority.
                 raise self.broken("a leader commits entries of its own term", host, index=commit, term=shadow.term_at(commit))
 
@@ -227,8 +225,7 @@ class Oracle(Watcher):
         if known is None:
             self.committed[index] = (entry.term, content)
             self.last_committed = max(self.last_committed, index)
-            if self.durable_majorities:
-                self._on_a_majority(host, entry)
+            self._on_a_majority(host, entry)
         elif known != (entry.term, content):
             raise self.broken("state-machine safety", host, index=index, term=entry.term, first=known[0])
         self.checks += 1

@@ -32,14 +32,12 @@ STEP_S = 0.05
 
 
 class Core(Struct, frozen=True):
-    """A consensus core under test. `durable_majorities` and `one_leader` enable `Oracle` checks that may hold only for Raft."""
+    """A consensus core under test."""
 
     name: str
     factory: Factory
     encode: Callable[[Any], bytes] | None = None
     decode: Callable[[bytes], Any] | None = None
-    durable_majorities: bool = True
-    one_leader: bool = True
     swarm: type[ConsensusSwarm] = ConsensusSwarm
     """Mutants of the host are subclasses."""
 
@@ -122,7 +120,7 @@ class Run:
             encode=core.encode if codec else None,
             decode=core.decode if codec else None,
         )
-        self.oracle = Oracle(self.swarm, durable_majorities=core.durable_majorities, one_leader=core.one_leader)
+        self.oracle = Oracle(self.swarm)
         self.swarm.watch(self.oracle)
         self.counts = Counts()
         self.swarm.watch(self.counts)
