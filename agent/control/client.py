@@ -106,6 +106,7 @@ class ControlClient:
         self.counters = PeerCounters()
         self.attempts = 0
         self.losses = 0
+        self.faults = 0
         self.documents_taken = 0
         self.documents_failed = 0
         self.from_disk = 0
@@ -352,6 +353,7 @@ class ControlClient:
         return sections
 
     def _fault(self, where: str) -> None:
+        self.faults += 1
         self._log.error("control_fault", where=where, text=traceback.format_exc(limit=-4))
 
     def _on_message(self, message: FromCoordinator) -> None:

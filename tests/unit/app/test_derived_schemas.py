@@ -11,7 +11,6 @@ from agent.core.schema import (
     choice,
     fields,
     mapping,
-    one_of,
     request_schema,
     response_schema,
     with_portable_arrays,
@@ -21,6 +20,10 @@ from agent.core.units import Count
 
 def or_null(schema):
     return {"anyOf": [schema, {"type": "null"}]}
+
+
+def one_of(*values: str) -> dict[str, object]:
+    return {"type": "string", "enum": list(values)}
 
 
 class Row(TypedDict):
