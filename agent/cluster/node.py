@@ -34,7 +34,7 @@ from agent.cluster.wan_rpc import WanRpc, encode_json, not_known, waited
 from agent.core.gossip import io as gossip
 from agent.core.gossip.contexts import decode_context, encode_context
 from agent.core.gossip.core import GossipConfig, GossipCore
-from agent.core.gossip.cross_region import format_origin, renamed
+from agent.core.gossip.cross_region import format_origin, region_of, renamed
 from agent.core.gossip.facts import CacheUse, EndpointReports, Health, Load
 from agent.core.gossip.interfaces import LocalFacts, PurgeResult, ReportedLoad
 from agent.core.gossip.invalidation import FENCE
@@ -94,6 +94,8 @@ class ClusterNode(ClusterState):
         """Whether `on_invalidation` also receives fences."""
         self.on_mark_stale: Callable[[float, tuple[bytes, ...], bool], None] = lambda older_than, hosts, is_join: None
         """Revalidate entries requested from upstream before this `time.perf_counter` value, for the given hosts or, if none, for all."""
+        self.on_region_missed: Callable[[], None] = lambda: None
+        """Called after `on_mark_stale` if the lost invalidations were another region's."""
         self.on_endpoint_reports: Callable[[dict[str, dict[str, EndpointReports]]], None] = lambda judgements: None
         self.on_loads: Callable[[dict[str, ReportedLoad]], None] = lambda loads: None
         self.facts: Callable[[], LocalFacts] = LocalFacts
@@ -383,6 +385,8 @@ class ClusterNode(ClusterState):
             self.stats.marked_stale += 1
             self.log.info("cluster_marked_stale", origin=format_origin(effect.origin), reason=format_origin(effect.reason))
             self.on_mark_stale(effect.older_than + time.perf_counter() - time.monotonic(), effect.hosts, effect.is_join)
+            if region_of(effect.origin):
+                self.on_region_missed()
         elif isinstance(effect, gossip.PurgeAnswer):
             self.purges.on_answer(effect)
 

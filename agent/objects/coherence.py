@@ -1,7 +1,7 @@
 """Publishes this agent's writes and applies invalidations from other agents.
 
 Invalidations arrive by Redis client tracking, gossip and the cross-region stream. The consensus group stores the version floors of
-linearizable keys.
+linearizable keys. Gossip only speeds up the other ways, unless the namespace has no Redis, or linked regions share no L3 for it.
 """
 
 import asyncio
@@ -16,11 +16,12 @@ from agent.core.objects import record as records
 from agent.core.objects.affinity import named_regions
 from agent.core.objects.guards import PendingRead, TrackingToken
 from agent.core.objects.invalidation import Invalidation
-from agent.core.objects.outbox import WrittenOutbox
 from agent.core.objects.policy import LOCAL, resolve
 from agent.core.objects.store import Namespace
 from agent.core.objects.version import Version, VersionError
-from agent.objects.interfaces import L3
+from agent.objects.gossip import Broadcast, GossipSender
+from agent.objects.gossip_relay import GossipRelay
+from agent.objects.interfaces import L3, Write
 from agent.objects.placement import Placement
 from agent.objects.purges import RETENTION_MS
 from agent.objects.region_stream import StreamConsumer, StreamPublisher, StreamStats
@@ -36,13 +37,12 @@ FLOOR_MS: Final = 10_000
 """TTL of a version floor in L2. It must outlast any in-flight promotion of an older value from L3."""
 NEW_AGENT_S: Final = 30.0
 """A later join may end a partition, in which the peers have missed invalidations too."""
+LINKS_KNOWN_S: Final = 5.0
+"""For this long after its start, an agent may not know yet that other regions are linked."""
 
 GOSSIP: Final = "gossip"
 TRACKING: Final = "tracking"
 STREAM: Final = "stream"
-
-Broadcast = Callable[[str, bytes, bytes], None]
-"""Gossips an invalidation (kind, host, value). Raises ValueError if it does not fit in a packet."""
 
 
 class Watch:
@@ -69,11 +69,16 @@ class Coherence:
         self.listener: StreamConsumer | None = None
         self.placement: Placement | None = None
         self.stream_stats = StreamStats()
-        self._broadcast = broadcast
-        self._outbox = WrittenOutbox()
+        self.is_alone: Callable[[], bool] = lambda: False
+        """Returns whether the cluster has no other live member."""
+        self.is_linked: Callable[[], bool] = lambda: False
+        """Returns whether gossip reaches other regions."""
+        self._gossip: GossipSender | None = None
+        if broadcast is not None:
+            self._gossip = GossipSender(broadcast, lambda: self.is_alone(), lambda: self.stats.count_sent(GOSSIP))
+        self._relay = GossipRelay(service)
         self._loop = asyncio.get_running_loop()
         self._started_at = self._loop.time()
-        self._timer: asyncio.TimerHandle | None = None
         self._marks: dict[PendingRead, tuple[Watch, bool]] = {}
         service.on_written = self.on_written
         service.on_purged = self.on_purged
@@ -145,25 +150,43 @@ class Coherence:
 
     # -- this agent's writes
 
-    def on_written(self, namespace_name: str, key: bytes, version: Version, affinity: str) -> Awaitable[str] | None:
+    def on_written(self, write: Write) -> Awaitable[str] | None:
         """Publish a write. Returns an awaitable if the acknowledgement must wait for it."""
-        namespace = self.service.open(namespace_name)
-        if namespace.policy.coherence == "ttl" and not affinity:
+        namespace = self.service.open(write.namespace)
+        if namespace.policy.coherence == "ttl" and not write.affinity:
             return None
-        message = Invalidation(namespace_name, key, version)
-        message.affinity = affinity
+        message = Invalidation(write.namespace, write.key, write.version)
+        message.affinity = write.affinity
         if namespace.policy.coherence == "ttl":
             return self._announce_to_named_regions(namespace, message)
-        if self._broadcast is not None:
-            self._outbox.put(namespace_name, key, version, self._loop.time())
-            self._flush_soon()
         waits: list[Awaitable[str | None]] = []
-        if self.publisher is not None and self.shared(namespace) and affinity != LOCAL:
+        if (slowed := self._gossip_write(namespace, write, message)) is not None:
+            waits.append(slowed)
+        if self.publisher is not None and self.shared(namespace) and write.affinity != LOCAL:
             waits.append(self.publisher.publish(message))
             self.stats.count_sent(STREAM)
         if namespace.policy.coherence == "linearizable" and self.service.version_oracle is not None:
-            waits.append(self.service.version_oracle.raise_to(namespace_name, key, version))
+            waits.append(self.service.version_oracle.raise_to(write.namespace, write.key, write.version))
         return _all(waits) if waits else None
+
+    def _gossip_write(self, namespace: Namespace, write: Write, message: Invalidation) -> Awaitable[str] | None:
+        """A fill changes no data, so other agents and regions may keep what they have loaded."""
+        if self._gossip is None:
+            return None
+        is_for_regions = not write.is_fill and write.affinity != LOCAL and self._crosses_regions_by_gossip(namespace)
+        message.is_for_tiers = is_for_regions or write.is_degraded
+        has_no_other_way = not self.service.stores(namespace) and namespace.policy.coherence != "linearizable"
+        if is_for_regions or (has_no_other_way and not write.is_fill):
+            return self._gossip.deliver(message)
+        self._gossip.offer(message)
+        return None
+
+    def _crosses_regions_by_gossip(self, namespace: Namespace) -> bool:
+        """Return whether the namespace has a tier in each linked region, but none that they share."""
+        stores = self.service.stores(namespace)
+        if not stores or stores[-1].name == L3 or namespace.policy.affinity == LOCAL or not self.service.config.coherence.regions:
+            return False
+        return self.is_linked() or self._loop.time() - self._started_at < LINKS_KNOWN_S
 
     def _announce_to_named_regions(self, namespace: Namespace, message: Invalidation) -> Awaitable[str] | None:
         """A `ttl` namespace needs no invalidations, but the regions that an object names fetch it when they get one."""
@@ -173,38 +196,21 @@ class Coherence:
         self.stats.count_sent(STREAM)
         return self.publisher.publish(message)
 
-    def on_purged(self, namespace: str, tag: str, stamp: int) -> Awaitable[str] | None:
+    def on_purged(self, namespace_name: str, tag: str, stamp: int, is_degraded: bool) -> Awaitable[str] | None:
         """Like `on_written`, for a purge. Purges are gossiped in every coherence mode."""
-        message = Invalidation(namespace, b"", None, stamp, tag.encode("latin-1"))
-        self._gossip(message)
-        if self.publisher is not None and self.shared(self.service.open(namespace)):
+        namespace = self.service.open(namespace_name)
+        message = Invalidation(namespace_name, b"", None, stamp, tag.encode("latin-1"))
+        if self._gossip is not None:
+            message.is_for_tiers = is_degraded or self._crosses_regions_by_gossip(namespace)
+            self._gossip.send_now(message)
+        if self.publisher is not None and self.shared(namespace):
             self.stats.count_sent(STREAM)
             return self.publisher.publish(message)
         return None
 
-    def _flush_soon(self) -> None:
-        if self._timer is None:
-            self._timer = self._loop.call_later(max(self._outbox.wait_s(self._loop.time()), 0.0), self._flush)
-
-    def _flush(self) -> None:
-        self._timer = None
-        for written in self._outbox.due(self._loop.time()):
-            self._gossip(Invalidation(written.namespace, written.key, written.version))
-        if len(self._outbox):
-            self._timer = self._loop.call_later(max(self._outbox.wait_s(self._loop.time()), 0.005), self._flush)
-
-    def _gossip(self, message: Invalidation) -> None:
-        if self._broadcast is None:
-            return
-        try:
-            self._broadcast(*invalidation.encode(message))
-        except ValueError:  # the key or tag does not fit in a packet
-            self._broadcast(*invalidation.encode(Invalidation(message.namespace, b"", None)))
-        self.stats.count_sent(GOSSIP)
-
     # -- other agents' writes
 
-    def on_gossip(self, kind: str, host: bytes, value: bytes) -> None:
+    def on_gossip(self, kind: str, host: bytes, value: bytes, is_for_tiers: bool = False) -> None:
         """Apply an invalidation received by gossip."""
         try:
             message = invalidation.decode(kind, host, value)
@@ -216,15 +222,27 @@ class Coherence:
             self.stats.lag(GOSSIP, self._age_s(message.version))
             with contextlib.suppress(ClockTooFarAheadError):  # later local writes must rank above this one
                 self.service.writer.clock.receive(message.version.newest, int(self.service.wall_s() * 1000))
-        namespace = self.service.announced(message.namespace)
+        namespace = self.service.announced(message.namespace, is_for_tiers=is_for_tiers)
         if namespace is None:
             return
         if message.version is not None:
-            self.service.on_remote_write(namespace, message.key, message.version)
+            is_foreign = namespace.policy.affinity == LOCAL and not self.service.is_own_region(message.version)
+            is_for_tiers = is_for_tiers and not is_foreign
+            self.service.on_remote_write(namespace, message.key, message.version, is_for_tiers=is_for_tiers)
         elif message.stamp:
             self.service.store.purge(namespace, message.tag, message.stamp)
         elif _relies_on_gossip(namespace):
             self._mark_stale([namespace], self._loop.time())
+        if is_for_tiers and message.newest and self.service.stores(namespace):
+            self._relay.add(namespace, message)
+
+    def on_region_missed(self) -> None:
+        """Purge what only gossip keeps coherent in this region's tier, after another region's invalidations were lost."""
+        stamp = self.service.writer.stamp()
+        for namespace in self.service.store.namespaces.values():
+            if namespace.policy.coherence != "ttl" and self._crosses_regions_by_gossip(namespace):
+                self.service.store.purge(namespace, b"", stamp)
+                self._relay.add(namespace, Invalidation(namespace.name, b"", None, stamp))
 
     def missed(self, older_than: float, is_join: bool = False) -> None:
         """Handle gossip that may have been missed before `older_than` (`time.perf_counter`)."""
@@ -281,9 +299,19 @@ class Coherence:
         """Return a write's age, comparing the local wall clock with the writer's."""
         return max(self.service.wall_s() - physical_ms(version.newest) / 1000.0, 0.0)
 
+    def flush_relayed(self) -> None:
+        """Pass the invalidations that wait for the relay's lease to the tiers' queues. Call this before draining those."""
+        self._relay.flush()
+
+    async def drain(self, timeout_s: float) -> int:
+        """Wait for the unsent invalidations, and return the number that remain."""
+        senders = [sender for sender in (self._gossip, self.publisher) if sender is not None]
+        return sum(await asyncio.gather(*(sender.drain(timeout_s) for sender in senders)))
+
     async def close(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
+        self._relay.close()
+        if self._gossip is not None:
+            self._gossip.close()
         if self.listener is not None:
             await self.listener.close()
         if self.placement is not None:

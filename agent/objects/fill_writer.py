@@ -10,7 +10,7 @@ from typing import Final, NoReturn
 from agent.core.objects.leases import Lease
 from agent.core.objects.record import Record
 from agent.core.objects.store import Namespace, name_of
-from agent.objects.interfaces import L2, Refused, WriteResult
+from agent.objects.interfaces import L2, Refused, Write, WriteResult
 from agent.objects.put_request import PutRequest, WriteProgress
 from agent.objects.writing import Writer, affinity_of, failure_reasons, require_tiers
 from agent.runtime.redis.interfaces import Key, Older, Tier, TierError, Void
@@ -63,7 +63,7 @@ class FillWriter:
         self._stats.fills += 1
         outcome = self._writer.store_in_l1(namespace, key, record, writes.stored, failure_reasons(writes))
         if is_awaited:
-            await self._writer.notify_written(namespace, key, record.version, record.affinity)
+            await self._writer.notify_written(Write(*name, record.version, record.affinity, is_fill=True))
         elif len(self._copying) < COPYING_MAX:
             self._copying.start(self._copy_to_l3(namespace, writes, record, tiers[1]))
         return outcome
@@ -100,7 +100,7 @@ class FillWriter:
             result = None
         newer = self._writer.newest_version(None, result.record) if isinstance(result, Older) else None
         if newer is None:
-            await self._writer.notify_written(namespace, writes.name.key, record.version, record.affinity)
+            await self._writer.notify_written(Write(*writes.name, record.version, record.affinity, is_fill=True))
             return
         self._stats.superseded += 1
         self._writer.store.invalidate(namespace, writes.name.key, newer)

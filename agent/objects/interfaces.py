@@ -1,7 +1,7 @@
 """Result types of the object cache, and the protocols that it depends on."""
 
 from collections.abc import Awaitable, Callable
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from agent.core.objects.guards import PendingRead, TrackingToken
 from agent.core.objects.item import Item
@@ -19,11 +19,24 @@ LAYERS: Final = (L1, PEER, L2, L3, STALE, MISS)
 
 Observer = Callable[[str, bytes, str, int, int], None]
 """Called for each read with the namespace, key, serving layer (`LAYERS`), value size and load time in ms."""
-Written = Callable[[str, bytes, Version, str], "Awaitable[str] | None"]
-"""Called with the namespace, key, version and affinity once the tiers have a write. Its result is awaited before responding,
-and gives the reason if other regions could not be notified yet."""
-Purged = Callable[[str, str, int], "Awaitable[str] | None"]
-"""Called for each purge with the namespace, tag (empty for the whole namespace) and stamp."""
+
+
+class Write(NamedTuple):
+    """A write to announce. `is_degraded` means that a tier has not taken it."""
+
+    namespace: str
+    key: bytes
+    version: Version
+    affinity: str
+    is_fill: bool = False
+    is_degraded: bool = False
+
+
+Written = Callable[[Write], "Awaitable[str] | None"]
+"""Called once the tiers have a write. Its result is awaited before responding, and gives the reason if other regions could not be
+notified yet."""
+Purged = Callable[[str, str, int, bool], "Awaitable[str] | None"]
+"""Called for each purge with the namespace, tag (empty for the whole namespace), stamp and whether a tier has not taken it."""
 
 
 class ReadTracker(Protocol):

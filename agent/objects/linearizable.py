@@ -13,7 +13,7 @@ from typing import Final
 from agent.core.clocks.hybrid import physical_ms
 from agent.core.objects.store import FRESH, Namespace, ObjectStore
 from agent.core.objects.version import Version
-from agent.objects.interfaces import L1, MISS, ReadResult, Refused, VersionOracle, WriteResult
+from agent.objects.interfaces import L1, MISS, ReadResult, Refused, VersionOracle, Write, WriteResult
 from agent.objects.put_request import PutRequest
 from agent.objects.writing import Writer, check
 
@@ -79,6 +79,6 @@ class LinearizableAccess:
             record = writer.record(namespace, put_request, writer.version(namespace, put_request.tags, above))
             if await oracle.replace(namespace.name, key, floor, record.version):
                 outcome = writer.store_in_l1(namespace, key, record, [], [])
-                await writer.notify_written(namespace, key, record.version, record.affinity)
+                await writer.notify_written(Write(namespace.name, key, record.version, record.affinity))
                 return outcome
         raise Refused("compare_failed", "the object is being written concurrently: read it again")

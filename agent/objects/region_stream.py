@@ -31,6 +31,8 @@ WAITING_MAX: Final = 32_768
 RETRY_S: Final = 0.25
 SETTLE_S: Final = 0.5
 """Delay before the sweep after a gap, so that in-flight promotions from L3 reach L2 and are swept too."""
+UNNAMED_REGIONS: Final = ("", "local")
+"""Agents that leave `agent.region` unset may still have different L2s."""
 _RENEW: Final = "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('PEXPIRE', KEYS[1], ARGV[2]) else return 0 end"
 _ADD_WHEN_FULL: Final = "redis.call('DEL', KEYS[2]) return redis.call('XADD', KEYS[1], unpack(ARGV))"
 """A full server accepts the rest of a script once it has run a write that needs no memory. The stream's length is bounded."""
@@ -94,7 +96,7 @@ class StreamPublisher:
             message = Invalidation(message.namespace, b"", None)
         name = (message.namespace, message.key, message.tag, bool(message.stamp))
         queued = self._waiting.get(name)
-        if queued is None or _stamp_of(queued) <= _stamp_of(message):
+        if queued is None or queued.newest <= message.newest:
             self._waiting[name] = message
         if self._retrying is None:
             self._retrying = asyncio.get_running_loop().create_task(self._retry())
@@ -149,10 +151,6 @@ class StreamPublisher:
     async def close(self) -> None:
         if self._retrying is not None:
             self._retrying.cancel()
-
-
-def _stamp_of(message: Invalidation) -> int:
-    return message.version.newest if message.version is not None else message.stamp
 
 
 def _outranks(message: Invalidation, other: Invalidation) -> bool:
@@ -289,14 +287,15 @@ class StreamConsumer:
                 region, message = region_stream.decode_entry(given)
             except VersionError:
                 continue  # a newer or foreign format
-            if message is None or region == self._region:
+            is_own = region == self._region and region not in UNNAMED_REGIONS
+            if message is None or is_own:
                 continue
             self.stats.received += 1
             if message.version is None and not message.stamp:
                 return False
             name = (message.namespace, message.key, message.tag)
             before = latest.get(name)
-            if before is None or _stamp_of(message) > _stamp_of(before) or _outranks(message, before):
+            if before is None or message.newest > before.newest or _outranks(message, before):
                 latest[name] = message
         if latest:
             await self._carry_out(list(latest.values()))

@@ -26,6 +26,7 @@ from agent.objects.interfaces import (
     ReadTracker,
     Refused,
     VersionOracle,
+    Write,
     WriteResult,
     Written,
 )
@@ -347,7 +348,7 @@ class ObjectService:
         count = self.store.purge(namespace, tag, stamp)
         failed = await self.purges.send(namespace, Purge(tag.decode("latin-1"), stamp))
         if self.on_purged is not None:
-            waiting = self.on_purged(namespace.name, tag.decode("latin-1"), stamp)
+            waiting = self.on_purged(namespace.name, tag.decode("latin-1"), stamp, bool(failed))
             if waiting is not None:
                 await waiting
         return count, ", ".join(failed)
@@ -360,18 +361,22 @@ class ObjectService:
 
     # -- remote events
 
-    def announced(self, namespace_name: str) -> Namespace | None:
-        """Return the namespace of an invalidation. With peers it is opened, because one of them may offer an older value later."""
-        if self.peers is not None:
+    def announced(self, namespace_name: str, *, is_for_tiers: bool) -> Namespace | None:
+        """Return the namespace of an invalidation. It is opened if a peer or a tier may offer an older value later."""
+        if self.peers is not None or (is_for_tiers and self.all_tiers):
             with contextlib.suppress(Refused):
                 return self.open(namespace_name)
         return self.store.namespaces.get(namespace_name)
 
-    def on_remote_write(self, namespace: Namespace, key: bytes, version: Version) -> None:
+    def is_own_region(self, version: Version) -> bool:
+        """Return whether the write was made in this region."""
+        return version.stamp(self._region) == version.newest
+
+    def on_remote_write(self, namespace: Namespace, key: bytes, version: Version, *, is_for_tiers: bool = False) -> None:
         """Invalidate the key's older copy and its load in progress."""
         self.leases.note_write(name_of(namespace.name, key), version)
         # Another region's object of the same name may be a local one, which replaces nothing in this region's tiers.
-        if not self.stores(namespace) or version.stamp(self._region) == version.newest:
+        if is_for_tiers or not self.stores(namespace) or self.is_own_region(version):
             self.store.note_write(namespace, key, version)
         self.invalidate(namespace.name, key, version)
 
@@ -400,7 +405,7 @@ class ObjectService:
     def _flushed(self, key: Key, data: bytes) -> None:
         if self.writer.on_written is not None and key.namespace in self.store.namespaces:
             record = records.decode(data)
-            waiting = self.writer.on_written(key.namespace, key.key, record.version, record.affinity)
+            waiting = self.writer.on_written(Write(*key, record.version, record.affinity))
             if waiting is not None:
                 self._publishing.add(asyncio.ensure_future(waiting))
 

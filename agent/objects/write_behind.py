@@ -34,7 +34,7 @@ BACKOFF_S_MAX: Final = 1.0
 
 
 class QueuedWrite:
-    __slots__ = ("data", "has_floor", "key", "since", "tombstone", "ttl_ms", "until")
+    __slots__ = ("data", "has_floor", "is_relayed", "key", "since", "tombstone", "ttl_ms", "until")
 
     def __init__(self, key: Key, data: bytes, ttl_ms: int, tombstone: bool, since: float) -> None:
         self.key = key
@@ -44,6 +44,8 @@ class QueuedWrite:
         self.since = since
         self.has_floor = False
         """Whether the tier, though it refuses the value, has dropped the older one."""
+        self.is_relayed = False
+        """Whether this is another agent's write, which that agent has announced."""
         self.until = math.inf if tombstone else since + ttl_ms / 1000
         """A queued deletion never expires: the record that it deletes may outlive the tombstone."""
 
@@ -99,7 +101,7 @@ class WriteBehindQueue:
         firsts = [next(iter(held.values())).since for held in (self._in_flight, self._failed, self._waiting) if held]
         return self._loop.time() - min(firsts) if firsts else 0.0
 
-    def add(self, key: Key, data: bytes, ttl_ms: int, tombstone: bool) -> bool:
+    def add(self, key: Key, data: bytes, ttl_ms: int, tombstone: bool, *, is_relayed: bool = False) -> bool:
         """Queue a write, replacing an older one for the key. Returns False if a value does not fit; a tombstone always does."""
         queued = self.peek(key)
         if queued is not None and _rank(queued) >= _rank(data):
@@ -113,6 +115,7 @@ class WriteBehindQueue:
         if is_full and not tombstone:
             return False
         entry = QueuedWrite(key, data, ttl_ms, tombstone, self._loop.time())
+        entry.is_relayed = is_relayed
         if old is not None:
             entry.since = old.since
         held[key] = entry
@@ -123,9 +126,9 @@ class WriteBehindQueue:
             self._wakeup.set()  # it may sleep until `_retry_at`
         return True
 
-    def invalidate(self, key: Key, version: Version) -> None:
+    def invalidate(self, key: Key, version: Version, *, is_relayed: bool = False) -> None:
         """Queue the removal of the key's values below this version."""
-        self.add(key, self._floor(version), self._floor_ms, tombstone=True)
+        self.add(key, self._floor(version), self._floor_ms, tombstone=True, is_relayed=is_relayed)
 
     async def invalidate_now(self, key: Key, version: Version) -> None:
         """Like `invalidate`, but queue it only if the tier fails."""
@@ -189,10 +192,15 @@ class WriteBehindQueue:
         result = await self.tier.put(key, write.data, self._left_ms(write))
         if write in (self._waiting.get(key), self._failed.get(key)):
             self._forget(key)
+        self._report(write, result)
+
+    def _report(self, write: QueuedWrite, result: object) -> None:
+        if write.is_relayed:
+            return
         if isinstance(result, Older):
-            self._superseded(key, result.record)
+            self._superseded(write.key, result.record)
         else:
-            self._done(key, write.data)
+            self._done(write.key, write.data)
 
     async def _run(self) -> None:
         try:
@@ -239,11 +247,9 @@ class WriteBehindQueue:
                 failed.append(write)
                 continue
             self.bytes -= len(write.data)
-            if isinstance(result, Older):
-                self._superseded(write.key, result.record)
-            else:
+            if not isinstance(result, Older):
                 self.remember(write.key, records.version_of(write.data))
-                self._done(write.key, write.data)
+            self._report(write, result)
         if failed:
             self._retry_later(failed)
         elif not self._failed:

@@ -15,7 +15,7 @@ from agent.core.objects.record import NEGATIVE, TOMBSTONE, Record, RecordError, 
 from agent.core.objects.store import GONE, Namespace, ObjectStore, name_of
 from agent.core.objects.version import Version, first, succeed
 from agent.objects.codec import Zstd
-from agent.objects.interfaces import L1, L2, L3, Refused, VersionOracle, WriteResult, Written
+from agent.objects.interfaces import L1, L2, L3, Refused, VersionOracle, Write, WriteResult, Written
 from agent.objects.peers import PeerTier
 from agent.objects.put_request import STAMPS_MAX, Expect, PutRequest, WriteProgress
 from agent.objects.stats import ObjectStats
@@ -98,7 +98,7 @@ class Writer:
             return await self.delete(namespace, key)
         if not tiers:
             outcome = self.put_in_l1(namespace, key, put_request)
-            await self.notify_written(namespace, key, outcome.version, put_request.affinity or "")
+            await self.notify_written(Write(namespace.name, key, outcome.version, put_request.affinity or ""))
             return outcome
         seen = await self.above(namespace, key, self.seen(namespace, key))
         linearizable = namespace.policy.coherence == "linearizable"
@@ -197,7 +197,7 @@ class Writer:
                 self.stats.writes_lost += 1
                 queue.invalidate(writes.name, record.version)
         outcome = self.store_in_l1(namespace, writes.name.key, record, writes.stored, failure_reasons(writes))
-        unpublished = await self.notify_written(namespace, writes.name.key, record.version, record.affinity)
+        unpublished = await self.notify_written(Write(*writes.name, record.version, record.affinity, is_degraded=bool(writes.failed)))
         if unpublished and not outcome.degraded:
             outcome.degraded = f"{L3} {unpublished}"
         return outcome
@@ -365,9 +365,9 @@ class Writer:
         layers = (L1, *stored) if kept and not record.tombstone else tuple(stored)
         return WriteResult(record.version, layers, ", ".join(degraded))
 
-    async def notify_written(self, namespace: Namespace, key: bytes, version: Version, affinity: str) -> str:
+    async def notify_written(self, write: Write) -> str:
         """Announce a write, and return the reason if other regions could not be notified yet."""
-        waiting = self.on_written(namespace.name, key, version, affinity) if self.on_written is not None else None
+        waiting = self.on_written(write) if self.on_written is not None else None
         return await waiting if waiting is not None else ""
 
 

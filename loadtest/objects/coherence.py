@@ -135,7 +135,7 @@ def fleet(way: str) -> Iterator[tuple[AgentProcess, AgentProcess]]:
             section: dict[str, Any] = objects()
             if way == "stream":
                 tiers["l3"] = l2(servers[2].address)
-                section = objects(coherence={"regions": True})
+                section = objects()
             config = {"agent": {"id": f"a{at}", "region": region}, "api": {"listen": "127.0.0.1:0"}, "tiers": tiers, "objects": section}
             agents.append(stack.enter_context(AgentProcess(config)))
         for agent in agents if way == "stream" else ():

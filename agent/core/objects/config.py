@@ -48,8 +48,9 @@ class CoherenceConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     of ``invalidate`` and ``read_your_writes``."""
     beat: Duration = 0.5
     """Heartbeat interval on each tier connection. Keep it below half of ``horizon`` to tolerate one lost heartbeat."""
-    regions: bool = False
-    """Enable if other regions write to the same L3. Regions then exchange invalidations through a stream in L3."""
+    regions: bool = True
+    """Apply other regions' writes to L2. With false, L2 is trusted while L3 is unreachable, but serves replaced and deleted objects until
+    they expire."""
     region_horizon: Duration = 5.0
     """How long L2 is trusted after the last read of the invalidation stream. After that, reads also check L3."""
     stream_entries: Positive = 100_000
@@ -128,7 +129,7 @@ class ObjectsConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     waiters_max: Positive = 10_000
     """Maximum requests per agent waiting for loads. Further requests return immediately."""
     promote_after: Positive = 2
-    """Number of recent L3 reads after which an object is promoted to L2: by this agent, or with ``coherence.regions`` by its region."""
+    """Number of recent L3 reads in a region after which an object is promoted to its L2."""
     hot: HotConfig = HotConfig()
     ahead: AheadConfig | None = None
     """Object prefetching (docs/guides/prefetch.md). Disabled if unset."""

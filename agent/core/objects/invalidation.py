@@ -3,11 +3,14 @@
 - `object`: the value is the write's version (`version.encode`), then the key.
 - `objects`: the value is a stamp (u64 big-endian), then an optional tag. It invalidates matching objects written up to that stamp. Stamp 0
   means that the affected keys are unknown, so all cached objects must be revalidated.
+
+A gossip message that is not `soft` is one that `is_for_tiers`.
 """
 
 from struct import Struct
 from typing import Final
 
+from agent.core.gossip.invalidation import SUBJECT_BYTES_MAX
 from agent.core.objects import version as v
 from agent.core.objects.version import Version, VersionError
 
@@ -20,7 +23,7 @@ _STAMP: Final = Struct(">Q")
 class Invalidation:
     """A write of `key` with `version` or, if that is None, a purge of the namespace or `tag` at `stamp`."""
 
-    __slots__ = ("affinity", "key", "namespace", "stamp", "tag", "version")
+    __slots__ = ("affinity", "is_for_tiers", "key", "namespace", "stamp", "tag", "version")
 
     def __init__(self, namespace: str, key: bytes, version: Version | None, stamp: int = 0, tag: bytes = b"") -> None:
         self.namespace = namespace
@@ -30,6 +33,27 @@ class Invalidation:
         self.tag = tag
         self.affinity = ""
         """Of the written object. Only the stream between regions carries it."""
+        self.is_for_tiers = False
+        """Whether the agents that receive it by gossip must also write it to their tiers."""
+
+    @property
+    def newest(self) -> int:
+        """The stamp of the write or the purge."""
+        return self.version.newest if self.version is not None else self.stamp
+
+
+def fits(message: Invalidation) -> bool:
+    """Return whether gossip can carry the invalidation."""
+    _, host, value = encode(message)
+    return len(host) + len(value) <= SUBJECT_BYTES_MAX
+
+
+def widened(message: Invalidation) -> Invalidation:
+    """Return a purge of the namespace that covers everything that the invalidation does."""
+    stamp = message.version.newest - 1 if message.version is not None else message.stamp
+    purge = Invalidation(message.namespace, b"", None, stamp)
+    purge.is_for_tiers = message.is_for_tiers
+    return purge
 
 
 def encode(message: Invalidation) -> tuple[str, bytes, bytes]:

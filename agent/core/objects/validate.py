@@ -37,8 +37,6 @@ def problems(config: ObjectsConfig) -> list[tuple[str, str]]:
     coherence = config.coherence
     if coherence.beat * 2 > coherence.horizon:
         found.append(("coherence.beat", f"found {coherence.beat:g} s, expected at most half of horizon, {coherence.horizon:g} s"))
-    if coherence.regions and coherence.beat * 2 > coherence.region_horizon:
-        found.append(("coherence.region_horizon", f"found {coherence.region_horizon:g} s, expected at least twice the beat"))
     return found
 
 

@@ -87,7 +87,7 @@ class Mesh:
         """Invalidations by kind."""
         self.received: dict[str, int] = {}
         self.stale_marks = 0
-        self.on_objects: Callable[[str, bytes, bytes], None] = lambda kind, host, value: None
+        self.on_objects: Callable[[str, bytes, bytes, bool], None] = lambda kind, host, value, is_for_tiers: None
         """Receives peers' object invalidations. Set by the object cache, if there is one."""
         self.on_objects_missed: Callable[[float, bool], None] = lambda older_than, is_join: None
         """Called when object invalidations before the given time (`time.perf_counter`) may have been missed."""
@@ -319,7 +319,7 @@ class Mesh:
     def on_invalidation(self, item: Invalidation) -> None:
         """Apply another agent's invalidation."""
         if item.kind in OBJECT_KINDS:
-            self.on_objects(item.kind, item.host, item.value)
+            self.on_objects(item.kind, item.host, item.value, not item.soft)
             return
         kind = item.kind if item.kind in KINDS else "all"
         self.received[kind] = self.received.get(kind, 0) + 1

@@ -24,11 +24,15 @@ def start_coherence(agent: AgentContext, config: "ObjectsConfig", service: Objec
     mesh, node, state = agent.get(MESH), agent.get(CLUSTER), agent.get(STATE)
     tiers = agent.get(TIERS) or []
 
-    def broadcast(kind: str, host: bytes, value: bytes) -> None:
+    def broadcast(kind: str, host: bytes, value: bytes, is_for_tiers: bool) -> None:
         if node is not None:
-            node.invalidate(kind, host, value, soft=True)
+            node.invalidate(kind, host, value, soft=not is_for_tiers)
 
     coherence = Coherence(service, broadcast if node is not None and config.coherence.gossip else None)
+    if node is not None:
+        coherence.is_alone = lambda: not node.peers.live
+        coherence.is_linked = lambda: bool(node.regions.names)
+        node.on_region_missed = coherence.on_region_missed
     if mesh is not None:
         mesh.on_objects = coherence.on_gossip
         mesh.on_objects_missed = coherence.missed

@@ -47,9 +47,9 @@ class ObjectsFeature(Feature):
         return {"objects": object_row(self.service), "coherence": coherence_row(self.coherence)}
 
     async def drain(self, deadline: float) -> None:
+        self.coherence.flush_relayed()
         left = await self.service.drain(max(deadline - self.agent.loop.time(), DRAIN_S_MIN))
-        if self.coherence.publisher is not None:
-            left += await self.coherence.publisher.drain(max(deadline - self.agent.loop.time(), DRAIN_S_MIN))
+        left += await self.coherence.drain(max(deadline - self.agent.loop.time(), DRAIN_S_MIN))
         if left:
             self.agent.log.warning("writes of objects that the tiers did not take are lost", writes=left)
 

@@ -42,8 +42,7 @@ def validate(settings: "Settings") -> list[tuple[str, str]]:
         for path, space in (("default", config.default), *((f"namespaces.{name}", space) for name, space in config.namespaces.items())):
             if space.coherence == "linearizable":
                 found.append((f"objects.{path}.coherence", "found linearizable, which needs `consensus`"))
-    if config.coherence.regions and settings.tiers.l3 is None:
-        found.append(("objects.coherence.regions", "found true, which needs `tiers.l3`: regions exchange their writes through it"))
-    if config.coherence.regions and settings.agent.region in ("", "local"):
-        found.append(("objects.coherence.regions", "found true, which needs `agent.region`: a name that no other region has"))
+    coherence = config.coherence
+    if coherence.regions and settings.tiers.l3 is not None and coherence.beat * 2 > coherence.region_horizon:
+        found.append(("objects.coherence.region_horizon", f"found {coherence.region_horizon:g} s, expected at least twice the beat"))
     return found

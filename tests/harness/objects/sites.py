@@ -1,4 +1,4 @@
-"""Two deployments with default settings: linked regions over Redis, 80 ms apart, and one region of peers without Redis."""
+"""Deployments with default settings: linked regions with an L3 that is 80 ms away or with none, and peers without Redis."""
 
 from contextlib import ExitStack
 from itertools import count
@@ -69,6 +69,9 @@ class Site(ExitStack):
     def configure(self, config: dict[str, Any], host: str, *, is_first: bool) -> None:
         """Add the deployment's own settings."""
 
+    def make_gateway(self, config: dict[str, Any], host: str) -> None:
+        config["cluster"]["wan"] = {"bind": f"{host}:{WAN_PORT}", "seeds": [f"{each}:{WAN_PORT}" for each in self._first_hosts.values()]}
+
     def wait_until_settled(self) -> None:
         """Wait until every tier takes writes, and no agent has any left to send."""
         wait_until(lambda: all(map(_is_settled, self.agents)), "the tiers to have every write", interval_s=0.2)
@@ -99,7 +102,6 @@ class Regions(Site):
         wait_until(lambda: all(agent.metric("pilotfish_object_region_trusted") for agent in self.agents), "both to follow the stream")
 
     def configure(self, config: dict[str, Any], host: str, *, is_first: bool) -> None:
-        config["objects"]["coherence"] = {"regions": True}
         if config["agent"]["region"] == "eu":
             config["tiers"] = {"l2": {"nodes": [self.near_link.address]}, "l3": {"nodes": [self.far_link.address]}}
         else:
@@ -108,10 +110,22 @@ class Regions(Site):
                 "l3": {"nodes": [self.l3.address]},
             }
         if is_first:
-            config["cluster"]["wan"] = {
-                "bind": f"{host}:{WAN_PORT}",
-                "seeds": [f"{each}:{WAN_PORT}" for each in self._first_hosts.values()],
-            }
+            self.make_gateway(config, host)
+
+
+class RegionsWithoutL3(Site):
+    regions = ("eu", "us")
+
+    def start(self) -> None:
+        self.l2 = {region: self.enter_context(RedisServer()) for region in self.regions}
+        for region in (*self.regions, "eu"):
+            self.add_agent(region)
+        wait_until(lambda: all(map(_reaches_other_regions, self.agents)), "the regions to be linked", interval_s=0.2)
+
+    def configure(self, config: dict[str, Any], host: str, *, is_first: bool) -> None:
+        config["tiers"] = {"l2": {"nodes": [self.l2[config["agent"]["region"]].address]}}
+        if is_first:
+            self.make_gateway(config, host)
 
 
 def _alive(agent: ObjectAgent) -> int:

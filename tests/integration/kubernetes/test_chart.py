@@ -594,14 +594,6 @@ def test_groups_that_users_configured_are_left_alone() -> None:
     assert "hierarchy" not in sidecar_config({**LINKED, "injector": injector})["consensus"]
 
 
-def test_linked_regions_with_an_l3_exchange_invalidations() -> None:
-    platform = {"enabled": True, "redisL3Secret": "l3"}
-    assert sidecar_config({**LINKED, "platform": platform})["objects"] == {"coherence": {"regions": True}}
-    assert sidecar_config(LINKED)["objects"] == sidecar_config({**SETS["production"], "platform": platform})["objects"] == {}
-    off = {"objects": {"coherence": {"regions": False}}}
-    assert sidecar_config({**LINKED, "platform": platform, "injector": {"agentConfig": off}})["objects"] == off["objects"]
-
-
 def test_an_empty_document_store_waits_for_every_other() -> None:
     assert agent_config(SETS["a linked trial platform"], "data")["documents"]["bootstrap_expect"] == 3 + 2
     assert agent_config({**SETS["production"], "gateway": GATEWAY}, "data")["documents"]["bootstrap_expect"] == 1 + 2

@@ -77,7 +77,7 @@ def regions() -> Iterator[tuple[list[AgentProcess], list[SlowLink]]]:
                     "agent": {"id": f"{region}{number}", "region": region},
                     "api": {"listen": "127.0.0.1:0"},
                     "tiers": {"l2": l2(own[0].address), "l3": l2(own[1].address)},
-                    "objects": objects(coherence={"regions": True, "region_horizon": f"{REGION_HORIZON_S:g}s"}),
+                    "objects": objects(coherence={"region_horizon": f"{REGION_HORIZON_S:g}s"}),
                 }
                 agents.append(stack.enter_context(AgentProcess(config)))
         yield agents, links

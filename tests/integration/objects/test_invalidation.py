@@ -16,7 +16,7 @@ from tests.harness.agent import ROOT
 from tests.harness.faults.injection import paused, refusing, stalled
 from tests.harness.objects.application import NAMESPACES, PAGES, Application, Row
 from tests.harness.objects.fleet import SEEDS, broken
-from tests.harness.objects.sites import Peers, Regions
+from tests.harness.objects.sites import Peers, Regions, RegionsWithoutL3
 from tests.harness.proxy.upstream import Upstream
 from tests.harness.redis.servers import GROUP
 from tests.harness.wait import wait_until
@@ -197,8 +197,10 @@ def _uses(agent, server):
 
 FAULTS = {
     Regions: [healthy, new_agent, l2_outage, l3_outage, stalled_link, full_l2, full_l3, planned_failover],
+    RegionsWithoutL3: [healthy],
     Peers: [healthy, new_agent, frozen_agent],
 }
+LAYERS = {Regions: {"l2", "l3"}, RegionsWithoutL3: {"l2"}, Peers: {"peer"}}
 
 
 def problems(deployment, seed, faults, environ=None):
@@ -206,7 +208,7 @@ def problems(deployment, seed, faults, environ=None):
     with Upstream(application.serve_page) as upstream, deployment(upstream.address, {"behind_entries_max": QUEUE_ENTRIES}, environ) as site:
         Campaign(site, application, seed).run(faults)
     layers = {read.layer for read in application.reads}
-    expected = {"l1", "l2", "l3", "pilotfish"} if deployment is Regions else {"l1", "peer", "pilotfish"}
+    expected = {"l1", "pilotfish", *LAYERS[deployment]}
     unused = [f"no read from {layer}" for layer in expected - layers]
     if deployment is Regions and not any(read.agent.startswith("eu") and read.layer == "l1" for read in application.reads):
         unused.append("no read from l1 in the far region")
@@ -266,7 +268,12 @@ A_FAILOVER_UNDOES_WRITES = """
 from agent.runtime.redis.tier import RedisTier
 RedisTier.on_failover = lambda self, callback: False
 """
+GOSSIP_DOES_NOT_REACH_L2 = """
+from agent.objects.gossip_relay import GossipRelay
+GossipRelay.add = lambda self, namespace, message: None
+"""
 BUGS = {
+    "no L3": (RegionsWithoutL3, healthy, GOSSIP_DOES_NOT_REACH_L2),
     "late stamp with peers": (Peers, healthy, FILL_STAMPED_AT_ITS_END),
     "late stamp with Redis": (Regions, healthy, FILL_STAMPED_AT_ITS_END),
     "purge of pages stays in its region": (Regions, healthy, ONLY_THE_ASKED_AGENT_WRITES_A_PURGE + PURGES_ARE_NOT_COPIED_TO_L2),

@@ -21,7 +21,7 @@ class Member:
             "agent": {"id": name, "region": name[:2]},
             "api": {"listen": "127.0.0.1:0"},
             "tiers": {"l2": l2(near.address, timeout="10s"), "l3": l2(shared.address, timeout="10s")},
-            "objects": {"coherence": {"regions": True, "region_horizon": "60s"}, "namespaces": {"pages": {"data_type": "static"}}},
+            "objects": {"coherence": {"region_horizon": "60s"}, "namespaces": {"pages": {"data_type": "static"}}},
         }
         self.agent = stack.enter_context(AgentProcess(config))
         self.objects = stack.enter_context(Sidecar(self.agent.addresses["api"][0], timeout_s=30)).objects

@@ -124,7 +124,7 @@ def test_a_pause_within_the_horizon_causes_no_load():
 @pytest.mark.slow
 @pytest.mark.parametrize("round_trip_s", [0.08, 0.25])
 def test_default_timeouts_reach_a_distant_l3_and_near_reads_do_not_wait_for_it(round_trip_s):
-    regions = {"coherence": {"regions": True, "region_horizon": "5m"}}
+    regions = {"coherence": {"region_horizon": "5m"}}
     with RedisServer() as l2, RedisServer() as l3, SlowLink((l3.host, l3.port), round_trip_s / 2) as link:
         tiers = {"l2": patient(l2), "l3": {"nodes": [link.address]}}
         with objects_at(regions, **tiers) as (first, writer), objects_at(regions, **tiers) as (second, reader):

@@ -23,8 +23,7 @@ def restricted_redis(*missing):
 
 def agent_on(region="eu", **servers):
     tiers = {name: {"nodes": [f"redis://web:secret@{server.address}"], "timeout": "5s"} for name, server in servers.items()}
-    objects = {"coherence": {"regions": "l3" in servers}}
-    return AgentProcess({"agent": {"id": region, "region": region}, "api": {"listen": "127.0.0.1:0"}, "tiers": tiers, "objects": objects})
+    return AgentProcess({"agent": {"id": region, "region": region}, "api": {"listen": "127.0.0.1:0"}, "tiers": tiers, "objects": {}})
 
 
 def request(agent, method, content=None):

@@ -1,7 +1,7 @@
 """Sending and handling object invalidations, and their settings."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from time import perf_counter
 from typing import Any
 
@@ -9,12 +9,16 @@ import pytest
 import yaml
 
 from agent.app.settings import ConfigError, parse
+from agent.core.cache.outbox import BURST, QUEUE_MAX
+from agent.core.gossip.invalidation import SUBJECT_BYTES_MAX
 from agent.core.objects import invalidation
 from agent.core.objects.config import NamespaceConfig
 from agent.core.objects.invalidation import OBJECT, OBJECTS, Invalidation
 from agent.core.objects.store import name_of
 from agent.core.objects.version import first
 from agent.objects.coherence import NEW_AGENT_S, Coherence
+from agent.objects.put_request import PutRequest
+from agent.objects.service import ObjectService
 from tests.harness.objects.services import ObjectsRig
 from tests.unit.objects.test_peers import stored_object, with_peers
 
@@ -23,23 +27,22 @@ SPACES = {"ttl": NamespaceConfig(coherence="ttl")}
 
 
 class Fleet:
-    """Agents without tiers, with instant message delivery."""
+    """Agents called `<name>` or `<name>@<region>`, with instant message delivery."""
 
-    def __init__(self, rig: ObjectsRig, names: str) -> None:
+    def __init__(self, rig: ObjectsRig, names: Iterable[str]) -> None:
         self.rig = rig
         self.said: list[tuple[str, bytes, bytes]] = []
         self.agents = {name: self._join(name) for name in names}
 
     def _join(self, name: str) -> Coherence:
-        def tell(kind: str, host: bytes, value: bytes) -> None:
-            if len(value) > 400:
-                raise ValueError("no packet holds it")
+        def tell(kind: str, host: bytes, value: bytes, is_for_tiers: bool) -> None:
+            assert len(host + value) <= SUBJECT_BYTES_MAX
             self.said.append((kind, host, value))
             for other, coherence in self.agents.items():
                 if other != name:
-                    coherence.on_gossip(kind, host, value)
+                    coherence.on_gossip(kind, host, value, is_for_tiers)
 
-        agent = self.rig.agent(name)
+        agent = self.rig.agent(name, name.partition("@")[2] or "eu")
 
         async def make() -> Coherence:
             return Coherence(agent, tell)
@@ -48,6 +51,18 @@ class Fleet:
 
     def settle(self) -> None:
         self.rig.run(asyncio.sleep(0.01))
+
+    def write_to_tiers(self, *names: str) -> None:
+        """Let these agents send their invalidations, and write those that they have received."""
+
+        async def drain() -> None:
+            for coherence in self.agents.values():
+                await coherence.drain(10)
+            await asyncio.sleep(0)  # the relays take their leases
+            for name in names:
+                await self.agents[name].service.drain(10)
+
+        self.rig.run(drain())
 
 
 @pytest.fixture
@@ -83,15 +98,91 @@ def test_ttl_namespace_sends_no_invalidations(fleet: Fleet) -> None:
     assert not fleet.said
 
 
-def test_oversized_key_marks_the_namespace_stale(fleet: Fleet) -> None:
-    rig, b = fleet.rig, fleet.rig.agent("b")
-    rig.put(b, b"k", b"1", stale_s=60.0)
+def test_deleting_an_oversized_key_leaves_no_stale_copy(fleet: Fleet) -> None:
+    rig, a, b = fleet.rig, fleet.rig.agent("a"), fleet.rig.agent("b")
+    rig.put(b, bytes(1000), b"1", stale_s=60.0)
     rig.put(b, b"k", b"1", namespace="ttl")
-    rig.put(rig.agent("a"), bytes(1000), b"1")
-    fleet.settle()
-    assert fleet.said[-1] == (OBJECTS, b"n", bytes(8))
-    assert rig.get(b, b"k")[0] == "stale" and rig.get(b, b"k", "ttl")[0] == "l1"
-    assert fleet.agents["b"].stats.doubted == 1
+    rig.now += 1
+    rig.run(a.delete(a.open("n"), bytes(1000)))
+    assert rig.get(b, bytes(1000)) == ("miss", None) and rig.get(b, b"k", "ttl")[0] == "l1"
+
+
+def test_a_burst_slows_its_writer_and_loses_no_invalidation(fleet: Fleet) -> None:
+    rig, a, b = fleet.rig, fleet.rig.agent("a"), fleet.rig.agent("b")
+    for key in (b"deleted", b"kept"):
+        rig.put(b, key, b"1", stale_s=60.0)
+    fleet.write_to_tiers()
+    fleet.said.clear()
+
+    async def burst() -> int:
+        puts = [a.put(a.open("n"), b"%d" % number, PutRequest(b"1")) for number in range(QUEUE_MAX + 300)]
+        await asyncio.gather(*puts, a.delete(a.open("n"), b"deleted"))
+        return len(fleet.said)
+
+    assert rig.run(burst()) >= BURST
+    fleet.write_to_tiers()
+    assert len(fleet.said) == QUEUE_MAX + 301
+    assert (rig.get(b, b"deleted"), rig.get(b, b"kept")) == (("miss", None), ("l1", b"1"))
+
+
+def change(rig: ObjectsRig, agent: ObjectService, way: str, namespace: str = "n") -> None:
+    rig.now += 1
+    if way == "put":
+        rig.put(agent, b"k", b"new", namespace)
+    else:
+        rig.run(agent.delete(agent.open(namespace), b"k") if way == "delete" else agent.purge(agent.open(namespace), b"t"))
+
+
+@pytest.mark.parametrize("way", ["put", "delete", "purge"])
+def test_without_an_l3_a_change_reaches_the_other_regions_l2(make: Make, way: str) -> None:
+    fleet = Fleet(make(l3=False), ["a@eu", "b@us"])
+    rig = fleet.rig
+    rig.put(rig.agent("earlier", "us"), b"k", b"old", tags=(b"t",))
+    change(rig, rig.agent("a@eu"), way)
+    fleet.write_to_tiers("b@us")
+    assert rig.get(rig.agent("later", "us"), b"k") == ("miss", None)
+    assert len(fleet.said) == 1
+
+
+def test_loads_and_local_objects_leave_the_other_regions_l2_alone(make: Make) -> None:
+    fleet = Fleet(make(l3=False, namespaces={"home": NamespaceConfig(affinity="local")}), ["a@eu", "b@us"])
+    rig, a = fleet.rig, fleet.rig.agent("a@eu")
+    names = [(b"loaded", "n"), (b"local", "n"), (b"k", "home")]
+    for key, namespace in names:
+        rig.put(rig.agent("earlier", "us"), key, b"ours", namespace)
+    change(rig, a, "delete", "home")
+    rig.put(a, b"loaded", b"theirs", token=rig.run(a.get_or_lease(a.open("n"), b"loaded")).token)
+    rig.put(a, b"local", b"theirs", affinity="local")
+    fleet.write_to_tiers("b@us")
+    assert [rig.get(rig.agent("b@us"), *name) for name in names] == [("l2", b"ours")] * 3
+
+
+def test_losing_another_regions_gossip_purges_l2(make: Make) -> None:
+    fleet = Fleet(make(l3=False, namespaces={"home": NamespaceConfig(affinity="local")}), ["b@us"])
+    rig = fleet.rig
+    for namespace in ("n", "home"):
+        rig.put(rig.agent("b@us"), b"k", b"old", namespace)
+
+    async def lose() -> None:
+        fleet.agents["b@us"].on_region_missed()
+
+    rig.run(lose())
+    fleet.write_to_tiers("b@us")
+    assert [rig.get(rig.agent("later", "us"), b"k", namespace)[0] for namespace in ("n", "home")] == ["miss", "l2"]
+
+
+@pytest.mark.parametrize("way", ["put", "delete", "purge"])
+def test_peers_write_the_invalidations_of_an_agent_that_stops_in_an_outage(make: Make, way: str) -> None:
+    fleet = Fleet(make(l3=False, default=NamespaceConfig(data_type="session")), "ab")
+    rig, a = fleet.rig, fleet.rig.agent("a")
+    rig.put(a, b"k", b"old", tags=(b"t",))
+    rig.l2["eu"].failing = "gone"
+    change(rig, a, way)
+    fleet.write_to_tiers()
+    rig.run(a.stop())
+    rig.l2["eu"].failing = None
+    fleet.write_to_tiers("b")
+    assert rig.get(rig.agent("later"), b"k") == ("miss", None)
 
 
 def test_read_in_flight_during_missed_gossip_is_not_cached(make, monkeypatch):
@@ -190,10 +281,4 @@ def test_missing_dependency_is_rejected() -> None:
         ("objects.default.coherence", "found linearizable, which needs `consensus`"),
         ("objects.namespaces.n.coherence", "found linearizable, which needs `consensus`"),
     ]
-    found = _problems(coherence={"regions": True, "beat": "1s", "horizon": "1s", "region_horizon": "1s"})
-    assert sorted(path for path, _ in found) == [
-        "objects.coherence.beat",
-        "objects.coherence.region_horizon",
-        "objects.coherence.regions",
-        "objects.coherence.regions",
-    ]
+    assert [path for path, _ in _problems(coherence={"beat": "1s", "horizon": "1s"})] == ["objects.coherence.beat"]

@@ -1,38 +1,46 @@
-"""Outgoing invalidations coalesce to the newest version, and collapse to one message on overflow."""
+"""Outgoing invalidations are paced, coalesce to the newest version, and are never lost if they must arrive."""
 
-from agent.core.cache.outbox import BURST, QUEUE_MAX
-from agent.core.objects.outbox import WrittenOutbox
-from agent.core.objects.version import Version, first
+from agent.core.cache.outbox import BURST, QUEUE_MAX, RATE
+from agent.core.objects.invalidation import Invalidation
+from agent.core.objects.outbox import BACKLOG_MAX, WrittenOutbox
+from agent.core.objects.version import first
 
 
-def version(stamp: int) -> Version:
-    return first("eu", stamp, "a")
+def write(stamp: int, key: bytes = b"", namespace: str = "n") -> Invalidation:
+    return Invalidation(namespace, key or b"%d" % stamp, first("eu", stamp, "a"))
 
 
 def test_queued_writes_coalesce_to_the_newest() -> None:
     box = WrittenOutbox()
     for stamp in (5, 9, 7):
-        box.put("n", b"k", version(stamp), 0.0)
-    box.put("m", b"k", version(1), 0.0)
-    assert len(box) == 2 and box.wait_s(0.0) == 0.0
-    assert [(one.namespace, one.key, one.version) for one in box.due(0.0)] == [("n", b"k", version(9)), ("m", b"k", version(1))]
-    assert len(box) == 0 and box.wait_s(0.0) == -1.0
+        message = write(stamp, b"k")
+        message.is_for_tiers = stamp == 5
+        box.put(message)
+    box.put(write(1, b"k", "m"))
+    assert [(one.namespace, one.newest, one.is_for_tiers) for one in box.due(0.0)] == [("n", 9, True), ("m", 1, False)]
+    assert len(box) == 0
 
 
-def test_overflow_collapses_to_one_namespace_invalidation() -> None:
+def test_a_full_queue_drops_offers_and_delays_other_writers() -> None:
     box = WrittenOutbox()
-    box.put("other", b"k", version(1), 0.0)
-    for number in range(QUEUE_MAX + 500):
-        box.put("n", str(number).encode(), version(number + 1), 0.0)
-    said = box.due(0.0)
-    assert [(one.namespace, one.version) for one in said] == [("n", None), ("other", version(1))]
-    assert box.outbox.widened == 1 and len(box) == 0
-    box.put("n", b"k", version(2), 0.1)
-    assert [one.version for one in box.due(0.1)] == [version(2)]  # and it goes on as before
+    for stamp in range(1, QUEUE_MAX + 100):
+        box.offer(write(stamp))
+    assert (len(box), box.excess_s) == (QUEUE_MAX, 0.0)
+    for stamp in range(1000, 1100):
+        box.put(write(stamp))
+    assert (len(box), box.excess_s) == (QUEUE_MAX + 100, 100 / RATE)
+
+
+def test_a_purge_replaces_a_backlog_beyond_the_limit() -> None:
+    box = WrittenOutbox()
+    box.put(write(1, namespace="other"))
+    for stamp in range(1, BACKLOG_MAX + 1):
+        box.put(write(stamp))
+    assert [(one.namespace, one.key, one.newest) for one in box.due(0.0)] == [("n", b"", BACKLOG_MAX), ("other", b"1", 1)]
 
 
 def test_batch_size_is_bounded() -> None:
     box = WrittenOutbox()
-    for number in range(300):
-        box.put("n", str(number).encode(), version(number + 1), 0.0)
+    for stamp in range(1, 301):
+        box.put(write(stamp))
     assert len(box.due(0.0)) == BURST and len(box) == 50 and box.wait_s(0.0) > 0.0

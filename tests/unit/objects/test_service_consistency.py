@@ -141,7 +141,7 @@ def linearizable(make: Make) -> tuple[ObjectsRig, FakeVersionOracle]:
     for name in ("a", "b"):
         agent = rig.agent(name)
         agent.version_oracle = floors
-        agent.on_written = lambda namespace, key, version, affinity: floors.raise_to(namespace, key, version)
+        agent.on_written = lambda write: floors.raise_to(write.namespace, write.key, write.version)
     return rig, floors
 
 

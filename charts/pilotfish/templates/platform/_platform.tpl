@@ -48,12 +48,7 @@ keyring.json: { secret: {{ .Release.Namespace }}/{{ include "pilotfish.keysSecre
 {{- define "pilotfish.sidecarConfig" -}}
 {{- $p := .Values.platform -}}
 consensus: {{ include "pilotfish.consensusClient" (list . .Values.injector.agentConfig) }}
-{{- $isLinked := and (include "pilotfish.linked" .) (gt (len (include "pilotfish.regions" . | fromJsonArray)) 1) }}
-{{- if and $isLinked $p.redisL3Secret (ne .Values.region "local") }}
-objects: { coherence: { regions: true } }
-{{- else }}
 objects: {}
-{{- end }}
 insights: {}
 {{- $own := dig "documents" dict (.Values.injector.agentConfig | default dict) }}
 {{- if not (or $own.data $own.postgres) }}
