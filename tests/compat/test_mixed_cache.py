@@ -14,8 +14,8 @@ pytestmark = pytest.mark.slow
 DIGEST = "local value = redis.call('GET', KEYS[1]) return value and redis.sha1hex(value) or ''"
 
 
-def config(redis, upstream):
-    service = {"hosts": [HOST], "endpoints": [upstream.address], "cache": {"enabled": True, "tiers": True}}
+def config(redis, upstream, **cache):
+    service = {"hosts": [HOST], "endpoints": [upstream.address], "cache": {"enabled": True, "tiers": True, **cache}}
     tiers = {"l2": {"nodes": [redis.address], "timeout": "5s"}}
     return {"api": {"listen": f"{loopback_address()}:15030"}, "objects": {}, "services": {"web": service}, "tiers": tiers}
 
@@ -56,3 +56,17 @@ def check_pages(one, other, redis, name):
     one.post("/cache/purge", {"tag": "pages"})
     wait_until(lambda: redis.cli("EVAL", DIGEST, 1, "pf:t:{http.web:t:pages}") not in (stamp, ""), "the purge in Redis")
     assert "hit" not in get(other, f"/{name}/purged").header("cache-status")
+
+
+def test_a_users_page_from_the_last_release_does_not_leak(release):
+    with RedisServer() as redis, Upstream(lambda request: response(request.header("cookie") or "nobody")) as upstream:
+        old_config, new_config = (config(redis, upstream, ttl_default="5m") for _ in range(2))
+        with Agent(release, old_config) as old, Agent(CURRENT, new_config) as new:
+            get(with_tiers(old), "/from-old", "Cookie: ann")
+            wait_until(lambda: stored_responses(redis, "from-old") >= 1, "Ann's page in Redis")
+            assert get(with_tiers(new), "/from-old").body == b"nobody"
+            assert get(new, "/from-old", "Cookie: bob").body == b"bob"
+
+            get(new, "/from-new", "Cookie: ann")
+            wait_until(lambda: stored_responses(redis, "from-new") == 2, "Ann's page and its Vary marker in Redis")
+            assert get(old, "/from-new", "Cookie: bob").body == b"bob"

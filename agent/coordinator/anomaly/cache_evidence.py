@@ -5,6 +5,8 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
+from agent.core.http.fields import is_credential
+
 TTL_S: Final = 10
 HITS_MIN: Final = 50
 SHARED_HITS_MIN: Final = 20
@@ -41,6 +43,8 @@ class Evidence(NamedTuple):
     saved_s: float
     hits: int
     callers: int
+    needs_public: bool = False
+    """The responses ignored a credential, by which the cache would keep them apart."""
 
 
 class Verdict(NamedTuple):
@@ -139,4 +143,8 @@ def _evidence(samples: Sequence[Sample], key: set[bytes]) -> Evidence | None:
     if any(len(callers) >= EXCLUSIVE_REQUESTS and len(set(callers)) == 1 for callers in requests.values()):
         return None
     saved_s = sum(sample.elapsed_s for sample in hits)
-    return Evidence(tuple(sorted(key)), len(hits) / len(samples), saved_s, len(hits), len({sample.caller() for sample in shared}))
+    callers = len({sample.caller() for sample in shared})
+    names = {name for sample in samples for name in sample.headers}
+    # `public` also stores responses to Authorization, about which the samples prove nothing.
+    needs_public = any(map(is_credential, names - key)) and b"authorization" not in names
+    return Evidence(tuple(sorted(key)), len(hits) / len(samples), saved_s, len(hits), callers, needs_public)

@@ -3,18 +3,19 @@
 from typing import Final
 
 from agent.core.cache.entry import Entry
+from agent.core.cache.freshness import fresh_for_s
 
 NAME = b"pilotfish"
 
 
 def hit(entry: Entry, now: float) -> bytes:
     """A cache hit. A negative ttl gives the staleness."""
-    return b"%b; hit; ttl=%d" % (NAME, int(entry.fresh_until - now))
+    return b"%b; hit; ttl=%d" % (NAME, int(fresh_for_s(entry, now)))
 
 
 def stale(entry: Entry, now: float, status: int) -> bytes:
     """A stale response served because the upstream failed."""
-    return b"%b; hit; ttl=%d; fwd=stale; fwd-status=%d" % (NAME, int(entry.fresh_until - now), status)
+    return b"%b; hit; ttl=%d; fwd=stale; fwd-status=%d" % (NAME, int(fresh_for_s(entry, now)), status)
 
 
 def forwarded(reason: bytes, status: int, stored: bool, joined: bool) -> bytes:
@@ -47,7 +48,7 @@ def _make_forwarded(reason: bytes, status: int, stored: bool, joined: bool) -> b
 
 def shared(entry: Entry, now: float, where: bytes, why: bytes) -> bytes:
     """A hit in a remote cache, which is listed first because it is closer to the origin (RFC 9211 section 2)."""
-    return b"%b-%b; hit; ttl=%d, %b; fwd=%b; stored" % (NAME, where, int(entry.fresh_until - now), NAME, why)
+    return b"%b-%b; hit; ttl=%d, %b; fwd=%b; stored" % (NAME, where, int(fresh_for_s(entry, now)), NAME, why)
 
 
 def collapsed(value: bytes) -> bytes:

@@ -23,7 +23,7 @@ class TtlOverride(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True)
     """Overrides the origin's freshness lifetime."""
 
     status: tuple[Positive, ...] = ()
-    """Status codes to override. Empty means all cacheable codes."""
+    """Status codes to override. Empty means those that are cacheable by default (RFC 9110 section 15.1)."""
     ttl: Duration = 0.0
     """Freshness lifetime. With 0, the response is stale immediately but can be revalidated."""
 
@@ -61,6 +61,9 @@ class CachePolicy(Layered, frozen=True, kw_only=True, forbid_unknown_fields=True
     """TTL overrides. The first that matches the status replaces the response's own lifetime. ``no-store`` and ``private`` still apply."""
     ttl_default: Duration = 0.0
     """TTL for responses with no explicit lifetime. With 0, heuristic freshness applies."""
+    public: bool = False
+    """Declares that responses are the same for every caller, so requests with different cookies, keys or identities share them.
+    ``private`` and ``no-store`` still apply."""
     negative_ttl: Duration = 0.0
     """TTL for 404, 405, 410, 414 and 501 responses with no explicit lifetime. With 0, heuristic freshness applies."""
     stale_while_revalidate: Duration = 0.0

@@ -32,8 +32,13 @@ class Lifetime:
 def lifetime_of(head: ResponseHead, directives: Directives, targeted: Directives | None, policy: CachePolicy, date: float) -> Lifetime:
     """Return a response's freshness lifetime in a shared cache. `date` is the origin's Date, or else the time of receipt."""
     for override in policy.ttl:
-        if not override.status or head.status in override.status:
+        if head.status in override.status or (not override.status and head.status in HEURISTIC_STATUSES):
             return Lifetime(override.ttl, explicit=True, rule="ttl-override", section="configuration cache.ttl")
+    return stated_lifetime(head, directives, targeted, date) or _implied(head, directives, policy, date)
+
+
+def stated_lifetime(head: ResponseHead, directives: Directives, targeted: Directives | None, date: float) -> Lifetime | None:
+    """Return the lifetime that the response itself states, if any."""
     if targeted is not None:
         seconds = targeted.s_maxage if targeted.s_maxage != ABSENT else targeted.max_age
         if seconds != ABSENT:
@@ -49,7 +54,7 @@ def lifetime_of(head: ResponseHead, directives: Directives, targeted: Directives
             if when is None:
                 return Lifetime(0.0, explicit=True, rule="expires-invalid", section="RFC 9111 5.3")
             return Lifetime(min(max(when - date, 0.0), float(DELTA_MAX)), explicit=True, rule="expires", section="RFC 9111 5.3")
-    return _implied(head, directives, policy, date)
+    return None
 
 
 def _implied(head: ResponseHead, directives: Directives, policy: CachePolicy, date: float) -> Lifetime:
@@ -86,6 +91,11 @@ def age_seconds(entry: Entry, now: float) -> int:
     """The value of Age at `now` (RFC 9111 section 5.1)."""
     age = int(now - entry.age_base)
     return age if age > 0 else 0
+
+
+def fresh_for_s(entry: Entry, now: float) -> float:
+    """Return the remaining freshness, which is negative once stale. A soft purge erases the expiry time, which gives 0."""
+    return entry.fresh_until - now if entry.fresh_until > 0.0 else 0.0
 
 
 def window(stated: int, configured: float) -> float:

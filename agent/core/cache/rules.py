@@ -83,7 +83,9 @@ def key_of(service: str, authority: bytes, target: bytes, policy: CachePolicy) -
             target = path
         else:
             target = path + b"?" + b"&".join(sorted(query.split(b"&")))
-    return service.encode("utf-8") + b" " + authority + target
+    # What was stored as public must not outlast that setting, or reach an agent without it.
+    separator = b" public " if policy.public else b" "
+    return service.encode("utf-8") + separator + authority + target
 
 
 def may_lookup(head: RequestHead) -> bool:

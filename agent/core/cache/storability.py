@@ -3,10 +3,11 @@
 from typing import Final
 
 from agent.core.cache.config import CachePolicy
+from agent.core.cache.credentials import CREDENTIALS, IDENTITY
 from agent.core.cache.directives import Directives, parse_cache_control, parse_targeted
 from agent.core.cache.entry import Entry
 from agent.core.cache.eviction.miss_cost import weighted_cost
-from agent.core.cache.freshness import HEURISTIC_STATUSES, Lifetime, initial_age, lifetime_of, window
+from agent.core.cache.freshness import HEURISTIC_STATUSES, Lifetime, initial_age, lifetime_of, stated_lifetime, window
 from agent.core.cache.tags import tags_of
 from agent.core.cache.vary import variant_of, vary_names
 from agent.core.http import fields as f
@@ -19,8 +20,7 @@ UNDERSTOOD: Final = frozenset({200, 203, 204, 300, 301, 302, 303, 307, 308, 404,
 _NEVER: Final = frozenset({206, 304})
 """A 206 is evaluated as its equivalent 200 (`agent.core.cache.partial_content`)."""
 
-CREDENTIALS: Final = (b"api-key", b"authorization", b"cookie", b"x-api-key", b"x-auth-token", b"x-goog-api-key", b"x-user")
-"""Request headers that identify the client, and that a prefetch does not send."""
+_ROUNDING_S: Final = 0.001
 
 _DROPPED: Final = f.CONNECTION | f.HOP | f.TRANSFER_ENCODING | f.CONTENT_LENGTH | f.AGE | f.VIA | f.CACHE_STATUS | f.TRAILER
 
@@ -57,11 +57,8 @@ def decide_storage(request: RequestHead, response: ResponseHead, policy: CachePo
     vary = vary_names(response, policy)
     if vary is None:
         return Storage(store=False, rule="vary-star", section="RFC 9111 4.1")
-    if not rules.public and _is_anonymous_prefetch(request):
-        # No client made this request, so its response must not stand in for one that would have been signed in.
-        vary = tuple(sorted(set(vary + CREDENTIALS)))
-    date = parse_http_date(response.get(b"date") or b"")
-    lifetime = lifetime_of(response, directives, targeted, policy, float(date) if date is not None else now)
+    date = _date_of(response, now)
+    lifetime = lifetime_of(response, directives, targeted, policy, date)
     validator = bool(response.flags & f.VALIDATOR)
     known = response.status in HEURISTIC_STATUSES or rules.public
     if not lifetime.explicit and not known:
@@ -69,6 +66,10 @@ def decide_storage(request: RequestHead, response: ResponseHead, policy: CachePo
     windowed = rules.stale_if_error > 0 or rules.stale_while_revalidate > 0
     if lifetime.seconds <= 0.0 and not validator and not windowed:
         return Storage(store=False, rule="no-freshness-and-no-validator", section="RFC 9111 3")
+    if not (policy.public or rules.public or rules.s_maxage >= 0):
+        owner = _owner_name(request, rules, stated_lifetime(response, directives, targeted, date))
+        if owner and owner not in vary:
+            vary = tuple(sorted([*vary, owner]))
     verdict = Storage(store=True, rule=lifetime.rule, section=lifetime.section)
     verdict.lifetime = lifetime
     verdict.directives = directives
@@ -77,9 +78,33 @@ def decide_storage(request: RequestHead, response: ResponseHead, policy: CachePo
     return verdict
 
 
-def _is_anonymous_prefetch(request: RequestHead) -> bool:
-    purpose = request.get(b"sec-purpose")
-    return purpose is not None and purpose.startswith(b"prefetch") and all(request.get(name) is None for name in CREDENTIALS)
+def _date_of(response: ResponseHead, received_at: float) -> float:
+    date = parse_http_date(response.get(b"date") or b"")
+    return float(date) if date is not None else received_at
+
+
+def _owner_name(request: RequestHead, rules: Directives, stated: Lifetime | None) -> bytes:
+    """Return the name on which a response that is not public must also vary, or nothing if all callers may share it."""
+    if stated is None or stated.seconds <= 0.0 or rules.no_cache:
+        return CREDENTIALS  # the origin never offered it for reuse
+    if not request.flags & f.CREDENTIAL and (request.get(b"sec-purpose") or b"").startswith(b"prefetch"):
+        return CREDENTIALS  # no client made this request, so it must not stand in for one that would have been signed in
+    return IDENTITY if request.flags & f.IDENTITY_CHECKED else b""
+
+
+def is_offered_for_sharing(entry: Entry) -> bool:
+    """Return whether an entry's own headers allow all callers to share it, for as long as it is fresh."""
+    flags = 0
+    for field in entry.fields:
+        flags |= field.flags
+    response = ResponseHead(1, entry.fields, flags, entry.status, entry.reason)
+    directives = directives_of(response)
+    cdn = response.get(b"cdn-cache-control")
+    targeted = parse_targeted(cdn) if cdn is not None else None
+    stated = stated_lifetime(response, directives, targeted, _date_of(response, entry.stored_at))
+    if stated is None:
+        return (targeted or directives).public and entry.status in HEURISTIC_STATUSES
+    return stated.seconds > 0.0 and entry.fresh_until <= entry.stored_at + stated.seconds + _ROUNDING_S
 
 
 def _refusal(request: RequestHead, response: ResponseHead, rules: Directives, policy: CachePolicy) -> Storage | None:
@@ -96,7 +121,7 @@ def _refusal(request: RequestHead, response: ResponseHead, rules: Directives, po
         return Storage(store=False, rule="request-no-store", section="RFC 9111 5.2.1.5")
     if rules.private:
         return Storage(store=False, rule="private", section="RFC 9111 5.2.2.7")
-    if request.flags & f.AUTHORIZATION and not (rules.public or rules.must_revalidate or rules.s_maxage >= 0):
+    if request.flags & f.AUTHORIZATION and not (policy.public or rules.public or rules.must_revalidate or rules.s_maxage >= 0):
         return Storage(store=False, rule="authorization", section="RFC 9111 3.5")
     if response.flags & f.SET_COOKIE and policy.set_cookie == "refuse":
         return Storage(store=False, rule="set-cookie", section="configuration cache.set_cookie")
@@ -129,8 +154,7 @@ def make_entry(
     entry.last_modified = response.get(b"last-modified") or b""
     tags: list[bytes] = []
     for name in policy.tag_headers:
-        value = response.get(name.lower().encode("latin-1"))
-        if value:
+        for value in response.all(name.lower().encode("latin-1")):
             tags.extend(tags_of(name, value))
     entry.tags = tuple(sorted(set(tags)))
     entry.cost = weighted_cost(received_at - requested_at)

@@ -5,6 +5,7 @@ from typing import Final
 
 from agent.core.cache.bookkeeping import PartStats, PurgeMarks, Sweep, TagIndex
 from agent.core.cache.cost import cost_bytes
+from agent.core.cache.credentials import CREDENTIALS
 from agent.core.cache.entry import Entry
 from agent.core.cache.eviction import make_policy
 from agent.core.cache.eviction.base import Policy
@@ -15,6 +16,8 @@ from agent.core.statuses import CacheStatus
 
 VARIANTS_MAX: Final = 64
 """Maximum variants per key. Responses that vary more, as on Cookie or User-Agent, are not worth the space."""
+USERS_MAX: Final = 4_096
+"""The maximum instead for a key whose responses belong to the credentials that fetched them."""
 FILLING_SHARE: Final = 4
 
 
@@ -111,7 +114,7 @@ class CacheStore:
                 self.remove(old)
             if slot.vary != entry.vary:
                 self._drop_slot(slot)
-            elif len(slot.variants) >= VARIANTS_MAX:
+            elif len(slot.variants) >= (USERS_MAX if CREDENTIALS in slot.vary else VARIANTS_MAX):
                 self.remove(next(iter(slot.variants.values())))
             slot = self.slots.get(entry.key)
         if entry.length > self.object_bytes_max or entry.size > self.size_bytes:

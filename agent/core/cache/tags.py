@@ -1,9 +1,7 @@
 """Parses the purge tags that origins attach to responses."""
 
 import re
-from typing import Final
 
-TAGS_MAX: Final = 64
 _WORDS = re.compile(rb"[^\s]+")
 
 
@@ -13,4 +11,4 @@ def tags_of(name: str, value: bytes) -> list[bytes]:
         words = [word.strip() for word in value.split(b",")]
     else:
         words = _WORDS.findall(value)
-    return [word for word in words if word][:TAGS_MAX]
+    return [word for word in words if word]

@@ -3,7 +3,9 @@
 from typing import Final
 
 from agent.core.cache.config import CachePolicy
+from agent.core.cache.credentials import CREDENTIALS, credentials_of, digest_of
 from agent.core.cache.entry import Entry
+from agent.core.http.fields import CREDENTIAL
 from agent.core.http.head import RequestHead, ResponseHead
 
 _SORTED: Final = frozenset({b"accept-encoding", b"accept-language", b"accept", b"accept-charset"})
@@ -27,10 +29,13 @@ def variant_of(vary: tuple[bytes, ...], head: RequestHead) -> bytes:
     """Return the normalized values of the request's `vary` fields.
 
     Whitespace around commas is removed and repeated lines are joined. Accept, Accept-Encoding, Accept-Language and Accept-Charset also
-    ignore order and case. An absent field differs from an empty one.
+    ignore order and case. An absent field differs from an empty one. Credentials appear only as digests.
     """
     parts = []
     for name in vary:
+        if name == CREDENTIALS:
+            parts.append(credentials_of(head))
+            continue
         value = head.get(name)
         if value is None:
             parts.append(b"-")
@@ -38,8 +43,17 @@ def variant_of(vary: tuple[bytes, ...], head: RequestHead) -> bytes:
         members = [member.strip() for member in value.split(b",")]
         if name in _SORTED:
             members = sorted(member.replace(b" ", b"").lower() for member in members)
-        parts.append(b"=" + b",".join(members))
+        value = b",".join(members)
+        parts.append(digest_of(value) if _holds_credential(head, name) else b"=" + value)
     return b"\n".join(parts)
+
+
+def _holds_credential(head: RequestHead, name: bytes) -> bool:
+    if head.flags & CREDENTIAL:
+        for field in head.fields:
+            if field.flags & CREDENTIAL and field.name == name:
+                return True
+    return False
 
 
 def variant_in_language(vary: tuple[bytes, ...], variants: dict[bytes, Entry], variant: bytes, head: RequestHead) -> Entry | None:

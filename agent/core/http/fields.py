@@ -52,6 +52,10 @@ UNDELIVERED: Final = 1 << 33
 """X-Pilotfish-Undelivered (`agent.core.http.undelivered`)."""
 PROXY_ONLY: Final = 1 << 34
 """A header that servers accept only from a trusted address (`agent.core.http.proxy_only`)."""
+CREDENTIAL: Final = 1 << 35
+"""A request header that may identify the caller (`is_credential`)."""
+IDENTITY_CHECKED: Final = 1 << 36
+"""Set on a head, not by a field: the listener uses mTLS, so X-Pilotfish-Identity is verified, and so is its absence."""
 SITE: Final = FORWARDED | PROXY_ONLY
 """The headers from which a server may learn its public URL."""
 
@@ -133,6 +137,13 @@ NEVER_KEPT: Final = frozenset(
 SHORT_LIVED: Final = frozenset({b"age", b"content-length", b"date", b"etag", b"if-none-match", b"last-modified"})
 """Headers whose values repeat only briefly. They use a separate memo so that they cannot evict the others."""
 
+_CREDENTIAL_NAME: Final = re.compile(
+    rb"auth|cookie|key|token|secret|credential|passw|signature|session|jwt|assertion|cert|oidc|principal|identity"
+    rb"|user|email|login|account|tenant|customer|organi[sz]ation|workspace|(?:client|consumer|org)-?(?:id|name)"
+    rb"|(?:\A|-)(?:sid|uid|roles?|groups?)(?:-|\Z)"
+)
+_NO_CREDENTIAL_NAME: Final = re.compile(rb"sec-.*|proxy-.*|set-cookie|.*user-agent|.*idempotency-key|surrogate-key")
+
 MEMO_LINES_MAX: Final = 4096
 SHORT_LIVED_LINES_MAX: Final = 512
 MEMO_LINE_BYTES_MAX: Final = 256
@@ -164,6 +175,15 @@ class Field:
         return f"Field({self.line!r})"
 
 
+def is_credential(name: bytes) -> bool:
+    """Return whether a lower-case header name suggests a cookie, a key, or an identity that a gateway has verified.
+
+    Applications invent their own names, so this errs towards yes, which only costs cache hits.
+    """
+    name = name.replace(b"_", b"-")
+    return _CREDENTIAL_NAME.search(name) is not None and _NO_CREDENTIAL_NAME.fullmatch(name) is None
+
+
 class Name:
     """The memoized properties of a raw field name."""
 
@@ -174,6 +194,8 @@ class Name:
         self.flags = FLAGS.get(self.lower, 0)
         if b"_" in raw:  # CGI, WSGI and PHP map X_Forwarded_For and X-Forwarded-For to one variable
             self.flags |= FLAGS.get(self.lower.replace(b"_", b"-"), 0) & SITE
+        if is_credential(self.lower):
+            self.flags |= CREDENTIAL
         self.kept = self.lower not in NEVER_KEPT
         self.short_lived = self.lower in SHORT_LIVED
 

@@ -141,6 +141,7 @@ class RequestHead(Head):
         "absolute",
         "authority",
         "chunked",
+        "credentials",
         "grpc",
         "host",
         "http2",
@@ -178,6 +179,8 @@ class RequestHead(Head):
         self.prefix = b""
         """The constant part of the upstream head, serialized for `prefix_client`. Invalidated together with `memo`."""
         self.prefix_client = b""
+        self.credentials = b""
+        """The memo of `agent.core.cache.credentials.credentials_of`."""
 
     def with_fields(self, fields: list[Field]) -> "RequestHead":
         """A copy with other fields, which must have the same flags. Nothing memoised is copied."""

@@ -14,6 +14,7 @@ from agent.core.http.errors import BadMessage
 from agent.core.http.fields import SET_COOKIE, parse_line
 
 FORMAT: Final = 1
+TAGS_MAX: Final = 256
 _FORBIDDEN: Final = frozenset({b"content-length", b"transfer-encoding", b"connection", b"age"})
 """Headers that the agent generates, which never appear in a stored response."""
 
@@ -46,7 +47,9 @@ class StoredResponse(Struct, frozen=True, array_like=True, gc=False):
     no_cache: bool
     etag: BoundedBytes
     last_modified: BoundedBytes
-    tags: Annotated[tuple[BoundedBytes, ...], Meta(max_length=256)]
+    tags: Annotated[tuple[BoundedBytes, ...], Meta(max_length=TAGS_MAX)]
+    knows_credentials: bool = False
+    """False from 0.8.0 and earlier, which gave every caller the responses whose lifetime they had invented."""
 
 
 class VaryMarker(Struct, frozen=True, array_like=True, gc=False):
@@ -71,10 +74,10 @@ _VARY_MARKER: Final = b"V"
 def is_shareable(entry: Entry, bytes_max: int) -> bool:
     """Return whether an entry may be sent to peers and tiers.
 
-    Every stored entry is valid for a shared cache (RFC 9111 section 3), but those that set a cookie, are partial, are too large or have
-    no-cache stay local.
+    Every stored entry is valid for a shared cache (RFC 9111 section 3), but those that set a cookie, are partial, are too large, have
+    too many tags or have no-cache stay local.
     """
-    if entry.first >= 0 or entry.length > bytes_max or entry.no_cache:
+    if entry.first >= 0 or entry.length > bytes_max or entry.no_cache or len(entry.tags) > TAGS_MAX:
         return False
     return not any(field.flags & SET_COOKIE for field in entry.fields)
 
@@ -106,6 +109,7 @@ def encode(entry: Entry, asked: float) -> bytes:
             entry.etag,
             entry.last_modified,
             entry.tags,
+            knows_credentials=True,
         )
     )
 
@@ -117,11 +121,12 @@ def encode_vary_marker(names: tuple[bytes, ...]) -> bytes:
 class Copy:
     """A received entry and its upstream request time on the local wall clock."""
 
-    __slots__ = ("asked", "entry")
+    __slots__ = ("asked", "entry", "knows_credentials")
 
-    def __init__(self, entry: Entry, asked: float) -> None:
+    def __init__(self, entry: Entry, asked: float, knows_credentials: bool = True) -> None:
         self.entry = entry
         self.asked = asked
+        self.knows_credentials = knows_credentials
 
 
 def decode(data: bytes, shift_s: float = 0.0) -> Copy | tuple[bytes, ...]:
@@ -140,7 +145,7 @@ def decode(data: bytes, shift_s: float = 0.0) -> Copy | tuple[bytes, ...]:
         raise Unreadable(str(error)) from None
     if stored.format != FORMAT:
         raise Unreadable(f"format {stored.format}, expected {FORMAT}")
-    return Copy(_entry(stored, shift_s), max(stored.asked + shift_s, 0.0))
+    return Copy(_entry(stored, shift_s), max(stored.asked + shift_s, 0.0), stored.knows_credentials)
 
 
 def _entry(stored: StoredResponse, shift_s: float) -> Entry:

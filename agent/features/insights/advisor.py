@@ -88,6 +88,8 @@ class Advisor:
                 f"hits, and took {1000 * route.saved_s / route.hits:.1f} ms each. Apply only if responses may be {TTL_S} s old"
             )
             cache: dict[str, object] = {"enabled": True, "ttl_default": f"{TTL_S}s"}
+            if route.needs_public:
+                cache["public"] = True
             if route.key_headers:
                 cache["key_headers"] = [name.decode().title() for name in route.key_headers]
             rule = {"match": {"prefix": prefix}, "cache": cache}

@@ -9,6 +9,7 @@ from cachetools import FIFOCache
 
 from agent.coordinator.anomaly.cache_evidence import CALLER, TTL_S, Sample
 from agent.core.cache.config import CachePolicy
+from agent.core.cache.credentials import CREDENTIALS
 from agent.core.cache.storability import decide_storage
 from agent.core.http.head import ResponseHead
 from agent.proxy.exchange import Exchange
@@ -45,7 +46,8 @@ class _Recording:
             headers = {CALLER: hash(tuple(headers.items()))}
             self._digest = headers[CALLER] & 0xFFFFFFFF
         url, elapsed_s = hash((head.authority, head.target)), exchange.path.now - exchange.started
-        self._sample = Sample(exchange.started, url, shape, headers, 0, storage.store and fresh, storage.vary, elapsed_s)
+        vary = tuple(name for name in storage.vary if name != CREDENTIALS)
+        self._sample = Sample(exchange.started, url, shape, headers, 0, storage.store and fresh, vary, elapsed_s)
 
     def add(self, piece: bytes) -> bool:
         self._sampler.bytes_left -= len(piece)

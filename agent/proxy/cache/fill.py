@@ -6,6 +6,7 @@ An uncacheable response goes to the first client only. The others then send thei
 from typing import Final
 
 from agent.core.cache import cache_status
+from agent.core.cache.credentials import CREDENTIALS, credentials_of
 from agent.core.cache.entry import Entry
 from agent.core.cache.partial_content import completed, completes
 from agent.core.cache.rules import HIT, evaluate, may_serve_stale_on_error
@@ -20,6 +21,7 @@ from agent.proxy.cache.flight import DONE, PASSING, STREAMING, WAITING, Flight
 from agent.proxy.cache.hit_for_pass import note_pass
 from agent.proxy.cache.release import ReleaseGate
 from agent.proxy.cache.serve import serve_entry
+from agent.proxy.exchange import Exchange
 from agent.proxy.sink import Failure
 from agent.proxy.telemetry import counters
 
@@ -94,7 +96,7 @@ class Fill(Flight):
                 reader.outcome = counters.SHARED
                 serve_entry(reader, entry, now, value if reader is leader else cache_status.collapsed(value))
         if mismatched:
-            ReleaseGate(self.leaver, mismatched).open()
+            self._release_mismatched(mismatched, entry)
         return True
 
     def _on_remainder(self, part: Entry, head: ResponseHead, now: float) -> None:
@@ -146,10 +148,16 @@ class Fill(Flight):
         self._close_to_readers()
         value = cache_status.forwarded(b"stale", 304, stored=True, joined=False)
         readers, self.readers = self.readers, []
+        mismatched = []
         for reader in readers:
+            if reader is not self.leader and merged.vary and variant_of(merged.vary, reader.head) != merged.variant:
+                mismatched.append(reader)
+                continue
             reader.source = None
             reader.outcome = counters.REVALIDATED
             serve_entry(reader, merged, now, value if reader is self.leader else cache_status.collapsed(value))
+        if mismatched:
+            self._release_mismatched(mismatched, merged)
 
     def _serve_stale(self, stale: Entry, now: float, status: int, *, answered: bool) -> bool:
         """Serve the stale entry to each reader that accepts it. Returns True if no reader is left to receive the error."""
@@ -164,12 +172,31 @@ class Fill(Flight):
             self.policy.counters.stale_served += 1
             serve_entry(reader, stale, now, cache_status.stale(stale, now, status))
         if self.leader in served:
-            self.leader = self.readers[0] if self.readers else None
+            self.leader = self._reader_with_same_credentials()
         if self.readers:
             return False
         self._lost(unshared=True)
         self._cancel()
         return True
+
+    def _reader_with_same_credentials(self) -> Exchange | None:
+        """Return a reader that may receive an unshareable response in the leader's place."""
+        credentials = credentials_of(self.head)
+        for reader in self.readers:
+            if credentials_of(reader.head) == credentials:
+                return reader
+        return None
+
+    def _release_mismatched(self, readers: list[Exchange], entry: Entry) -> None:
+        """Release readers that select another variant.
+
+        Until a URL's first response, nothing showed that credentials matter. Readers with equal ones can still share a fill.
+        """
+        if self.flight == self.key and CREDENTIALS in entry.vary and self.policy.cache.release_max == 0:
+            for reader in readers:
+                self.leaver.regroup(reader, entry.vary)
+        else:
+            ReleaseGate(self.leaver, readers).open()
 
     def _start_readers(self, entry: Entry, now: float, status: int) -> None:
         self.state = STREAMING
@@ -183,7 +210,7 @@ class Fill(Flight):
         for waiter in mismatched:
             self.readers.remove(waiter)
         if mismatched:
-            ReleaseGate(self.leaver, mismatched).open()
+            self._release_mismatched(mismatched, entry)
 
     def _pass_on(self, head: ResponseHead, stale: Entry | None, now: float, rule: str) -> None:
         """Send a response that `rule` made uncacheable to the leader only, and release the other readers."""

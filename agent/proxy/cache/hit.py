@@ -1,6 +1,7 @@
 """The fast path: serves a simple request directly from a fresh cache entry."""
 
 from agent.core.cache.cost import WIRE_BODY_MAX
+from agent.core.cache.credentials import CREDENTIALS, credentials_of
 from agent.core.http.fields import AUTHORIZATION, REQUEST_ID
 from agent.core.http.head import RequestHead
 from agent.proxy.cache.serve import hit_wire
@@ -21,7 +22,11 @@ def answer_hit(connection: Downstream, head: RequestHead, plan: RequestPlan, sta
         return False
     entry = slot.entry
     if entry is None:
-        return False
+        if len(slot.vary) != 1 or slot.vary[0] != CREDENTIALS:
+            return False
+        entry = slot.variants.get(credentials_of(head))
+        if entry is None:
+            return False
     now = path.wall()
     if now >= entry.fresh_until or entry.request_started_at < store.stale_before or entry.no_cache or path.draining:
         return False
@@ -58,6 +63,7 @@ def answer_hit(connection: Downstream, head: RequestHead, plan: RequestPlan, sta
         record.outcome = HIT
         record.elapsed_s = elapsed
         note_lookup(record, started, "fresh", "RFC 9111 4.2", now - entry.age_base, entry.fresh_until - now)
+        record.is_personal = len(entry.vary) > 0
         path.remember(record)
         if traced and tracer is not None:
             tracer.begin(record, wanted=True)

@@ -3,7 +3,9 @@
 from typing import Final
 
 from agent.core.cache import cache_status
+from agent.core.cache.credentials import CREDENTIALS, IDENTITY
 from agent.core.cache.entry import Entry
+from agent.core.cache.freshness import fresh_for_s
 from agent.core.cache.partial_content import completing_fields, piece_of_part
 from agent.core.cache.rules import HIT, HIT_STALE, evaluate, no_store, only_if_cached
 from agent.core.cache.validation import revalidation_fields
@@ -49,6 +51,8 @@ class Lookup(WaiterDispatcher):
                 entry = slot.variants.get(variant)
                 flight = flight + b"\x00" + variant
                 fwd = b"vary-miss"
+                if exchange.record is not None:
+                    exchange.record.is_personal = CREDENTIALS in slot.vary or IDENTITY in slot.vary
                 if entry is None and policy.cache.vary_language == "select":
                     entry = variant_in_language(slot.vary, slot.variants, variant, head)
                     if entry is not None:
@@ -69,6 +73,8 @@ class Lookup(WaiterDispatcher):
             path.store.apply_stale_marks(part)
             if self._answer(exchange, policy, part, b"", now):
                 return
+        elif slot is not None and CREDENTIALS in slot.vary:
+            _note_miss(exchange, "only stored for other credentials or variants", "configuration cache.public")
         elif slot is not None:
             _note_miss(exchange, "only other variants stored", "RFC 9111 4.1")
         else:
@@ -79,6 +85,8 @@ class Lookup(WaiterDispatcher):
             return
         if path.visits is not None:
             path.visits.visit(exchange, entry, held=False)
+        if exchange.deadline > 0.0:
+            exchange.keep_deadline()  # a shared fill does not enforce a client's deadline
         self._to_upstream(exchange, policy, flight, entry, part, fwd, now)
 
     def _answer(self, exchange: Exchange, policy: RoutePolicy, entry: Entry, flight: bytes, now: float) -> bool:
@@ -89,7 +97,7 @@ class Lookup(WaiterDispatcher):
         path = exchange.path
         verdict = evaluate(entry, exchange.head, now)
         if exchange.record is not None:
-            note_lookup(exchange.record, exchange.started, verdict.rule, verdict.section, now - entry.age_base, entry.fresh_until - now)
+            note_lookup(exchange.record, exchange.started, verdict.rule, verdict.section, now - entry.age_base, fresh_for_s(entry, now))
         if verdict.kind != HIT and (verdict.kind != HIT_STALE or not flight):
             return False
         path.store.on_hit(entry)
@@ -108,8 +116,6 @@ class Lookup(WaiterDispatcher):
         self, exchange: Exchange, policy: RoutePolicy, flight: bytes, stale: Entry | None, part: Entry | None, fwd: bytes, now: float
     ) -> None:
         path = exchange.path
-        if exchange.deadline > 0.0:
-            exchange.keep_deadline()  # a shared fill does not enforce a client's deadline
         head = exchange.head
         if head.method != b"GET" or (head.flags & f.RANGE and stale is None):
             exchange.outcome = counters.MISS
@@ -200,6 +206,14 @@ class Lookup(WaiterDispatcher):
         exchange.cache_status = cache_status.forwarded(b"miss", 0, stored=False, joined=True)
         start_forward(exchange, policy, [], strip_conditionals=False)
 
+    def regroup(self, exchange: Exchange, vary: tuple[bytes, ...]) -> None:
+        policy = exchange.policy
+        if policy is None or exchange.over:
+            return
+        exchange.source = None
+        flight = exchange.plan.key + b"\x00" + variant_of(vary, exchange.head)
+        self._to_upstream(exchange, policy, flight, None, None, b"vary-miss", exchange.path.wall())
+
     def refetch(self, fill: Source) -> None:
         assert isinstance(fill, Fill)
         leader = fill.leader
@@ -208,6 +222,8 @@ class Lookup(WaiterDispatcher):
         if leader is None:
             fill._cancel()
             return
+        fill.leader = leader
+        fill.head = leader.head  # the response belongs to the credentials that fetch it
         self._fetch(fill, leader, fill.policy, None)
 
 

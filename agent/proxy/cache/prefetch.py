@@ -12,6 +12,7 @@ from aiohttp import ClientError, ClientSession, ClientTimeout, TCPConnector, Uni
 from yarl import URL
 
 from agent.core.cache.config import PrefetchPolicy
+from agent.core.cache.credentials import ANONYMOUS, CREDENTIALS, credentials_of, is_signed_in
 from agent.core.cache.entry import Entry
 from agent.core.cache.eviction.miss_cost import BASE_MS
 from agent.core.cache.rules import site_fields
@@ -132,7 +133,7 @@ class ServicePlan:
     def _should_skip(self, key: bytes) -> bool:
         """Return whether the key is already cached, or varies on a header that this visitor sends and a prefetch would not."""
         slot, head = self.path.store.find(key), self._head
-        if slot is not None and head is not None and any(name not in SENT and head.get(name) is not None for name in slot.vary):
+        if slot is not None and head is not None and any(_is_unsent(name, head) for name in slot.vary):
             return True
         return self._is_cached(key)
 
@@ -144,7 +145,14 @@ class ServicePlan:
             return False
         now = self.path.wall()
         entries = [slot.entry] if slot.entry is not None else list(slot.variants.values())
-        return any(entry.fresh_until > now for entry in entries)
+        return any(entry.fresh_until > now and not is_signed_in(entry.variant) for entry in entries)
+
+
+def _is_unsent(name: bytes, head: RequestHead) -> bool:
+    """Return whether the request has a value for this Vary name that a prefetch would lack."""
+    if name == CREDENTIALS:
+        return credentials_of(head) != ANONYMOUS
+    return name not in SENT and head.get(name) is not None
 
 
 class Prefetcher:

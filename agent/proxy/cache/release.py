@@ -12,6 +12,10 @@ class WaiterDispatcher:
         """Send an exchange to the upstream on its own."""
         raise NotImplementedError
 
+    def regroup(self, exchange: Exchange, vary: tuple[bytes, ...]) -> None:
+        """Coalesce an exchange with those that select the same variant."""
+        raise NotImplementedError
+
     def refetch(self, fill: Source) -> None:
         """Repeat a fill's request without the stored validators."""
         raise NotImplementedError

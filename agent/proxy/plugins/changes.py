@@ -4,7 +4,7 @@ from collections.abc import Iterable, Mapping
 from hashlib import sha256
 from typing import Final
 
-from agent.core.http.fields import Field, make_field
+from agent.core.http.fields import IDENTITY_CHECKED, Field, make_field
 from agent.core.http.head import RequestHead
 from agent.hooks import REQUEST_RESERVED, RESPONSE_RESERVED, Answer, RequestChanges, RequestView
 from agent.proxy.authorization import header_spelling
@@ -47,7 +47,7 @@ def changed_head(head: RequestHead, fields: list[Field], removed: frozenset[byte
     dropped = removed | {field.name for field in fields}
     kept = [field for field in head.fields if field.name not in dropped]
     kept.extend(fields)
-    flags = 0
+    flags = head.flags & IDENTITY_CHECKED
     for field in kept:
         flags |= field.flags
     fresh = RequestHead(head.minor, kept, flags, head.method, head.target)

@@ -5,6 +5,7 @@ from typing import Final
 
 from agent.core.cache.entry import Entry
 from agent.core.cache.rules import key_of
+from agent.core.cache.storability import is_offered_for_sharing
 from agent.core.clocks.hybrid import make
 from agent.core.peer_cache import response
 from agent.core.peer_cache.purge_watermarks import PurgeWatermarks
@@ -16,6 +17,8 @@ SKEW_S: Final = 0.5
 """How far a writer's clock may be ahead of ours. Beyond this, its timestamps are unusable (`agent.core.clocks.hybrid`)."""
 SAME_S: Final = 0.01
 """Copies whose request times are this close count as the same, because the wall clock offset is adjusted periodically."""
+OLD_TAGS_MAX: Final = 64
+"""0.8.0 dropped a response's further tags, so a purge may miss its copy."""
 
 
 class ResponseCopies:
@@ -58,6 +61,8 @@ class ResponseCopies:
         now = path.wall()
         entry = copy.entry
         if entry.key != key or entry.service != service or entry.no_cache or now >= entry.fresh_until or copy.asked > now + SKEW_S:
+            return False
+        if not copy.knows_credentials and (len(entry.tags) >= OLD_TAGS_MAX or not is_offered_for_sharing(entry)):
             return False
         if self.is_invalidated(copy):
             self.stats.void += 1

@@ -8,6 +8,7 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta
 
+from agent.core.cache.credentials import is_signed_in
 from agent.core.cache.hot import hottest
 from agent.core.clocks.hybrid import make
 from agent.core.objects.version import Version, first
@@ -74,7 +75,8 @@ class HotList:
             if slot is None:
                 continue
             entries = list(slot.variants.values()) if slot.vary else [slot.entry] if slot.entry is not None else []
-            keys.extend(key + b"\0" + entry.variant if slot.vary else key for entry in entries if entry.service == service)
+            wanted = [entry for entry in entries if entry.service == service and not is_signed_in(entry.variant)]
+            keys.extend(key + b"\0" + entry.variant if slot.vary else key for entry in wanted)
         if keys:
             record = make_record(first(self._region, make(int(now * 1000)), self._origin), _encoder.encode(keys[:KEYS_MAX]), compress=True)
             await self._tier.put(Key(f"http.{service}", PLACE), record, int(LASTS_S * 1000))

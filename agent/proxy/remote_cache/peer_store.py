@@ -2,6 +2,7 @@
 
 from typing import Final
 
+from agent.core.cache.credentials import is_signed_in
 from agent.core.cache.entry import Entry
 from agent.core.cache.hot import hottest
 from agent.core.peer_cache.hot_pages import HotPages
@@ -71,7 +72,8 @@ class PeerResponseStore:
 
     def _read_fresh(self, key: bytes) -> list[bytes]:
         now = self._copies.path.wall()
-        return [data for entry in self._entries(key) if now < entry.fresh_until and (data := self._copies.write(entry)) is not None]
+        wanted = [entry for entry in self._entries(key) if now < entry.fresh_until and not is_signed_in(entry.variant)]
+        return [data for entry in wanted if (data := self._copies.write(entry)) is not None]
 
     def _holds(self, key: bytes) -> bool:
         """Return whether the key belongs to this service. The prefix cannot tell, because routes may have their own key prefixes."""

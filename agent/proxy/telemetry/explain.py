@@ -9,6 +9,7 @@ from typing import Annotated, Any, Final, NotRequired, TypedDict
 
 from msgspec import Meta
 
+from agent.core.cache.credentials import CREDENTIALS, IDENTITY, credential_names
 from agent.core.http import grpc
 from agent.core.routing.breaker import STATE_NAMES
 from agent.core.units import Count
@@ -50,8 +51,11 @@ STEPS: Final[dict[str, tuple[str, ...]]] = {
     "retry refused": ("detail",),
     "hedge refused": ("detail",),
     "storage": ("store", "verdict", "section", "lifetime"),
+    "credentials": ("headers", "effect", "remedy"),
 }
 """The field names of each kind of step."""
+_KEPT_APART: Final = "the response is not shared with requests that have other credentials"
+_HOW_TO_SHARE: Final = "if it is the same for everyone, send Cache-Control: public, or set cache.public: true on its route"
 
 
 class RequestLine(TypedDict):
@@ -176,7 +180,18 @@ def _common_steps(record: RequestRecord) -> list[Step]:
         lifetime = storage.lifetime
         fresh = (lifetime.seconds, lifetime.rule, lifetime.section) if lifetime is not None else None
         steps.append((record.storage_at, "storage", storage.store, storage.rule, storage.section, fresh))
+    names = credential_names(record.head) if _is_kept_apart(record) else []
+    if names:
+        headers = b", ".join(names).decode("latin-1")
+        steps.append((record.storage_at or record.lookup_at, "credentials", headers, _KEPT_APART, _HOW_TO_SHARE))
     return steps
+
+
+def _is_kept_apart(record: RequestRecord) -> bool:
+    storage = record.storage
+    if storage is None:
+        return record.is_personal
+    return storage.rule == "authorization" or CREDENTIALS in storage.vary or IDENTITY in storage.vary
 
 
 def _step(entry: Step, started: float) -> dict[str, Any]:

@@ -47,6 +47,8 @@ class RequestRecord:
         self.section = ""
         self.age_s = 0.0
         self.fresh_for_s = 0.0
+        self.is_personal = False
+        """The stored responses for this URL belong to the credentials that fetched them."""
         self.admitted_at = 0.0
         self.admitted_to = ""
         self.breaker = 0

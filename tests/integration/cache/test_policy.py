@@ -10,7 +10,7 @@ from tests.harness.agent import AgentProcess
 from tests.harness.process.wallclock import COMPILER, WallClocks
 from tests.harness.proxy.caching_agent import Rig, answer
 from tests.harness.proxy.client import RawClient
-from tests.harness.proxy.upstream import Received, Upstream, response
+from tests.harness.proxy.upstream import Close, Received, Upstream, response
 from tests.harness.wait import wait_until
 
 
@@ -22,6 +22,7 @@ def rig() -> Iterator[Rig]:
         "negative": {"negative_ttl": "1m"},
         "default": {"ttl_default": "1m"},
         "override": {"ttl": [{"status": [200], "ttl": "1m"}, {"status": [301], "ttl": "0s"}]},
+        "every": {"ttl": [{"ttl": "1m"}]},
         "swr": {"stale_while_revalidate": "1h"},
         "sorted": {"key_query": "sorted"},
         "ignore": {"key_query": "ignore"},
@@ -62,6 +63,8 @@ def times_asked(rig: Rig, host: str, *lines: str, status: int = 200) -> int:
         ("override", ["Cache-Control: private"], 200, 2),
         ("override", ["Cache-Control: max-age=60", 'ETag: "a"'], 301, 2),
         ("override", ["Cache-Control: max-age=60"], 404, 1),
+        *[("every", [], status, 1) for status in (200, 301, 404)],
+        *[("every", [], status, 2) for status in (302, 401, 403, 429, 500, 503)],
     ],
 )
 def test_lifetimes(rig: Rig, host: str, lines: list[str], status: int, expected: int) -> None:
@@ -223,3 +226,20 @@ def test_clock_rollback_does_not_extend_freshness(tmp_path: Path) -> None:
             clocks.jump("agent", -86_400)
             wait_until(lambda: asked() == 2, "the response to be asked for anew", 20)
             assert asked() == 2
+
+
+@pytest.mark.parametrize("tag", ["item-0", "item-299", "other-0"])
+def test_a_purge_reaches_every_tag(rig: Rig, tag: str) -> None:
+    many = " ".join(f"item-{number}" for number in range(300))
+    target = rig.script(answer("Cache-Control: max-age=60", f"Surrogate-Key: {many}", "Surrogate-Key: other-0"))
+    rig.get(target)
+    rig.agent.post("/cache/purge", {"tag": tag})
+    rig.get(target)
+    assert rig.count(target) == 2
+
+
+def test_a_soft_purged_response_covers_an_outage_with_no_ttl_left(rig: Rig) -> None:
+    target = rig.script(answer("Cache-Control: max-age=60"), Close)
+    rig.get(target)
+    rig.agent.post("/cache/purge", {"url": f"http://web.test{target}", "soft": True})
+    assert "hit; ttl=0; fwd=stale" in (rig.get(target).header("cache-status") or "")

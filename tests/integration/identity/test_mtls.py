@@ -23,7 +23,7 @@ HEADER = "X-Pilotfish-Identity"
 
 def report_caller(request):
     lines = [line.partition(b": ")[2] for line in request.head.split(b"\r\n") if b"identity" in line.partition(b":")[0].lower()]
-    cached = [("Cache-Control", "max-age=600"), ("Vary", HEADER)] if b"/cached" in request.head else []
+    cached = [("Cache-Control", "max-age=600")] if b"/cached" in request.head else []
     return response(b",".join(lines), headers=cached)
 
 

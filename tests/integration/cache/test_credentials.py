@@ -1,0 +1,183 @@
+"""A response belongs to the credentials that fetched it, unless the origin or the operator allows sharing it."""
+
+import threading
+import uuid
+from contextlib import ExitStack
+
+import pytest
+
+from tests.harness.proxy.caching_agent import Rig, answer, date
+from tests.harness.proxy.upstream import Close
+from tests.harness.wait import wait_until
+
+ANN, BOB = "Cookie: session=ann", "Cookie: session=bob"
+
+
+@pytest.fixture(scope="module")
+def rig():
+    policies = {
+        "web": {"ttl_default": "5m"},
+        "files": {},
+        "override": {"ttl": [{"ttl": "1m"}]},
+        "public": {"ttl_default": "5m", "public": True},
+    }
+    with Rig(policies) as rig:
+        yield rig
+
+
+def page(*lines, header="cookie", gate=None):
+    """A response that names the caller. It waits for `gate`."""
+
+    def respond(request):
+        assert gate is None or gate.wait(20)
+        return answer(*lines, body=request.header(header) or "nobody")
+
+    return respond
+
+
+def is_hit(reply):
+    return "; hit" in reply.header("cache-status")
+
+
+def send(rig, stack, target, *lines, host="web.test"):
+    client = stack.enter_context(rig.client())
+    return client.send("\r\n".join([f"GET {target} HTTP/1.1", f"Host: {host}", *lines, "", ""]).encode())
+
+
+def wait_for_requests(rig, count):
+    wait_until(lambda: rig.agent.get("/status")["in_flight"] == count, f"{count} requests in flight")
+
+
+@pytest.mark.parametrize(
+    "header",
+    ["Cookie", "X-Api-Key", "apikey", "X_Auth_Token", "Private-Token", "X-Session-Id", "X-Forwarded-User", "X-Tenant", "X-Client-Id"],
+)
+def test_each_credential_has_its_own_response(rig, header):
+    target = rig.script(page(header=header))
+    for was_stored in (False, True):
+        for user in ("ann", "bob", "nobody"):
+            reply = rig.get(target, *([] if user == "nobody" else [f"{header}: {user}"]))
+            assert (reply.body.decode(), is_hit(reply)) == (user, was_stored)
+
+
+@pytest.mark.parametrize("line", ["User-Agent: other", "Sec-Fetch-User: ?1", "Idempotency-Key: 1", "Referer: /", "X-Request-Id: 1"])
+def test_other_headers_leave_a_request_anonymous(rig, line):
+    target = rig.script(page())
+    rig.get(target)
+    assert is_hit(rig.get(target, line))
+
+
+@pytest.mark.parametrize(
+    ("host", "lines", "is_shared"),
+    [
+        ("files", [f"Last-Modified: {date(-864_000)}"], False),
+        ("override", [], False),
+        ("override", ["Cache-Control: max-age=0"], False),
+        ("override", ["Cache-Control: max-age=60"], True),
+        ("web", ["Cache-Control: must-revalidate"], False),
+        ("web", ["Cache-Control: public"], True),
+        ("web", ["Cache-Control: s-maxage=60"], True),
+        ("web", ["Cache-Control: max-age=60"], True),
+        ("web", ["CDN-Cache-Control: max-age=60"], True),
+        ("public", [], True),
+        ("public", ["Cache-Control: private"], False),
+        ("public", ["Vary: Cookie"], False),
+    ],
+)
+def test_who_may_allow_sharing(rig, host, lines, is_shared):
+    target = rig.script(page(*lines))
+    rig.get(target, ANN, host=f"{host}.test")
+    assert rig.get(target, BOB, host=f"{host}.test").body == (b"session=ann" if is_shared else b"session=bob")
+
+
+def test_a_public_route_is_shared_between_tokens(rig):
+    target = rig.script(page())
+    rig.get(target, "Authorization: Bearer ann", host="public.test")
+    assert is_hit(rig.get(target, "Authorization: Bearer bob", host="public.test"))
+
+
+def test_many_users_do_not_displace_the_anonymous_response(rig):
+    target = rig.script(page())
+    requests = [[], *([f"Cookie: session={number}"] for number in range(100))]
+    with rig.client() as client:
+        assert not any(is_hit(client.get(target, "web.test", *lines)) for lines in requests)
+        assert all(is_hit(client.get(target, "web.test", *lines)) for lines in requests)
+
+
+def test_only_equal_credentials_share_a_fill(rig):
+    first, later = threading.Event(), threading.Event()
+    target = rig.script(page(gate=first), page(gate=later))
+    with ExitStack() as stack:
+        leader = send(rig, stack, target, ANN)
+        wait_until(lambda: rig.count(target) == 1, "the first request")
+        waiters = [send(rig, stack, target, *lines) for lines in ([ANN], [BOB], [BOB], [], [], [])]
+        wait_for_requests(rig, 7)
+        first.set()
+        assert leader.reply().body == b"session=ann"
+        later.set()
+        assert [client.reply().body for client in waiters] == [b"session=ann", *[b"session=bob"] * 2, *[b"nobody"] * 3]
+    assert rig.count(target) == 3
+
+
+def test_nobody_joins_another_users_stream(rig):
+    finish = threading.Event()
+
+    def events(request):
+        yield b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nContent-Length: 12\r\n\r\n" + request.header("cookie").encode()
+        assert finish.wait(20)
+        yield b"\n"
+
+    target = rig.script(events)
+    with ExitStack() as stack:
+        ann = send(rig, stack, target, ANN)
+        wait_until(lambda: rig.agent.get("/cache")["filling_bytes"] > 0, "the first event")
+        bob = send(rig, stack, target, BOB)
+        wait_for_requests(rig, 2)
+        finish.set()
+        assert [ann.reply().body, bob.reply().body] == [b"session=ann\n", b"session=bob\n"]
+
+
+def test_a_stale_copy_covers_an_outage_only_for_its_user(rig):
+    target = rig.script(page('ETag: "1"'), Close)
+    rig.get(target, ANN, host="files.test")
+    assert rig.get(target, BOB, host="files.test").status == 502
+    assert rig.get(target, ANN, host="files.test").body == b"session=ann"
+
+
+def test_a_refetch_belongs_to_the_client_that_makes_it(rig):
+    gate = threading.Event()
+
+    def not_storable(request):
+        assert gate.wait(20)
+        return b"HTTP/1.1 304 Not Modified\r\nCache-Control: no-store\r\n\r\n"
+
+    target = rig.script(answer("Cache-Control: public, max-age=0", 'ETag: "1"'), not_storable, page())
+    rig.get(target)
+    with ExitStack() as stack:
+        with ExitStack() as leaving:
+            send(rig, leaving, target, ANN)
+            wait_until(lambda: rig.count(target) == 2, "the revalidation")
+            bob = send(rig, stack, target, BOB)
+            wait_for_requests(rig, 2)
+        wait_for_requests(rig, 1)
+        gate.set()
+        assert bob.reply().body == b"session=bob"
+    assert rig.get(target, ANN).body == b"session=ann"
+
+
+def credential_steps(rig, target, *lines):
+    request_id = uuid.uuid4().hex
+    rig.get(target, f"X-Request-Id: {request_id}", *lines)
+    explanation = rig.agent.get(f"/why?id={request_id}")
+    return [step for step in explanation["steps"] if step["step"] == "credentials"]
+
+
+def test_why_names_the_credentials_and_the_remedy(rig):
+    target = rig.script(page())
+    for _ in ("miss", "hit"):
+        [step] = credential_steps(rig, target, ANN, "X-Api-Key: ann")
+        assert step["headers"] == "cookie, x-api-key"
+        assert "Cache-Control: public" in step["remedy"]
+        assert "cache.public" in step["remedy"]
+    assert credential_steps(rig, target) == []
+    assert credential_steps(rig, rig.script(page("Cache-Control: public")), ANN) == []
