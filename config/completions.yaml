@@ -2,4 +2,4 @@
 documents: { data: ./data }
 services:
   llm: { hosts: [llm], endpoints: ["127.0.0.1:8080"], model_api: {} }
-completions: { upstream: "http://llm/v1", default_user: me, personas: { mira: { prompt: "You are Mira." } } }
+completions: { upstream: "http://llm/v1", personas: { mira: { prompt: "You are Mira." } } }

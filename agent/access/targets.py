@@ -9,6 +9,7 @@ from msgspec.structs import asdict
 
 from agent.runtime.api.call import Call
 from agent.runtime.api.declaration import Endpoint
+from agent.runtime.api.user_key import key_in, user_in_key
 
 PARAMETERS: Final = ("prefix", "start", "end", "scope", "conversation", "id", "user", "subject", "player")
 BYTES_MAX: Final = 512
@@ -86,6 +87,11 @@ def _with_owner(target: dict[str, str], owner: str) -> dict[str, str]:
     return {**target, "owner": owner} if owner else target
 
 
+def _user_in_headers(call: Call) -> bytes | None:
+    head = call.plan.sender.head
+    return head.get(b"pilotfish-user") or head.get(b"x-openwebui-user-id") or user_in_key(key_in(head.get(b"authorization")))
+
+
 def target_of(call: Call) -> dict[str, str]:
     """The name in the path, the parameters and fields that select data, and the `owner` that those names imply."""
     plan = call.plan
@@ -97,8 +103,7 @@ def target_of(call: Call) -> dict[str, str]:
     if endpoint is not None and _has_names_in_body(endpoint, resource):
         target |= _names_in(call.body)
         target |= {name: value for name, value in parameters.items() if name in endpoint.query_names}  # the handler reads these
-    head = plan.sender.head
-    if resource == "chat" and (user := head.get(b"pilotfish-user") or head.get(b"x-openwebui-user-id")):
+    if resource == "chat" and (user := _user_in_headers(call)):
         target["user"] = _text(unquote_to_bytes(user))
     return _with_owner(target, _owner_of(resource, target))
 

@@ -8,8 +8,8 @@ import msgspec
 
 from agent.runtime.api.errors import NO, ApiError
 from agent.runtime.api.user_grant import UserGrant, VerifiedToken
+from agent.runtime.api.user_key import AUDIENCE
 
-AUDIENCE: Final = "pilotfish-users"
 ALGORITHM: Final = "HS256"
 TOKEN_BYTES_MAX: Final = 6_000
 """Proxies commonly limit a header to 8 KiB."""

@@ -28,7 +28,7 @@ class CompletionsConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields
     model: str = ""
     """The model to request there. Empty: the persona's name."""
     default_user: str = ""
-    """The user of requests on the application API that name none, for one person's own chat client. Empty: they are refused."""
+    """The user of requests on the application API that name none. All such callers share one memory. Empty: they are refused."""
     personas: dict[str, CompletionsPersona] = {}
     """By name. A backend can add further characters while the agent runs."""
     context_tokens: Annotated[int, Meta(ge=0, le=32_000)] = 2000

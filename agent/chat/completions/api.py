@@ -10,7 +10,7 @@ from weakref import WeakValueDictionary
 from agent.chat.admission import Shed
 from agent.chat.characters.catalog import Catalog
 from agent.chat.completions import prompt
-from agent.chat.completions.caller import Verifier, identify, may_chat, named_user, token_of
+from agent.chat.completions.caller import Verifier, backend_user, identify, may_chat, token_of
 from agent.chat.completions.endpoints import API, openai_error
 from agent.chat.completions.model_call import ModelCaller, ModelProxy
 from agent.chat.completions.request import parse_request
@@ -137,7 +137,7 @@ class CompletionsApi:
     async def _listed_user(self, call: Call, token: VerifiedToken | None) -> str:
         """The user whose own characters the caller may see. Empty if storage cannot confirm that the key is still valid."""
         if token is None:
-            user = named_user(call) or self._default_user
+            user = backend_user(call, "", self._default_user)
             return "" if "/" in user else user
         calls = PersonaCalls(self._routes, "", b"", self._server.config.timeout * PATIENCE_SHARE)
         try:

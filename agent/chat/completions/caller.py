@@ -10,8 +10,9 @@ from agent.chat.completions.request import CompletionRequest
 from agent.chat.personas import stories
 from agent.chat.transcripts.wording import line_key
 from agent.runtime.api.call import Call
-from agent.runtime.api.errors import ApiError, bad
+from agent.runtime.api.errors import NO, ApiError, bad
 from agent.runtime.api.user_grant import VerifiedToken
+from agent.runtime.api.user_key import claims_to_be_user_token, key_in, resembles_token, user_in_key
 from agent.runtime.api.user_request import TOKEN_PARAMETER, forbidden
 
 Verifier = Callable[[bytes], VerifiedToken]
@@ -20,6 +21,10 @@ CONVERSATION_LENGTH_MAX: Final = 200
 _TEMPORARY_CHATS: Final = ("local:", "temporary:")
 _CHANNELS: Final = "channel:"
 """Open WebUI posts the reply to such a chat for all the channel's members."""
+_NO_USER: Final = (
+    "the request names no user: use `user:NAME` or a user token as the API key, or send the user's ID in `user` or Pilotfish-User. "
+    "For Open WebUI, set ENABLE_FORWARD_USER_INFO_HEADERS=true instead, since its accounts share one key"
+)
 
 
 class Recall(Enum):
@@ -52,13 +57,17 @@ class Caller(NamedTuple):
         return name or "User"
 
 
+def _key(call: Call) -> bytes:
+    return key_in(call.plan.sender.head.get(b"authorization"))
+
+
 def token_of(call: Call, verify: Verifier) -> VerifiedToken | None:
-    """None for a backend, whose key is for access control or a placeholder. Raises ApiError (401)."""
-    authorization = call.plan.sender.head.get(b"authorization") or b""
+    """None for a backend, whose key is for access control, names a user or is a placeholder. Raises ApiError (401)."""
+    key = _key(call)
     try:
-        return verify(authorization.partition(b" ")[2].strip())
+        return verify(key)
     except ApiError as error:
-        if TOKEN_PARAMETER in call.plan.parameters or error.code == "token_expired":
+        if TOKEN_PARAMETER in call.plan.parameters or error.code == "token_expired" or claims_to_be_user_token(key):
             raise
         return None
 
@@ -70,14 +79,39 @@ def may_chat(token: VerifiedToken | None, persona: str) -> bool:
 def _header(call: Call, *names: bytes) -> str:
     """The first that is present, percent-decoded."""
     value = next(filter(None, map(call.plan.sender.head.get, names)), b"")
+    return _decoded(names[0].decode(), value)
+
+
+def _decoded(name: str, value: bytes) -> str:
     try:
         return unquote(value.decode(), errors="strict")
     except UnicodeDecodeError:
-        raise bad(names[0].decode(), value, "UTF-8") from None
+        raise bad(name, value, "UTF-8") from None
 
 
-def named_user(call: Call) -> str:
-    return _header(call, b"pilotfish-user", b"x-openwebui-user-id")
+def backend_user(call: Call, user_in_body: str, default_user: str) -> str:
+    """The user of a request that has no valid user token, or an empty string. Raises ApiError if the key names another one."""
+    named = _header(call, b"pilotfish-user", b"x-openwebui-user-id") or user_in_body
+    key = _key(call)
+    encoded = user_in_key(key)
+    if encoded is None:
+        return named or ("" if resembles_token(key) else default_user)
+    user = _decoded("API key", encoded)
+    if named not in ("", user):
+        raise bad("user", named, f"the API key's user, {user[:100]!r}; a client that names its users needs a key without `user:`")
+    return user
+
+
+def _required_user(call: Call, token: VerifiedToken | None, user_in_body: str, default_user: str) -> str:
+    if token is not None:
+        if _header(call, b"pilotfish-user") not in ("", token.grant.user):
+            raise forbidden(f"Pilotfish-User: expected the token's user, {token.grant.user!r}")
+        return token.grant.user
+    if user := backend_user(call, user_in_body, default_user):
+        return user
+    if resembles_token(_key(call)):
+        raise ApiError(401, "unauthenticated", f"the API key is not a valid user token, and {_NO_USER}", NO)
+    raise ApiError(400, "bad_request", _NO_USER, NO)
 
 
 def identify(call: Call, token: VerifiedToken | None, request: CompletionRequest, default_user: str, default_time_zone: str) -> Caller:
@@ -85,13 +119,7 @@ def identify(call: Call, token: VerifiedToken | None, request: CompletionRequest
     persona = request.persona
     if not may_chat(token, persona):
         raise forbidden(f"model: the token has no write access to the conversations of {persona[:100]!r}; see GET /v1/models")
-    user = named_user(call) or request.user or default_user
-    if token is not None:
-        user = token.grant.user
-        if _header(call, b"pilotfish-user") not in ("", user):
-            raise forbidden(f"Pilotfish-User: expected the token's user, {user!r}")
-    if not user:
-        raise bad("user", user, "a user token as the API key, or the user's ID in `user`, Pilotfish-User or completions.default_user")
+    user = _required_user(call, token, request.user, default_user)
     if len(user) > USER_LENGTH_MAX or "/" in user or not user.isprintable() or user == persona:
         raise bad("user", user, f"at most {USER_LENGTH_MAX} printable characters, without a slash, other than the persona's name")
     story = _story(call, request)

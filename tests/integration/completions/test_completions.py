@@ -525,11 +525,17 @@ def test_a_model_can_be_retrieved(ann):
             ann.client.models.retrieve(name)
 
 
-def test_the_readmes_configuration_serves_a_client_that_names_no_user(model, tmp_path):
+def test_the_readmes_configuration_keeps_two_people_apart(model, tmp_path):
     sections = model.sections() | {"documents": {"data": str(tmp_path)}}
     sections["completions"] = yaml.safe_load((ROOT / "config/completions.yaml").read_text())["completions"]
     with AgentProcess(sections) as agent:
-        assert post(agent, {}, Authorization="Bearer anything").headers["Pilotfish-Chat"].startswith("me/")
+        assert post(agent, {}, Authorization="Bearer anything").status_code == 400
+        secret = {"messages": [user_says("I am getting a divorce, and nobody at work knows.")]}
+        assert post(agent, secret, Authorization="Bearer user:ann").headers["Pilotfish-Chat"].startswith("ann/")
+        for user in ("bob", "ann"):
+            post(agent, {"messages": [user_says("Who is at work?")]}, Authorization=f"Bearer user:{user}").raise_for_status()
+            assert ("divorce" in model.recalled) == (user == "ann")
+        assert post(agent, {}, "rooms", Authorization="Bearer user:ann").status_code == 401
         assert post(agent, {"user": "ann"}).headers["Pilotfish-Chat"].startswith("ann/")
         assert post(agent, {}, "rooms", Authorization="Bearer anything").status_code == 401
 

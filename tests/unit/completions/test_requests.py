@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import pytest
 from msgspec import ValidationError, convert
 
+from agent.browser.tokens import issue
 from agent.chat.completions import api, endpoints
 from agent.chat.completions.request import parse_request
 from agent.chat.completions_config import CompletionsConfig
@@ -14,9 +15,13 @@ from agent.chat.turns.model import TurnRequest, TurnStart
 from agent.core.access import RequiredGrant
 from agent.runtime.api.call import BufferedCall
 from agent.runtime.api.errors import ApiError
+from agent.runtime.api.user_grant import UserGrant
 from pilotfish.cards import Card
 from tests.harness.chat_clients.virtual_time import in_virtual_time, now, offloads
 from tests.unit.completions.endpoint import HANG, OUTAGE, Endpoint, bearer
+
+UNVERIFIED = issue(UserGrant(user="bob", conversations={"mira": "write"}), 2**32, "a secret that has since been rotated")
+FOREIGN_TOKEN = "eyJhbGciOiJSUzI1NiJ9.eyJzdWIiOiJiYWNrZW5kIn0.c2lnbmF0dXJl"
 
 WEBUI = {"X-OpenWebUI-Chat-Id": "7"}
 
@@ -52,7 +57,13 @@ async def test_the_key_the_headers_and_the_body_describe_the_turn(headers, field
 @pytest.mark.parametrize(
     ("options", "status", "message"),
     [
-        ({"user": ""}, 400, "default_user"),
+        ({"user": ""}, 400, "`user:NAME`"),
+        ({"user": "", "headers": bearer("sk-front-end")}, 400, "ENABLE_FORWARD_USER_INFO_HEADERS=true"),
+        ({"headers": bearer("user:bob")}, 400, "the API key's user, 'bob'"),
+        ({"headers": {**bearer("user:ann"), "X-OpenWebUI-User-Id": "bob"}}, 400, "the API key's user, 'ann'"),
+        *(({"user": "", "headers": bearer(key)}, 400, "at most 128 printable") for key in ("user:mira", "user:a%2Fb")),
+        ({"user": "", "headers": bearer("user:%ff")}, 400, "API key: "),
+        ({"headers": bearer(UNVERIFIED)}, 401, "refused"),
         *(({"user": user}, 400, "at most 128 printable") for user in ("x" * 129, "a/b", "a\nb", "mira")),
         ({"headers": {"Pilotfish-User": "%ff"}}, 400, "pilotfish-user: "),
         *(({"headers": {"Pilotfish-Chat": name}}, 400, "at most 196 printable") for name in ("x" * 197, "%0a")),
@@ -79,6 +90,34 @@ async def test_a_refused_request_never_reaches_the_model(options, status, messag
     response = await endpoint.send(**{"user": "ann", **options})
     assert (response.status, endpoint.model.bodies) == (status, [])
     assert message in response.json()["error"]["message"]
+
+
+@pytest.mark.parametrize(
+    ("key", "named", "user"),
+    [
+        ("user:bob", "", "bob"),
+        ("user:bob", "bob", "bob"),
+        ("user:Zo%C3%AB", "", "Zoë"),
+        ("placeholder", "", "me"),
+        (FOREIGN_TOKEN, "bob", "bob"),
+    ],
+)
+@in_virtual_time
+async def test_the_default_user_yields_to_a_named_one(key, named, user):
+    endpoint = Endpoint(default_user="me")
+    assert (await endpoint.send(headers=bearer(key), user=named)).status == 200
+    assert endpoint.turn["user"] == user
+
+
+@pytest.mark.parametrize(
+    ("key", "status"),
+    [(UNVERIFIED, 401), (UNVERIFIED[:20], 401), (UNVERIFIED[5:], 401), (FOREIGN_TOKEN, 401), ("user:", 400)],
+    ids=["rotated", "without its end", "without its start", "foreign", "empty name"],
+)
+@in_virtual_time
+async def test_the_default_user_never_covers_a_broken_key(key, status):
+    endpoint = Endpoint(default_user="me")
+    assert ((await endpoint.send(headers=bearer(key))).status, endpoint.model.bodies) == (status, [])
 
 
 def test_errors_have_openais_types():

@@ -1,0 +1,30 @@
+"""Reads what a chat client's API key says about its user, without verifying it."""
+
+import base64
+import re
+from typing import Final
+
+AUDIENCE: Final = "pilotfish-users"
+"""Of user tokens."""
+USER_PREFIX: Final = b"user:"
+_JSON_SEGMENT: Final = re.compile(rb"(?:^|\.)(eyJ[\w-]*)")
+"""A JSON Web Token's header or claims, in base64url. A token that was copied incompletely still has one."""
+
+
+def key_in(authorization: bytes | None) -> bytes:
+    return (authorization or b"").partition(b" ")[2].strip()
+
+
+def user_in_key(key: bytes) -> bytes | None:
+    """The `NAME` of a key `user:NAME`, still percent-encoded."""
+    return key.removeprefix(USER_PREFIX).strip() if key.startswith(USER_PREFIX) else None
+
+
+def resembles_token(key: bytes) -> bool:
+    """Also true for the JSON Web Tokens of other issuers, which a backend may send for access control."""
+    return _JSON_SEGMENT.search(key) is not None
+
+
+def claims_to_be_user_token(key: bytes) -> bool:
+    whole_groups = (segment[: len(segment) // 4 * 4] for segment in _JSON_SEGMENT.findall(key))
+    return any(AUDIENCE.encode() in base64.urlsafe_b64decode(encoded) for encoded in whole_groups)
