@@ -34,6 +34,7 @@ REFUSALS: Final = {
     "full": (507, NO),
     "compare_failed": (412, NO),
     "fill_void": (409, NO),
+    "too_large": (413, NO),
     "tier_unavailable": (503, UNKNOWN),
     "consensus_unavailable": (503, UNKNOWN),
 }

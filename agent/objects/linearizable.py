@@ -76,7 +76,7 @@ class LinearizableAccess:
             check(put_request.expect, current)
             seen = writer.seen(namespace, key)
             above = floor if seen is None or (floor is not None and floor.rank > seen.rank) else seen
-            record = writer.record(namespace, put_request, writer.version(namespace, put_request.tags, above))
+            record = writer.record(namespace, put_request, writer.version(namespace, key, put_request.tags, above))
             if await oracle.replace(namespace.name, key, floor, record.version):
                 outcome = writer.store_in_l1(namespace, key, record, [], [])
                 await writer.notify_written(Write(namespace.name, key, record.version, record.affinity))

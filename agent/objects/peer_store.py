@@ -1,17 +1,25 @@
-"""Serves this agent's L1 objects to its peers, and stores the objects that they send."""
+"""Serves this agent's L1 objects to its peers, stores the objects that they send, and decides their conditional puts."""
 
 from typing import Final
 
+import msgspec
+
 from agent.core.cache.hot import likely
+from agent.core.clocks import hybrid
 from agent.core.objects import record as records
+from agent.core.objects import version as versions
 from agent.core.objects.item import Item
 from agent.core.objects.record import RecordError
 from agent.core.objects.store import name_of
 from agent.core.peer_cache.hot_pages import HotPages
 from agent.core.peer_cache.interfaces import Outcome
-from agent.core.peer_cache.leases import FOUND
+from agent.core.peer_cache.leases import BUSY, FOUND
+from agent.core.peer_cache.messages import INVALIDATED, NOTHING, STORED
 from agent.objects.interfaces import PEER, Refused
+from agent.objects.peer_comparison import Comparison
 from agent.objects.service import ObjectService
+from agent.objects.writing import check
+from agent.runtime.redis.interfaces import ABSENT, Key
 
 HITS_MIN: Final = 2
 SCANNED_MAX: Final = 4_096
@@ -51,6 +59,32 @@ class PeerObjectStore:
         store.put(item)
         service.filler.wake(namespace, name)
         return True
+
+    def compare_and_set(self, key: bytes, body: bytes) -> tuple[int, bytes]:
+        """Decide a `Comparison` as the key's owner."""
+        namespace_name, _, name = key.partition(b"\0")
+        service, writer = self._service, self._service.writer
+        try:
+            comparison = msgspec.msgpack.decode(body, type=Comparison)
+            record = records.decode(comparison.record)
+            expect = versions.decode(comparison.expected)[0] if comparison.expected else ABSENT
+            namespace = service.open(namespace_name.decode())
+        except (msgspec.DecodeError, ValueError, Refused):
+            return BUSY, b""
+        if comparison.known and writer.alive(namespace, name) is None:
+            self.take(key, comparison.known, 0.0)
+        try:
+            check(expect, writer.alive(namespace, name))
+        except Refused as refused:
+            return (NOTHING, b"") if refused.current is None else (FOUND, records.encode(refused.current))
+        seen = writer.seen(namespace, name)
+        stamp = max(service.store.last_invalidation(namespace, name, record.tags), seen.newest if seen is not None else 0)
+        if record.version.newest <= stamp:
+            return INVALIDATED, hybrid.encode(stamp)
+        service.leases.invalidate(key)
+        writer.store_in_l1(namespace, name, record, [], [])
+        service.announce(Key(namespace.name, name), record)  # the writer may never get the response
+        return STORED, b""
 
     def on_wait_ended(self, name: bytes, outcome: Outcome) -> None:
         """Handle the end of a wait at the key's owner, which yields the object or a lease, and wake local waiters."""

@@ -72,6 +72,14 @@ class PeerTier:
             return outcome.body
         return None
 
+    async def get_at_successor(self, key: Key) -> bytes | None:
+        outcome = await self._client.lookup_at_successor(SPACE, name_of(*key))
+        return outcome.body if outcome.kind == FOUND else None
+
+    async def compare_at_owner(self, key: Key, comparison: bytes) -> Outcome:
+        """See `agent.objects.peer_comparison`."""
+        return await self._client.compare_at_owner(SPACE, name_of(*key), comparison)
+
     async def get_many(self, keys: Sequence[Key]) -> list[bytes | None]:
         found: list[bytes | None] = []
         for at in range(0, len(keys), MANY_AT_ONCE):

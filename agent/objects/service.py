@@ -31,6 +31,7 @@ from agent.objects.interfaces import (
     Written,
 )
 from agent.objects.linearizable import LinearizableAccess
+from agent.objects.peer_comparison import put_at_owner
 from agent.objects.peers import PeerTier
 from agent.objects.purges import Purges
 from agent.objects.put_request import PutRequest
@@ -318,6 +319,8 @@ class ObjectService:
             outcome = await self._linearizable.compare_and_set(namespace, key, put_request, oracle)
         elif put_request.token:
             outcome = await self._fill_writer.put(namespace, key, put_request)
+        elif put_request.expect is not None and self.peers is not None and not self.stores(namespace):
+            outcome = await put_at_owner(self.writer, self.peers, namespace, key, put_request)
         else:
             outcome = await self.writer.put(namespace, key, put_request)
         self._wrote(namespace, put_request)
@@ -403,8 +406,11 @@ class ObjectService:
         return records.encode(item.record) if item is not None else None
 
     def _flushed(self, key: Key, data: bytes) -> None:
+        self.announce(key, records.decode(data))
+
+    def announce(self, key: Key, record: records.Record) -> None:
+        """Announce a write for which no request of this agent waits."""
         if self.writer.on_written is not None and key.namespace in self.store.namespaces:
-            record = records.decode(data)
             waiting = self.writer.on_written(Write(*key, record.version, record.affinity))
             if waiting is not None:
                 self._publishing.add(asyncio.ensure_future(waiting))

@@ -86,9 +86,9 @@ class Writer:
     def put_in_l1(self, namespace: Namespace, key: bytes, put_request: PutRequest) -> WriteResult:
         """Write to L1 only. Raises Refused."""
         if put_request.expect is not None:
-            check(put_request.expect, self._alive(namespace, key))
+            check(put_request.expect, self.alive(namespace, key))
         self.leases.invalidate(name_of(namespace.name, key))
-        record = self.record(namespace, put_request, self.version(namespace, put_request.tags, self.seen(namespace, key)))
+        record = self.record(namespace, put_request, self.version(namespace, key, put_request.tags, self.seen(namespace, key)))
         return self.store_in_l1(namespace, key, record, [], [])
 
     async def put(self, namespace: Namespace, key: bytes, put_request: PutRequest) -> WriteResult:
@@ -103,7 +103,7 @@ class Writer:
         seen = await self.above(namespace, key, self.seen(namespace, key))
         linearizable = namespace.policy.coherence == "linearizable"
         if namespace.policy.write == "behind" and put_request.expect is None and not linearizable:
-            record = self.record(namespace, put_request, self.version(namespace, put_request.tags, seen))
+            record = self.record(namespace, put_request, self.version(namespace, key, put_request.tags, seen))
             return await self._put_behind(namespace, key, record, tiers)
         return await self._put_through(namespace, key, put_request, tiers, seen)
 
@@ -114,7 +114,7 @@ class Writer:
         first_of_all = tiers[:1] if put_request.expect is not None else tiers
         expect = await self._expected(namespace, name, tiers, put_request)
         for _ in range(STAMPS_MAX):
-            record = self.record(namespace, put_request, self.version(namespace, put_request.tags, seen))
+            record = self.record(namespace, put_request, self.version(namespace, key, put_request.tags, seen))
             writes = WriteProgress(name, self.encoded(namespace, record), self.left_ms(record))
             try:
                 newer = await self._round(writes, first_of_all, expect)
@@ -261,7 +261,7 @@ class Writer:
         seen = await self.above(namespace, key, self.seen(namespace, key))
         tiers = self.tiers(namespace)
         for _ in range(STAMPS_MAX):
-            record = tombstone(self.version(namespace, (), seen), round(self._wall_s() * 1000), self._tombstone_ms)
+            record = tombstone(self.version(namespace, key, (), seen), round(self._wall_s() * 1000), self._tombstone_ms)
             writes = WriteProgress(Key(namespace.name, key), records.encode(record), self._tombstone_ms)
             newer: Version | None = None
             deletes = [tier.delete(writes.name, writes.data, writes.ttl_ms) for tier in tiers]
@@ -305,10 +305,10 @@ class Writer:
             put_request.cost_ms,
         )
 
-    def version(self, namespace: Namespace, tags: tuple[bytes, ...], seen: Version | None) -> Version:
-        """Return a version above the key's known version and its tags' purges, regardless of the local clock."""
-        purged = namespace.purges.latest(tags)
-        stamp = max(self.stamp(max(purged, seen.newest if seen is not None else 0)), purged + 1)
+    def version(self, namespace: Namespace, key: bytes, tags: tuple[bytes, ...], seen: Version | None) -> Version:
+        """Return a version above the key's known writes and its tags' purges, regardless of the local clock."""
+        invalidated = self.store.last_invalidation(namespace, key, tags)
+        stamp = max(self.stamp(max(invalidated, seen.newest if seen is not None else 0)), invalidated + 1)
         return self.version_after(seen, stamp)
 
     def version_after(self, seen: Version | None, stamp: int) -> Version:
@@ -318,7 +318,8 @@ class Writer:
         item = namespace.items.get(key)
         return item.record if item is not None else None
 
-    def _alive(self, namespace: Namespace, key: bytes) -> Record | None:
+    def alive(self, namespace: Namespace, key: bytes) -> Record | None:
+        """Return L1's record of the key, unless it has expired."""
         item = namespace.items.get(key)
         return item.record if item is not None and self.store.state(item, self._wall_s()) != GONE else None
 

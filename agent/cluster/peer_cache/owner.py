@@ -3,10 +3,11 @@
 import asyncio
 import time
 from collections.abc import Callable
-from typing import Final, Protocol
+from typing import Final, Protocol, runtime_checkable
 
 from agent.core.peer_cache.leases import FOUND, LEASED, NOT_OWNER, OVER, WAIT, FillLeases, Verdict
 from agent.core.peer_cache.messages import (
+    COMPARE,
     FILL,
     HOTTEST,
     INVALIDATED,
@@ -42,6 +43,14 @@ class CacheSpace(Protocol):
 
     def hottest(self, start: bytes, bytes_max: int, keys_max: int) -> tuple[list[tuple[bytes, bytes]], bytes]:
         """Return a page of entries, most requested first, and the next cursor, which is empty at the end."""
+
+
+@runtime_checkable
+class ComparingSpace(Protocol):
+    """A `CacheSpace` that supports conditional writes."""
+
+    def compare_and_set(self, key: bytes, body: bytes) -> tuple[int, bytes]:
+        """Return the outcome and the body of the response."""
 
 
 class KeyOwner:
@@ -90,12 +99,21 @@ class KeyOwner:
             shift_s = min(time.time() - request.now, 0.0)  # correct only a fast peer clock; a slow one overstates age, which is safe
             stored = self.accept_offer(request.space, request.key, request.token, request.body, shift_s)
             self._send(reply, STORED if stored else INVALIDATED)
+        elif request.kind == COMPARE:
+            self._send(reply, *self.compare_and_set(request.space, request.key, request.body))
         elif request.kind == HOTTEST:
             page, cursor = space.hottest(request.key, PAGE_BYTES_MAX, PAGE_KEYS_MAX)
             self._send(reply, FOUND, encode_page(page), key=cursor)
         else:
             self.released(request.space, request.key, request.token, unshared=request.unshared)
             self._send(reply, STORED)
+
+    def compare_and_set(self, space: str, key: bytes, body: bytes) -> tuple[int, bytes]:
+        """Decide a conditional write, if this agent also considers itself the key's owner."""
+        cache = self._spaces.get(space)
+        if not isinstance(cache, ComparingSpace) or not self._owns(space, key):
+            return NOT_OWNER, b""
+        return cache.compare_and_set(key, body)
 
     def _fill(self, space: CacheSpace, peer: str, request: PeerRequest, reply: Reply) -> None:
         body = space.lookup(request.key)

@@ -14,6 +14,7 @@ from agent.core.peer_cache.interfaces import NO_PEERS, NO_RESPONSE, Outcome
 from agent.core.peer_cache.leases import FOUND, LEASED, NOT_OWNER, PASS, WAIT
 from agent.core.peer_cache.messages import (
     BODY_BYTES_MAX,
+    COMPARE,
     FILL,
     HOTTEST,
     LOOKUP,
@@ -248,6 +249,31 @@ class PeerCache:
         if not owner or owner == self.name or not self.channel.may_request(owner):
             return Outcome(NO_PEERS)
         return await self.lookup(owner, space, key)
+
+    async def lookup_at_successor(self, space: str, key: bytes) -> Outcome:
+        """Look up a key at the member that probably owned it before its owner joined. Never raises."""
+        ring, cache = self.ring(space), self.spaces.get(space)
+        successor = ring.second(cache.owner_key(key)) if ring is not None and cache is not None else ""
+        if not self.channel.may_request(successor):
+            return Outcome(NO_PEERS)
+        return await self.lookup(successor, space, key)
+
+    async def compare_at_owner(self, space: str, key: bytes, body: bytes) -> Outcome:
+        """Let the key's owner decide a conditional write. Never raises."""
+        owner = self.owner(space, key)
+        if not owner:
+            return Outcome(NO_PEERS)
+        if owner == self.name:
+            kind, result = self.key_owner.compare_and_set(space, key, body)
+            return Outcome(kind, owner, result)
+        began = time.monotonic()
+        try:
+            response = await self.channel.request(owner, PeerRequest(0, COMPARE, space, key, body=body), max(self.config.timeout, 1.0))
+        except PeerRequestError as error:
+            self.stats.count_request(COMPARE, error.reason)
+            return Outcome(NO_RESPONSE, owner)
+        self.stats.answered(COMPARE, response, time.monotonic() - began)
+        return Outcome(response.outcome, owner, response.body)
 
     async def lookup(self, peer: str, space: str, key: bytes) -> Outcome:
         """Look up a key at a specific peer. Never raises."""

@@ -253,6 +253,11 @@ class ObjectStore:
         """Return whether a known write is newer than this record."""
         return bool(self.writes) and record.version.newest <= self.writes.latest((name_of(namespace.name, key),))
 
+    def last_invalidation(self, namespace: Namespace, key: bytes, tags: tuple[bytes, ...]) -> int:
+        """Return the stamp of the key's last announced write or its tags' last purge, which a new write must exceed, or 0."""
+        replaced_up_to = self.writes.latest((name_of(namespace.name, key),)) if self.writes else 0
+        return max(namespace.purges.latest(tags), replaced_up_to + 1 if replaced_up_to else 0)
+
     def accepts_from_peer(self, namespace: Namespace, record: Record, now_ms: int) -> bool:
         """Return whether a peer's record can be shown to be valid, apart from `replaced`.
 

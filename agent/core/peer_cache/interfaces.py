@@ -40,6 +40,12 @@ class PeerCacheClient(Protocol):
     async def lookup_at_owner(self, space: str, key: bytes) -> Outcome:
         """Look up the key at its owner. Any outcome other than FOUND is a miss."""
 
+    async def lookup_at_successor(self, space: str, key: bytes) -> Outcome:
+        """Look up the key at the member that probably owned it before its owner joined. Any outcome other than FOUND is a miss."""
+
+    async def compare_at_owner(self, space: str, key: bytes, body: bytes) -> Outcome:
+        """Let the key's owner decide a conditional write. No other member stands in for it."""
+
     def offer(self, outcome: Outcome, space: str, key: bytes, body: bytes) -> None:
         """Complete a lease with the loaded value."""
 

@@ -22,7 +22,9 @@ RELEASE: Final = 3
 """Release a lease without a value."""
 HOTTEST: Final = 4
 """List the most requested entries. The key is the pagination cursor."""
-KINDS: Final = ("look", "fill", "offer", "release", "hottest")
+COMPARE: Final = 5
+"""Store a value at its owner if a condition holds. The space defines the bodies and the outcomes."""
+KINDS: Final = ("look", "fill", "offer", "release", "hottest", "compare")
 
 NOTHING: Final = 0
 STORED: Final = 8
@@ -55,7 +57,7 @@ class PeerRequest(Struct, frozen=True, array_like=True, tag=1, gc=False):
     """
 
     number: Natural
-    kind: Annotated[int, Meta(ge=0, le=4)]
+    kind: Annotated[int, Meta(ge=0, le=5)]
     space: Space
     key: Key
     token: Natural = 0

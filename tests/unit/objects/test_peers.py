@@ -3,6 +3,8 @@
 from collections.abc import Callable
 from typing import Any
 
+import pytest
+
 from agent.core.objects import record as records
 from agent.core.objects.config import NamespaceConfig
 from agent.core.objects.record import Record
@@ -10,10 +12,12 @@ from agent.core.objects.store import name_of
 from agent.core.objects.version import first
 from agent.core.peer_cache.interfaces import NO_RESPONSE, Outcome
 from agent.core.peer_cache.leases import FOUND, LEASED, OVER
+from agent.objects.interfaces import Refused
 from agent.objects.peer_store import SCANNED_MAX, PeerObjectStore
 from agent.objects.peers import PeerTier
 from agent.objects.put_request import PutRequest
 from agent.objects.service import ObjectService
+from agent.runtime.redis.interfaces import ABSENT
 from tests.harness.objects.services import ObjectsRig
 
 Make = Callable[..., ObjectsRig]
@@ -61,6 +65,56 @@ def with_peers(service: ObjectService) -> FakePeers:
 def stored_object(payload: bytes, now_s: float, stamp: int = 1 << 40) -> bytes:
     now_ms = round(now_s * 1000)
     return records.encode(Record(first("eu", stamp, "b.1"), payload, now_ms, now_ms + 60_000, now_ms + 60_000))
+
+
+class Owner(FakePeers):
+    """Sends comparisons to another agent, and optionally loses the responses."""
+
+    def __init__(self, service: ObjectService) -> None:
+        super().__init__()
+        self.store = PeerObjectStore(service)
+        self.loses_responses = False
+
+    async def lookup_at_successor(self, space: str, key: bytes) -> Outcome:
+        return await self.lookup_at_owner(space, key)
+
+    async def compare_at_owner(self, space: str, key: bytes, body: bytes) -> Outcome:
+        kind, result = self.store.compare_and_set(key, body)
+        return Outcome(NO_RESPONSE) if self.loses_responses else Outcome(kind, "home", result)
+
+
+def writer_and_owner(make: Make) -> tuple[ObjectsRig, ObjectService, Owner]:
+    rig = make(l2=False, l3=False)
+    owner = Owner(rig.agent("owner"))
+    rig.agent("a").peers = PeerTier(owner, 10_000)
+    return rig, rig.agent("a"), owner
+
+
+def test_a_new_owner_compares_with_the_former_owners_copy(make: Make) -> None:
+    rig, a, owner = writer_and_owner(make)
+    owner.has[PLACE] = stored_object(b"first", rig.now)
+    with pytest.raises(Refused) as refused:
+        rig.put(a, b"k", b"second", expect=ABSENT)
+    assert (refused.value.code, refused.value.current.payload) == ("compare_failed", b"first")
+
+
+def test_a_conditional_put_ranks_above_a_deletion_whose_clock_was_ahead(make: Make) -> None:
+    rig, a, _ = writer_and_owner(make)
+    owner = rig.agent("owner")
+    rig.run(owner.delete(owner.open("n"), b"k"))
+    rig.now -= 2
+    rig.put(a, b"k", b"claimed", expect=ABSENT)
+    assert rig.get(owner, b"k") == ("l1", b"claimed")
+
+
+def test_a_retried_conditional_put_recognizes_its_own_write(make: Make) -> None:
+    rig, a, owner = writer_and_owner(make)
+    request = PutRequest(b"ours", expect=ABSENT)
+    owner.loses_responses = True
+    with pytest.raises(Refused, match="outcome is unknown"):
+        rig.run(a.put(a.open("n"), b"k", request))
+    owner.loses_responses = False
+    assert rig.run(a.put(a.open("n"), b"k", request)).version == request.tried[0]
 
 
 def test_owner_serves_reads_and_writes_without_tiers(make: Make) -> None:

@@ -1,0 +1,86 @@
+"""Conditional puts without Redis, which the key's owner among the peers decides.
+
+The writer sends a `Comparison`. The owner (`agent.objects.peer_store`) stores and announces the record in one step, and responds with:
+
+- STORED.
+- FOUND and its live record, or NOTHING, if the condition fails.
+- INVALIDATED and a stamp, if the condition holds but the record must first rank above that stamp.
+"""
+
+from typing import Final
+
+import msgspec
+from msgspec import Struct
+
+from agent.core.clocks import hybrid
+from agent.core.objects import record as records
+from agent.core.objects import version as versions
+from agent.core.objects.record import Record
+from agent.core.objects.store import Namespace, name_of
+from agent.core.objects.version import Version
+from agent.core.peer_cache.interfaces import NO_PEERS
+from agent.core.peer_cache.leases import FOUND
+from agent.core.peer_cache.messages import BODY_BYTES_MAX, INVALIDATED, NOTHING, STORED
+from agent.objects.interfaces import PEER, Refused, WriteResult
+from agent.objects.peers import PeerTier
+from agent.objects.put_request import STAMPS_MAX, PutRequest
+from agent.objects.writing import DIFFERS, Writer
+from agent.runtime.redis.interfaces import Key
+
+UNDECIDED: Final = "the agent that owns the key has not decided, so the write's outcome is unknown: read the object, or try again"
+
+
+class Comparison(Struct, frozen=True, array_like=True):
+    """Stores `record` if the key has the version `expected` or, if that is empty, no value.
+
+    `known` is another agent's record of the key, if any. An owner that has just taken over the key may lack it.
+    """
+
+    record: bytes
+    expected: bytes
+    known: bytes
+
+
+async def put_at_owner(writer: Writer, peers: PeerTier, namespace: Namespace, key: bytes, put_request: PutRequest) -> WriteResult:
+    """Write if the key's owner finds the condition met. Raises Refused."""
+    name = Key(namespace.name, key)
+    own = writer.alive(namespace, key)
+    known = records.encode(own) if own is not None else await peers.get_at_successor(name) or b""
+    seen = put_request.expect if isinstance(put_request.expect, Version) else writer.seen(namespace, key)
+    for _ in range(STAMPS_MAX):
+        record = writer.record(namespace, put_request, writer.version(namespace, key, put_request.tags, seen))
+        put_request.tried.append(record.version)
+        outcome = await peers.compare_at_owner(name, _encode(record, put_request, known))
+        if outcome.kind == NO_PEERS:
+            return await writer.put(namespace, key, put_request)
+        if outcome.kind == STORED:
+            return _complete(writer, namespace, key, record)
+        if outcome.kind in (FOUND, NOTHING):
+            current = writer.decoded(outcome.body or None)
+            if current is not None and current.version in put_request.tried:  # an earlier attempt's response was lost
+                return _complete(writer, namespace, key, current)
+            # Otherwise a client that rereads from L1 and retries would never make progress.
+            writer.store.invalidate(namespace, key, current.version if current is not None else None)
+            raise Refused("compare_failed", DIFFERS, current)
+        if outcome.kind != INVALIDATED or len(outcome.body) != hybrid.STAMP_BYTES:
+            break
+        seen = writer.version_after(record.version, hybrid.decode(outcome.body))
+    raise Refused("tier_unavailable", UNDECIDED)
+
+
+def _encode(record: Record, put_request: PutRequest, known: bytes) -> bytes:
+    """Raises Refused if peers cannot exchange a record of this size."""
+    expected = versions.encode(put_request.expect) if isinstance(put_request.expect, Version) else b""
+    for evidence in (known, b""):
+        data = msgspec.msgpack.encode(Comparison(records.encode(record), expected, evidence))
+        if len(data) <= BODY_BYTES_MAX:
+            return data
+    raise Refused("too_large", f"without Redis, a conditional put has at most {BODY_BYTES_MAX} bytes")
+
+
+def _complete(writer: Writer, namespace: Namespace, key: bytes, record: Record) -> WriteResult:
+    """Keep a copy, unless a later write or purge has overtaken the owner's response."""
+    writer.leases.invalidate(name_of(namespace.name, key))
+    if writer.store.replaced(namespace, key, record) or writer.store.purged(namespace, record):
+        return WriteResult(record.version, (PEER,))
+    return writer.store_in_l1(namespace, key, record, [], [])

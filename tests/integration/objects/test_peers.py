@@ -1,0 +1,62 @@
+"""Agents that share objects as peers, without Redis."""
+
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from tests.harness.faults.injection import paused
+from tests.harness.objects.sites import Peers
+from tests.harness.proxy.upstream import Upstream, response
+from tests.harness.wait import wait_until
+
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("objects peers")]
+
+NAMES = [f"name-{number}" for number in range(20)]
+
+
+@pytest.fixture(scope="module")
+def agents():
+    with Upstream(lambda request: response("")) as upstream, Peers(upstream.address) as site:
+        wait_until(
+            lambda: all(agent.metric("pilotfish_peer_cache_members", space="objects") == 3 for agent in site.agents),
+            "the peers to know each other",
+        )
+        yield site.agents
+
+
+def claim(agent, target, value=b"", condition="If-None-Match: *"):
+    return agent.ask("PUT", f"/v1/objects/{target}", value, condition, f"Idempotency-Key: {target}-{value.hex()}").status
+
+
+def decided_claim(*request):
+    """Retry as the SDK does, since an owner on a busy machine may respond late."""
+    return wait_until(lambda: (status := claim(*request)) != 503 and status, "the owner's decision")
+
+
+@pytest.mark.parametrize("namespace", ["rows", "assets"])
+def test_one_of_several_concurrent_claims_wins(agents, namespace):
+    with ThreadPoolExecutor(len(agents)) as pool:
+        for name in NAMES:
+            claims = [pool.submit(decided_claim, agent, f"{namespace}/{name}", b"%d" % at) for at, agent in enumerate(agents)]
+            assert sorted(each.result() for each in claims) == [200, 412, 412]
+
+
+def test_a_deleted_name_can_be_claimed_again(agents):
+    first, second, third = agents
+    for name in NAMES:
+        assert decided_claim(first, f"again/{name}", b"first") == 200
+        assert second.ask("DELETE", f"/v1/objects/again/{name}").status == 200
+        wait_until(lambda name=name: decided_claim(third, f"again/{name}", b"third") == 200, "the deletion to reach the owner")
+        wait_until(lambda name=name: first.read(f"again/{name}")[1] == b"third", "the new value")
+
+
+def test_only_one_put_replaces_a_version(agents):
+    for name in NAMES:
+        version = agents[0].put(f"versions/{name}", b"old")["version"]
+        statuses = [decided_claim(agent, f"versions/{name}", b"new", f'If-Match: "{version}"') for agent in agents]
+        assert statuses == [200, 412, 412]
+
+
+def test_a_claim_is_refused_while_its_owner_does_not_respond(agents):
+    with paused(agents[2].process.pid), ThreadPoolExecutor(40) as pool:
+        assert set(pool.map(lambda number: claim(agents[0], f"frozen/{number}"), range(40))) == {200, 503}
