@@ -229,7 +229,7 @@ class Filler:
         for version in (own.behind, seen):
             if version is not None:
                 self._stamp(version.newest)
-        own.stamp = max(self._stamp(namespace.purges.newest), namespace.purges.all + 1)
+        own.stamp = max(self._stamp(namespace.purges.newest), namespace.purges.newest + 1)
 
     def _stale(self, namespace: Namespace, key: bytes) -> ReadResult | None:
         item = namespace.items.get(key)

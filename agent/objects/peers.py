@@ -148,6 +148,10 @@ class PeerTier:
     async def last_purges(self, namespace: str, tags: Sequence[str]) -> LastPurges:
         return LastPurges([0] * len(tags), 0)
 
+    async def newest_stamp(self, namespace: str) -> int:
+        """Peers announce their writes by gossip."""
+        return 0
+
     async def open_generation(self, namespace: str) -> int:
         """Peers keep no purge history."""
         return 0

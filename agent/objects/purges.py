@@ -138,6 +138,11 @@ class Purges:
         self._subscriptions: dict[str, dict[str, _Subscription]] = {}
         """By namespace and tier, nearest first."""
 
+    async def newest_stamp(self, namespace: Namespace) -> int:
+        """Return the stamp that a purge needs to cover every earlier write, as far as the agent and its reachable tiers know."""
+        stamps = await asyncio.gather(*(_newest_in(tier, namespace) for tier in self._stores(namespace)))
+        return max(namespace.newest, namespace.purges.newest + 1, *stamps)
+
     async def send(self, namespace: Namespace, purge: Purge) -> list[str]:
         """Send a purge to the namespace's tiers, and return those that failed with the reason. They get it when they recover."""
         tiers = self._stores(namespace)
@@ -198,3 +203,10 @@ class Purges:
                 subscriptions[tier.name] = subscription
                 nearer = subscription.follower
         return subscriptions
+
+
+async def _newest_in(tier: Tier, namespace: Namespace) -> int:
+    try:
+        return await tier.newest_stamp(namespace.name)
+    except TierError:
+        return 0

@@ -347,7 +347,8 @@ class ObjectService:
 
     async def purge(self, namespace: Namespace, tag: bytes = b"") -> tuple[int, str]:
         """Purge a tag, or the namespace if `tag` is empty, in every layer. Returns the local count and the tiers that failed."""
-        stamp = self.writer.stamp()
+        newest = await self.purges.newest_stamp(namespace)
+        stamp = max(self.writer.stamp(newest), newest)
         count = self.store.purge(namespace, tag, stamp)
         failed = await self.purges.send(namespace, Purge(tag.decode("latin-1"), stamp))
         if self.on_purged is not None:

@@ -168,7 +168,7 @@ class WriteBehindQueue:
         writes = [*self._waiting.values(), *self._failed.values()]
         ((namespace, _),) = Counter(write.key.namespace for write in writes).most_common(1)
         replaced = [write for write in writes if write.key.namespace == namespace]
-        self._purge(namespace, max(_stamp(write.data) for write in replaced))
+        self._purge(namespace, max(layout.stamp(write.data) for write in replaced))
         for write in replaced:
             self._stats.writes_lost += not write.tombstone
             self._forget(write.key)
@@ -331,10 +331,6 @@ class WriteBehindQueue:
 
 def _rank(data: bytes) -> tuple[bytes, bytes]:
     return layout.rank(data) or (b"", b"")
-
-
-def _stamp(data: bytes) -> int:
-    return int.from_bytes(_rank(data)[0], "big")
 
 
 def _may_be_full(result: object) -> bool:

@@ -35,6 +35,7 @@ class Namespace:
         "label",
         "missed_before",
         "name",
+        "newest",
         "policy",
         "purges",
         "purges_read_at",
@@ -57,6 +58,8 @@ class Namespace:
         self.sweep = Sweep()
         self.purges = PurgeWatermarks()
         """The latest purges by tag."""
+        self.newest = 0
+        """The highest stamp of the writes that this agent has stored or received."""
         self.purges_read_at = float("-inf")
         """Monotonic time up to which the nearest tier's purges have been applied."""
         self.missed_before = float("-inf")
@@ -134,6 +137,7 @@ class ObjectStore:
     def put(self, item: Item) -> bool:
         """Store an item, replacing an older one. Returns False if a newer one exists or the item is too large."""
         namespace = item.namespace
+        namespace.newest = max(namespace.newest, item.record.version.newest)
         old = namespace.items.get(item.key)
         if old is not None:
             if old.record.version.rank > item.record.version.rank:
@@ -232,6 +236,7 @@ class ObjectStore:
 
     def note_write(self, namespace: Namespace, key: bytes, version: Version) -> None:
         """Remember a write, so that an older value is rejected if a peer or a tier still has one."""
+        namespace.newest = max(namespace.newest, version.newest)
         self.writes.raise_to(name_of(namespace.name, key), version.newest - 1)
 
     def _purge(self, items: list[Item], stamp: int) -> int:

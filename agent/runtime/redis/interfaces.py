@@ -212,6 +212,10 @@ class Tier(Protocol):
         """Look up at most a few thousand tags."""
         ...
 
+    async def newest_stamp(self, namespace: str) -> int:
+        """Return a stamp that covers the namespace's stored values, whatever their writers' clocks, but for the last millisecond's."""
+        ...
+
     async def open_generation(self, namespace: str) -> int:
         """Return a number that changes when the tier loses the namespace's purge history."""
         ...

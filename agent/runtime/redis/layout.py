@@ -41,6 +41,11 @@ def rank(record: bytes) -> tuple[bytes, bytes] | None:
     return (record[STAMP_AT : STAMP_AT + STAMP_BYTES], record[ORIGIN_AT + 1 : end]) if end <= len(record) else None
 
 
+def stamp(record: bytes) -> int:
+    """Return the stamp of the write."""
+    return int.from_bytes(record[STAMP_AT : STAMP_AT + STAMP_BYTES], "big")
+
+
 def is_tombstone(record: bytes) -> bool:
     return record[FLAGS_AT] & TOMBSTONE != 0
 
@@ -95,6 +100,10 @@ class KeyLayout:
 
     def tag(self, namespace: str, tag: str) -> bytes:
         return b"%s:t:{%s:%s}" % (self._prefix, escaped(namespace.encode()), escaped(tag.encode()))
+
+    def newest(self, namespace: str) -> bytes:
+        """The key of the namespace's highest stamp that was ahead of the server's clock."""
+        return b"%s:n:{%s}" % (self._prefix, escaped(namespace.encode()))
 
     def limit(self, name: str, bucket: str) -> bytes:
         """The key of a shared rate limit's bucket."""

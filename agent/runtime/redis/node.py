@@ -12,6 +12,7 @@ from agent.runtime.redis.config import TierConfig
 from agent.runtime.redis.connect import connect, renew_logins
 from agent.runtime.redis.connection import Connection, Reply
 from agent.runtime.redis.interfaces import Reason, TierError
+from agent.runtime.redis.restored_records import remove_restored_records
 from agent.runtime.redis.tracking import Tracker
 
 QUIET_S: Final = 5.0
@@ -149,10 +150,19 @@ class Node:
             self._connection_ready.set_exception(TierError("closed"))
             self._connection_ready.exception()  # mark it as retrieved: there may be no waiter
 
+    async def _connect(self) -> Connection:
+        """Raises TierError."""
+        connection = await connect(self.config, self.host, self.port, self._lost, tracker=self.tracker)
+        try:
+            await remove_restored_records(connection, self.config)
+        except BaseException:
+            connection.close("the server may have restored records")
+            raise
+        return connection
+
     async def _connect_more(self) -> None:
         try:
-            connection = await connect(self.config, self.host, self.port, self._lost, tracker=self.tracker)
-            self._add(connection)
+            self._add(await self._connect())
         except TierError:
             self._wake.set()
         finally:
@@ -206,7 +216,7 @@ class Node:
     async def _try_connect(self) -> None:
         began = self._loop.time()
         try:
-            self._add(await connect(self.config, self.host, self.port, self._lost, tracker=self.tracker))
+            self._add(await self._connect())
         except TierError as error:
             self._unreachable(began, error)
         else:

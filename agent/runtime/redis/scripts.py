@@ -58,6 +58,14 @@ if record == '' then redis.call('SET', KEYS[1], value, 'PX', lease_ms) else redi
 return {{2, record}}
 """
 
+_NOW: Final = """
+local function now_ms()
+  local time = redis.pcall('TIME')
+  return time.err and 0 or tonumber(time[1]) * 1000 + math.floor(tonumber(time[2]) / 1000)
+end
+"""
+"""The server's wall clock, or 0 if scripts may not read it."""
+
 _PUT: Final = """
 local new, ttl_ms, token, expect, ends_lease = ARGV[1], tonumber(ARGV[2]), ARGV[3], ARGV[4], ARGV[5]
 local value = redis.call('GET', KEYS[1])
@@ -81,7 +89,7 @@ if record ~= '' then
   if order <= 0 and not fills_floor then
     if ending then settle(record) end
     if order < 0 then return {2, record} end
-    return {1}
+    return {1, now_ms()}
   end
 end
 if ends_lease == '1' and ttl_ms > 0 then
@@ -91,7 +99,7 @@ if ends_lease == '1' and ttl_ms > 0 then
   local reply = redis.pcall('SET', KEYS[1], new, 'PX', ttl_ms)
   if reply.err and (is_needed or not string.find(reply.err, 'OOM')) then return reply end
 elseif ttl_ms > 0 then redis.call('SET', KEYS[1], new, 'PX', ttl_ms) else redis.call('SET', KEYS[1], new) end
-return {1}
+return {1, now_ms()}
 """
 
 _RELEASE: Final = """
@@ -137,7 +145,8 @@ class Script:
 
 
 LEASE: Final = Script(_COMMON + _LEASE)
-PUT: Final = Script(_COMMON + _PUT)
+PUT: Final = Script(_COMMON + _NOW + _PUT)
 RELEASE: Final = Script(_COMMON + _RELEASE)
 RENEW: Final = Script(_COMMON + _RENEW)
 RISE: Final = Script(_RISE)
+NOW_AND_VALUE: Final = Script(_NOW + "return {now_ms(), redis.call('GET', KEYS[1]) or ''}")

@@ -2,38 +2,62 @@
 
 import asyncio
 from collections.abc import Callable
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from hiredis import ReplyError
 
+from agent.runtime.redis.connection import Argument, Connection, Reply
 from agent.runtime.redis.interfaces import Key, TierError
-from agent.runtime.redis.tier import RedisTier
+from agent.runtime.redis.layout import KeyLayout
+
+if TYPE_CHECKING:
+    from agent.runtime.redis.tier import RedisTier
 
 COUNT: Final = 500
 """Keys scanned per step, which takes the server about 0.2 ms."""
 STEP_TIMEOUT_S: Final = 1.0
+START: Final = b"0"
+"""The cursor before the first step, and after the last."""
 
 
-async def sweep(tier: RedisTier, wanted: Callable[[Key], bool]) -> int:
+class NodeSweep:
+    """Unlinks one node's records that `wanted` selects. `on_error` gets a rejected command and its error."""
+
+    def __init__(self, names: KeyLayout, wanted: Callable[[Key], bool], on_error: Callable[[str, str], object]) -> None:
+        self.count = 0
+        self._names = names
+        self._wanted = wanted
+        self._on_error = on_error
+        self._cursor = START
+
+    async def step(self, connection: Connection) -> bool:
+        """Sweep some keys, and return whether more remain. Raises TierError."""
+        self._cursor, names = await self._call(connection, "SCAN", self._cursor, "COUNT", COUNT)
+        matching = [name for name in names if (key := self._names.key(name)) is not None and self._wanted(key)]
+        for result in await asyncio.gather(*(self._call(connection, "UNLINK", name) for name in matching), return_exceptions=True):
+            if isinstance(result, BaseException):  # the key may have moved, so the sweep must be repeated
+                raise result
+        self.count += len(matching)
+        return self._cursor != START
+
+    async def _call(self, connection: Connection, command: str, *arguments: Argument) -> Reply:
+        reply = await connection.call(command, *arguments, timeout_s=STEP_TIMEOUT_S)
+        if isinstance(reply, ReplyError):
+            self._on_error(command, str(reply))
+            raise TierError("protocol", str(reply))
+        return reply
+
+
+async def sweep(tier: "RedisTier", wanted: Callable[[Key], bool]) -> int:
     """Unlink the records that `wanted` selects and return their number. Concurrent writes may remain. Raises TierError."""
     count = 0
     for node in list(tier.client.node_pool.serving):
-        cursor: bytes = b"0"
-        while True:
+        node_sweep = NodeSweep(tier.names, wanted, tier.client.denials.note)
+        has_more = True
+        while has_more:
             connection = node.connection()
             if connection is None:
                 raise TierError("gone", node.name)
-            reply = await connection.call("SCAN", cursor, "COUNT", COUNT, timeout_s=STEP_TIMEOUT_S)
-            if isinstance(reply, ReplyError):
-                tier.client.denials.note("SCAN", str(reply))
-                raise TierError("protocol", str(reply))
-            cursor, names = reply
-            matching = [name for name in names if (key := tier.names.key(name)) is not None and wanted(key)]
-            for unlink_reply in await asyncio.gather(*(connection.call("UNLINK", name, timeout_s=STEP_TIMEOUT_S) for name in matching)):
-                if isinstance(unlink_reply, ReplyError):  # the key has moved, so the sweep must be repeated
-                    tier.client.denials.note("UNLINK", str(unlink_reply))
-                    raise TierError("protocol", str(unlink_reply))
-            count += len(matching)
-            if cursor == b"0":
-                break
+            has_more = await node_sweep.step(connection)
+        count += node_sweep.count
     return count

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from random import Random
 from secrets import randbelow
 from time import perf_counter
@@ -9,7 +10,7 @@ from typing import Final, TypeVar
 
 from hiredis import ReplyError
 
-from agent.core.clocks.hybrid import physical_ms
+from agent.core.clocks.hybrid import make, physical_ms
 from agent.core.objects.version import Version, encode
 from agent.runtime.redis import layout, purge_ledger
 from agent.runtime.redis.batch import AT_ONCE_MAX, Call, call_each, get_each
@@ -35,11 +36,13 @@ from agent.runtime.redis.interfaces import (
     Wait,
 )
 from agent.runtime.redis.lease_renewal import LeaseRenewer
-from agent.runtime.redis.scripts import LEASE, PUT, RELEASE, RISE, Script
+from agent.runtime.redis.scripts import LEASE, NOW_AND_VALUE, PUT, RELEASE, RISE, Script
 from agent.runtime.redis.stats import TierStats
 
 T = TypeVar("T")
 _RECORD_HEAD: Final = bytes((layout.MAGIC, layout.FORMAT, 0, 0))
+NEWEST_MARGIN_MS: Final = 10_000
+"""How long a namespace's newest stamp is kept after the server's clock has passed it."""
 
 
 class RedisTier:
@@ -132,7 +135,9 @@ class RedisTier:
             calls.append((name, ("EVALSHA", PUT.sha1, 1, name, *_put_args(record, ttl_ms, 0, None, b"0"))))
         began = perf_counter()
         found: list[Stored | Older | TierError] = []
-        for reply, (key, record, ttl_ms) in zip(await call_each(self.client, calls, write=True), items, strict=True):
+        replies = await call_each(self.client, calls, write=True)
+        await self._note_stamps_ahead([(key, record, reply) for (key, record, _), reply in zip(items, replies, strict=True)])
+        for reply, (key, record, ttl_ms) in zip(replies, items, strict=True):
             if type(reply) is ReplyError:  # `_put` loads a missing script or handles the error
                 reply = await _or_error(self._put_one("put", key, record, ttl_ms, b"0"))
             elif isinstance(reply, TierError):
@@ -202,6 +207,10 @@ class RedisTier:
             stamps.append(exact if physical_ms(exact) >= purged_ms else _last_stamp(purged_ms))
         return LastPurges(stamps, generation)
 
+    async def newest_stamp(self, namespace: str) -> int:
+        server_ms, ahead = await self._timed("tag", self.run_script(NOW_AND_VALUE, self.names.newest(namespace), (), write=False))
+        return max(make(server_ms), int.from_bytes(ahead, "big") if len(ahead) == layout.STAMP_BYTES else 0)
+
     async def open_generation(self, namespace: str) -> int:
         candidate = 1 + randbelow(1 << 32)
         return int(await self._timed("tag", self.run_script(purge_ledger.OPEN, self.names.purge_ledger(namespace), (candidate,))))
@@ -227,10 +236,28 @@ class RedisTier:
         name = self.names.record(key.namespace, key.key)
         bypasses = operation == "delete" and self._is_full(name)
         try:
-            return self._put_result(operation, await self._timed(operation, self.run_script(PUT, name, args, write=not bypasses)))
+            reply = await self._timed(operation, self.run_script(PUT, name, args, write=not bypasses))
+            await self._note_stamps_ahead([(key, record, reply)])
+            return self._put_result(operation, reply)
         finally:
             if token:
                 self.holding.forget(name, _token(token))  # even on failure: the token is never reused, and others may load the key
+
+    async def _note_stamps_ahead(self, puts: Sequence[tuple[Key, bytes, Reply]]) -> None:
+        """Record the stored values' stamps that are ahead of the server's clock, for `newest_stamp`.
+
+        A failure does not fail the puts: a conditional one that has taken effect must be reported as such.
+        """
+        ahead: dict[str, tuple[int, int]] = {}
+        for key, record, reply in puts:
+            if not isinstance(reply, list) or reply[0] != 1 or layout.is_tombstone(record):
+                continue
+            stamp, server_ms = layout.stamp(record), reply[1]
+            if 0 < server_ms < physical_ms(stamp):
+                ahead[key.namespace] = max((stamp, physical_ms(stamp) - server_ms), ahead.get(key.namespace, (0, 0)))
+        for namespace, (stamp, lead_ms) in ahead.items():
+            with suppress(TierError):
+                await self.run_script(RISE, self.names.newest(namespace), (_stamp(stamp), lead_ms + NEWEST_MARGIN_MS))
 
     def _put_result(self, operation: str, reply: Reply) -> Stored | Older | Void | Mismatch:
         kind = int(reply[0])

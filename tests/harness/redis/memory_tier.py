@@ -158,6 +158,11 @@ class MemoryTier:
         stamps = dict(sorted(self._logs.get(namespace, {}).values()))
         return LastPurges([stamps.get(tag, 0) for tag in tags], 1)
 
+    async def newest_stamp(self, namespace: str) -> int:
+        self._check()
+        records = [layout.record_in(value) for key, (value, _) in self._values.items() if key.namespace == namespace]
+        return max((layout.stamp(record) for record in records if record and layout.rank(record)), default=0)
+
     async def open_generation(self, namespace: str) -> int:
         self._check(writes=True)
         return 1

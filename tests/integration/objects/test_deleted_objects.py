@@ -1,7 +1,8 @@
-"""Deleted and purged objects stay gone when Redis is unreachable or loses its bookkeeping."""
+"""Deleted and purged objects stay gone when Redis is unreachable, restarts or loses its bookkeeping, and when clocks differ."""
 
 import asyncio
 import time
+from contextlib import contextmanager
 
 import pytest
 
@@ -12,6 +13,7 @@ from agent.runtime.redis.interfaces import Purge
 from agent.runtime.redis.tier import RedisTier
 from pilotfish import Sidecar
 from tests.harness.agent import AgentProcess
+from tests.harness.process.wallclock import COMPILER, WallClocks
 from tests.harness.redis.servers import RedisServer
 from tests.harness.shared_cache.agents import with_tiers
 from tests.harness.wait import wait_until
@@ -23,10 +25,11 @@ def redis():
         yield server
 
 
-def agent_on(redis):
+def agent_on(redis, wrapper=()):
     objects = {"default": {"data_type": "session"}, "namespaces": {"lenient": {"data_type": "session", "stale": "60s"}}}
     return AgentProcess(
-        {"api": {"listen": "127.0.0.1:0"}, "tiers": {"l2": {"nodes": [redis.address], "timeout": "5s"}}, "objects": objects}
+        {"api": {"listen": "127.0.0.1:0"}, "tiers": {"l2": {"nodes": [redis.address], "timeout": "5s"}}, "objects": objects},
+        wrapper=wrapper,
     )
 
 
@@ -61,6 +64,49 @@ def test_without_redis_only_objects_with_a_stale_period_are_served():
         wait_until(lambda: strict.get("a") is None, "a miss")
         assert strict.get_or_load("a", lambda: "loaded") == "loaded"
         assert lenient.get("a") is not None
+
+
+@contextmanager
+def sessions_on(redis, wrapper=()):
+    with agent_on(redis, wrapper) as agent, Sidecar(with_tiers(agent).addresses["api"][0]) as client:
+        yield client.objects.namespace("sessions")
+
+
+@pytest.mark.slow
+def test_a_snapshot_revives_nothing_and_is_swept_only_once():
+    with RedisServer() as redis:
+        with sessions_on(redis) as sessions:
+            sessions.put("deleted", "logged in")
+            sessions.put("purged", "logged in", tags=["user"])
+            redis.cli("SET", "another program's", "kept")
+            redis.cli("SAVE")
+            sessions.delete("deleted")
+            sessions.purge("user")
+        redis.restart()
+        assert len(redis.cli("KEYS", "pf:o:*")) == 2
+        with sessions_on(redis) as sessions:
+            assert sessions.get_many(["deleted", "purged"]) == {}
+            sessions.put("new", "logged in")
+        with sessions_on(redis) as sessions:
+            assert sessions.get("new").value == "logged in"
+        assert redis.cli("GET", "another program's") == "kept"
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not COMPILER, reason="needs a C compiler")
+@pytest.mark.parametrize(("writer_s", "purger_s"), [(60, 0), (0, -60)], ids=["the writer is ahead", "the purger is behind"])
+def test_a_purge_covers_earlier_writes_whatever_the_clocks(tmp_path, writer_s, purger_s):
+    clocks = WallClocks(tmp_path)
+    wrappers = clocks.wrapper("writer"), clocks.wrapper("purger")
+    clocks.jump("writer", writer_s)
+    clocks.jump("purger", purger_s)
+    with RedisServer() as redis, sessions_on(redis, wrappers[0]) as writer, sessions_on(redis, wrappers[1]) as purger:
+        writer.put("purged", "logged in", tags=["user"])
+        writer.put("kept", "logged in")
+        purger.purge("user")
+        assert purger.get_many(["purged", "kept"]).keys() == {b"kept"}
+        assert purger.get_or_load("purged", lambda: "loaded", tags=["user"]) == "loaded"
+        assert purger.get("purged").value == "loaded"
 
 
 def test_the_ledger_covers_evicted_stamps_even_when_trimmed(redis, monkeypatch):

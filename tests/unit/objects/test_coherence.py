@@ -144,6 +144,18 @@ def test_without_an_l3_a_change_reaches_the_other_regions_l2(make: Make, way: st
     assert len(fleet.said) == 1
 
 
+@pytest.mark.parametrize("way", ["put", "delete", "purge"])
+def test_without_redis_a_change_outranks_a_write_whose_clock_was_ahead(fleet: Fleet, way: str) -> None:
+    rig, b = fleet.rig, fleet.rig.agent("b")
+    rig.agent("a").open("n")
+    rig.put(b, b"k", b"old", tags=(b"t",))
+    rig.now -= 60
+    fleet.write_to_tiers()
+    change(rig, rig.agent("a"), way)
+    fleet.write_to_tiers()
+    assert rig.get(b, b"k") == ("miss", None)
+
+
 def test_loads_and_local_objects_leave_the_other_regions_l2_alone(make: Make) -> None:
     fleet = Fleet(make(l3=False, namespaces={"home": NamespaceConfig(affinity="local")}), ["a@eu", "b@us"])
     rig, a = fleet.rig, fleet.rig.agent("a@eu")
