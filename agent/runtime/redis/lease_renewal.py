@@ -9,7 +9,7 @@ from agent.runtime.redis.batch import Call, call_each
 from agent.runtime.redis.client import Client
 from agent.runtime.redis.connection import Reply
 from agent.runtime.redis.interfaces import TierError
-from agent.runtime.redis.scripts import RENEW
+from agent.runtime.redis.scripts import RENEW, wall_ms
 from agent.runtime.redis.stats import TierStats
 
 STEP_MS: Final = 1_000
@@ -58,7 +58,7 @@ class LeaseRenewer:
                 if left_ms <= 0:
                     del self._held[name, token]
                     continue
-                calls.append((name, ("EVALSHA", RENEW.sha1, 1, name, token, min(left_ms, self.step_ms))))
+                calls.append((name, ("EVALSHA", RENEW.sha1, 1, name, token, min(left_ms, self.step_ms), wall_ms())))
                 renewing.append((name, token))
             for held, call, reply in zip(renewing, calls, await call_each(self._client, calls, write=True), strict=True):
                 if type(reply) is ReplyError and str(reply).startswith("NOSCRIPT"):

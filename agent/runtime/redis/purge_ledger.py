@@ -18,7 +18,7 @@
 from hashlib import blake2b
 from typing import Final
 
-from agent.runtime.redis.scripts import Script
+from agent.runtime.redis.scripts import NOW, Script
 
 ENTRIES_MAX: Final = 100_000
 LOG_ENTRIES_MAX: Final = 8_192
@@ -40,9 +40,10 @@ end
 
 APPEND: Final = Script(
     _COMMON
+    + NOW
     + """
 local ttl_ms, entries_max, log_max, relayed = tonumber(ARGV[1]), tonumber(ARGV[2]), tonumber(ARGV[3]), tonumber(ARGV[4])
-local now_s = tonumber(redis.call('TIME')[1])
+local now_s = math.floor(now_ms(ARGV[5]) / 1000)
 local named = named_values()
 local head, length = named.head, named.length
 -- A full server accepts the rest of a script once it has run a write that needs no memory. The ledger's size is bounded.
@@ -60,7 +61,7 @@ local function time_of(entry)
 end
 
 local latest = {}
-for at = 5, #ARGV, 2 do
+for at = 6, #ARGV, 2 do
   local member, entry = ARGV[at], ARGV[at + 1]
   local ms = raise(member, time_of(entry), member == 'all' and -1 or 1)
   local position = math.max(head + 1, now_s * 100000)
@@ -97,7 +98,7 @@ if relayed > 0 then raise('relayed', relayed, -1) end
 return latest
 """
 )
-"""Arguments: retention in ms, the sizes of index and log, `relayed` or 0, then each purge's index member and log entry.
+"""Arguments: retention in ms, the sizes of index and log, `relayed` or 0, `wall_ms`, then each purge's index member and log entry.
 
 Returns each tag's latest purge time.
 """

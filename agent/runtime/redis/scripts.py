@@ -5,6 +5,7 @@ on the locale.
 """
 
 from hashlib import sha1
+from time import time
 from typing import Final
 
 from agent.runtime.redis.layout import LEASE_MS_MAX
@@ -42,13 +43,20 @@ local function settle(record)
 end
 """
 
+NOW: Final = """
+local function now_ms(fallback)
+  local time = redis.pcall('TIME')
+  return time.err and tonumber(fallback) or tonumber(time[1]) * 1000 + math.floor(tonumber(time[2]) / 1000)
+end
+"""
+"""The server's wall clock. Some providers forbid TIME in scripts, so callers pass their own (`wall_ms`) as the fallback."""
+
 _LEASE: Final = f"""
 local token, lease_ms, seen = ARGV[1], tonumber(ARGV[2]), ARGV[3]
 local record, held, ends = record_in(redis.call('GET', KEYS[1]))
 if not whole(record) then record = ''
 elseif living(record) and (seen == '' or above(record, seen) ~= 0) then return {{1, record}} end
-local time = redis.call('TIME')
-local now = tonumber(time[1]) * 1000 + math.floor(tonumber(time[2]) / 1000)
+local now = now_ms(ARGV[4])
 if held == token and ends > now then return {{2, record}} end
 if ends > now and ends <= now + {LEASE_MS_MAX} then return {{3, record, ends - now, held}} end
 local till = now + lease_ms
@@ -57,14 +65,6 @@ local value = string.char(0xD1) .. token .. struct.pack('>I4I4', high, till - hi
 if record == '' then redis.call('SET', KEYS[1], value, 'PX', lease_ms) else redis.call('SET', KEYS[1], value, 'KEEPTTL') end
 return {{2, record}}
 """
-
-_NOW: Final = """
-local function now_ms()
-  local time = redis.pcall('TIME')
-  return time.err and 0 or tonumber(time[1]) * 1000 + math.floor(tonumber(time[2]) / 1000)
-end
-"""
-"""The server's wall clock, or 0 if scripts may not read it."""
 
 _PUT: Final = """
 local new, ttl_ms, token, expect, ends_lease = ARGV[1], tonumber(ARGV[2]), ARGV[3], ARGV[4], ARGV[5]
@@ -89,7 +89,7 @@ if record ~= '' then
   if order <= 0 and not fills_floor then
     if ending then settle(record) end
     if order < 0 then return {2, record} end
-    return {1, now_ms()}
+    return {1, now_ms(0)}
   end
 end
 if ends_lease == '1' and ttl_ms > 0 then
@@ -99,7 +99,7 @@ if ends_lease == '1' and ttl_ms > 0 then
   local reply = redis.pcall('SET', KEYS[1], new, 'PX', ttl_ms)
   if reply.err and (is_needed or not string.find(reply.err, 'OOM')) then return reply end
 elseif ttl_ms > 0 then redis.call('SET', KEYS[1], new, 'PX', ttl_ms) else redis.call('SET', KEYS[1], new) end
-return {1, now_ms()}
+return {1, now_ms(0)}
 """
 
 _RELEASE: Final = """
@@ -112,8 +112,7 @@ return 1
 _RENEW: Final = """
 local record, held = record_in(redis.call('GET', KEYS[1]))
 if held ~= ARGV[1] then return 0 end
-local time = redis.call('TIME')
-local till = tonumber(time[1]) * 1000 + math.floor(tonumber(time[2]) / 1000) + tonumber(ARGV[2])
+local till = now_ms(ARGV[3]) + tonumber(ARGV[2])
 local high = math.floor(till / 4294967296)
 local value = string.char(0xD1) .. held .. struct.pack('>I4I4', high, till - high * 4294967296) .. record
 if record == '' then redis.call('SET', KEYS[1], value, 'PX', ARGV[2]) else redis.call('SET', KEYS[1], value, 'KEEPTTL') end
@@ -136,6 +135,10 @@ return 1
 """
 
 
+def wall_ms() -> int:
+    return int(time() * 1000)
+
+
 class Script:
     """A Lua script and its SHA-1 for EVALSHA."""
 
@@ -144,9 +147,9 @@ class Script:
         self.sha1: Final = sha1(text.encode(), usedforsecurity=False).hexdigest()
 
 
-LEASE: Final = Script(_COMMON + _LEASE)
-PUT: Final = Script(_COMMON + _NOW + _PUT)
+LEASE: Final = Script(_COMMON + NOW + _LEASE)
+PUT: Final = Script(_COMMON + NOW + _PUT)
 RELEASE: Final = Script(_COMMON + _RELEASE)
-RENEW: Final = Script(_COMMON + _RENEW)
+RENEW: Final = Script(_COMMON + NOW + _RENEW)
 RISE: Final = Script(_RISE)
-NOW_AND_VALUE: Final = Script(_NOW + "return {now_ms(), redis.call('GET', KEYS[1]) or ''}")
+NOW_AND_VALUE: Final = Script(NOW + "return {now_ms(0), redis.call('GET', KEYS[1]) or ''}")

@@ -36,7 +36,7 @@ from agent.runtime.redis.interfaces import (
     Wait,
 )
 from agent.runtime.redis.lease_renewal import LeaseRenewer
-from agent.runtime.redis.scripts import LEASE, NOW_AND_VALUE, PUT, RELEASE, RISE, Script
+from agent.runtime.redis.scripts import LEASE, NOW_AND_VALUE, PUT, RELEASE, RISE, Script, wall_ms
 from agent.runtime.redis.stats import TierStats
 
 T = TypeVar("T")
@@ -104,7 +104,7 @@ class RedisTier:
         if not self._accepts_writes(name):
             return await self._found_or_raise(name)
         lease_ms = min(lease_ms, layout.LEASE_MS_MAX)
-        args = (_token(token), min(lease_ms, self.holding.step_ms), b"" if seen is None else _RECORD_HEAD + encode(seen))
+        args = (_token(token), min(lease_ms, self.holding.step_ms), b"" if seen is None else _RECORD_HEAD + encode(seen), wall_ms())
         reply = await self._timed("lease", self.run_script(LEASE, name, args))
         kind, record = int(reply[0]), _as_bytes(reply[1]) or b""
         if kind == 1:
@@ -158,7 +158,7 @@ class RedisTier:
         self.stats.count("delete", "done")
 
     async def append_purges(self, namespace: str, purges: Sequence[Purge], ttl_ms: int, *, relayed: int = 0) -> None:
-        args: list[Argument] = [ttl_ms, purge_ledger.ENTRIES_MAX, purge_ledger.LOG_ENTRIES_MAX, relayed]
+        args: list[Argument] = [ttl_ms, purge_ledger.ENTRIES_MAX, purge_ledger.LOG_ENTRIES_MAX, relayed, wall_ms()]
         for purge in purges:
             args += (purge_ledger.member(purge.tag), _stamp(purge.stamp) + purge.tag.encode())
         ledger = self.names.purge_ledger(namespace)

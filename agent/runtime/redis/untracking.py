@@ -1,14 +1,13 @@
 """Makes Redis forget the absent keys that it tracks for this agent.
 
 Redis keeps a tracked key in its table, which it cannot evict, until the key is next written. A key that does not exist may never be.
-Writing an expired lease, which every reader takes for an absent key, frees the entry.
+A script that creates and deletes it frees the entry, and sends nothing to replicas or the append-only file.
 """
 
 import asyncio
 from itertools import islice
 from typing import Final
 
-from agent.runtime.redis import layout
 from agent.runtime.redis.batch import AT_ONCE_MAX, Call, call_each
 from agent.runtime.redis.client import Client
 from agent.runtime.redis.interfaces import TierError
@@ -18,7 +17,14 @@ DELAY_S: Final = 0.5
 """Repeated misses of a key within this time cost one write."""
 BACKLOG_MAX: Final = 8_192
 """While this many keys wait, new reads are not tracked."""
-_EXPIRED_LEASE: Final = layout.leased(0, 0, b"")
+_TOUCH: Final = """
+if redis.call('GET', KEYS[1]) then return 0 end
+pcall(redis.set_repl, redis.REPL_NONE)
+redis.call('DEL', KEYS[1])
+redis.call('SET', KEYS[1], '')
+return redis.call('DEL', KEYS[1])
+"""
+"""A full server accepts the rest of a script once it has run a write that needs no memory."""
 
 
 class Untracker:
@@ -49,8 +55,9 @@ class Untracker:
             has_failed = not await self._write(list(islice(self._names, BACKLOG_MAX)))
 
     async def _write(self, names: list[bytes]) -> bool:
-        calls: list[Call] = [(name, ("SET", name, _EXPIRED_LEASE, "NX", "PX", 1)) for name in names]
-        replies = await call_each(self._client, calls, write=True)
+        calls: list[Call] = [(name, ("EVAL", _TOUCH, 1, name)) for name in names]
+        is_full = any(node.writes.why == "full" for node in self._client.node_pool.serving)
+        replies = await call_each(self._client, calls, write=not is_full)  # its write breaker is open
         written = [name for name, reply in zip(names, replies, strict=True) if not isinstance(reply, TierError)]
         for name in written:
             del self._names[name]

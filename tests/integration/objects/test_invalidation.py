@@ -191,13 +191,23 @@ def planned_failover(campaign):
     wait_until(lambda: all(_uses(agent, replica) for agent in campaign.writers), "the agents to use the new primary", interval_s=0.1)
 
 
+@contextmanager
+def restored_l2(campaign):
+    server = campaign.site.l2[campaign.random.choice(campaign.site.regions)]
+    campaign.application.is_disturbed = True
+    server.cli("SAVE")
+    yield
+    campaign.site.wait_until_settled()
+    server.restart()
+
+
 def _uses(agent, server):
     return server.address in str(agent.get("/status")["tiers"])
 
 
 FAULTS = {
     Regions: [healthy, new_agent, l2_outage, l3_outage, stalled_link, full_l2, full_l3, planned_failover],
-    RegionsWithoutL3: [healthy],
+    RegionsWithoutL3: [healthy, restored_l2],
     Peers: [healthy, new_agent, frozen_agent],
 }
 LAYERS = {Regions: {"l2", "l3"}, RegionsWithoutL3: {"l2"}, Peers: {"peer"}}
@@ -272,7 +282,12 @@ GOSSIP_DOES_NOT_REACH_L2 = """
 from agent.objects.gossip_relay import GossipRelay
 GossipRelay.add = lambda self, namespace, message: None
 """
+A_SNAPSHOT_IS_TRUSTED = """
+import agent.runtime.redis.restored_records as restored
+restored.may_be_restored = lambda info: False
+"""
 BUGS = {
+    "snapshot": (RegionsWithoutL3, restored_l2, A_SNAPSHOT_IS_TRUSTED),
     "no L3": (RegionsWithoutL3, healthy, GOSSIP_DOES_NOT_REACH_L2),
     "late stamp with peers": (Peers, healthy, FILL_STAMPED_AT_ITS_END),
     "late stamp with Redis": (Regions, healthy, FILL_STAMPED_AT_ITS_END),

@@ -108,6 +108,36 @@ def test_redis_forgets_the_absent_keys_that_were_read():
         wait_until(lambda: redis.cli("KEYS", "pf:o:*") == ["pf:o:rows:{held}"], "no key to remain")
 
 
+def test_reading_absent_keys_replicates_nothing():
+    with RedisServer(appendonly="yes", appendfsync="always") as redis, objects_at(l2=patient(redis)) as (_, rows):
+        size = redis.info("persistence")["aof_current_size"]
+        assert not rows.get_many(str(number) for number in range(200))
+        wait_until(lambda: calls(redis, "del") >= 400, "the keys to be untracked")
+        assert redis.info("persistence")["aof_current_size"] == size
+
+
+def test_a_full_server_forgets_absent_keys_too():
+    with RedisServer() as redis, objects_at(l2=patient(redis)) as (agent, rows):
+        redis.fill()
+        wait_until(lambda: rows.put("other", 1).degraded and not agent.status()["tiers"][0]["writable"], "the write breaker to open")
+        assert not rows.get_many(str(number) for number in range(200))
+        wait_until(lambda: redis.info("stats")["tracking_total_keys"] == "0", "the tracking table to shrink")
+
+
+def test_leases_and_purges_work_where_scripts_cannot_read_the_time():
+    with (
+        RedisServer(rename_command='TIME ""') as redis,
+        objects_at(l2=patient(redis)) as (agent, rows),
+        objects_at(l2=patient(redis)) as (_, others_rows),
+    ):
+        lease = agent.ask("GET", "/v1/objects/rows/loading?lease=1m")
+        assert lease.header("pilotfish-fill") and not lease.header("pilotfish-degraded")
+        rows.put("k", "old", tags=["t"])
+        assert others_rows.get("k").value == "old"
+        assert agent.ask("DELETE", "/v1/objects/rows?tag=t").header("pilotfish-degraded") is None
+        wait_until(lambda: others_rows.get("k") is None, "the purge")
+
+
 @pytest.mark.slow
 def test_a_pause_within_the_horizon_causes_no_load():
     """The horizon is longer than the default only so that a stalled machine cannot outlast it."""
