@@ -4,6 +4,7 @@ A reload swaps the configuration atomically (`DataPath.install`). In-flight requ
 """
 
 import asyncio
+import os
 from collections import OrderedDict, deque
 from collections.abc import Callable
 from contextlib import suppress
@@ -26,6 +27,7 @@ from agent.core.routing.predictive.cluster import PredictiveCluster
 from agent.core.routing.stall import StallDetector
 from agent.core.routing.table import RouteTable, RouteTarget
 from agent.proxy.buffer_budget import BufferBudget
+from agent.proxy.cache.own_credentials import own_key_suffix
 from agent.proxy.downstream.connection_limiter import ConnectionLimiter
 from agent.proxy.inference.core.credentials import Sharing, inherited_edits, secret_names
 from agent.proxy.interfaces import LookupObserver, OpenConnection, PassthroughPolicies, RequestLog, SharedCache, SharedLimits
@@ -80,6 +82,8 @@ class RoutePolicy:
         self.host = cluster.service.tls.host.encode() if cluster.service.tls is not None else b""
         """Replaces the Host header, if set."""
         self.key_prefix = target.key_prefix(cluster.name, destination or target)
+        self.key_suffix: bytes | None = None
+        """The memo of `DataPath.key_suffix`."""
         self.breaker: CircuitBreaker | None = None
         """The route's own breaker, if it has one."""
         if settings.breaker is not None:
@@ -350,6 +354,15 @@ class DataPath:
                 policy.hash_on = "shard"
             self.policies[key] = policy
         return policy
+
+    def key_suffix(self, policy: RoutePolicy) -> bytes:
+        """Return the cache key's suffix for the agent's own credentials. It is final once `policy.key_suffix` is set."""
+        suffix = policy.key_suffix
+        if suffix is None:
+            suffix = policy.key_suffix = own_key_suffix(policy.cache, policy.target, policy.cluster.service, self.connector)
+        if suffix is None:
+            return b"\x00" + os.urandom(16).hex().encode()  # matches no other request
+        return suffix
 
     def joined_route(self, source: RouteTarget, route: RouteTarget, sharing: Sharing, *, has_key: bool) -> RouteTarget:
         """Return the route `source` as another service serves it, whose own route is `route`."""

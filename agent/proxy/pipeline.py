@@ -109,8 +109,11 @@ def _plan_toward(listener_context: ListenerContext, head: RequestHead, target: R
         return plan
     cache = policy.cache
     if cache.enabled and not head.has_body and may_lookup(head):
+        suffix = path.key_suffix(policy)
+        if policy.key_suffix is None:
+            return plan  # `dispatch` builds the key of each request
         plan.cacheable = True
-        plan.key = primary_key(target.service + target.key_space, head, cache)
+        plan.key = primary_key(target.service + target.key_space, head, cache) + suffix
         plan.plain = (
             head.method == b"GET"
             and head.minor == 1
@@ -301,7 +304,8 @@ def dispatch(exchange: Exchange, target: RouteTarget, policy: RoutePolicy) -> No
             # A split or plugin changed the service or key, so the head's shared plan does not apply.
             request_plan = RequestPlan(target, policy)
             request_plan.cacheable = True
-            request_plan.key = primary_key(policy.key_prefix, head, policy.cache) + exchange.cache_suffix
+            suffix = exchange.path.key_suffix(policy) + exchange.cache_suffix
+            request_plan.key = primary_key(policy.key_prefix, head, policy.cache) + suffix
             exchange.plan = request_plan
             _LOOKUP.run(exchange, policy)
             return

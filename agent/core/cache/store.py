@@ -259,30 +259,26 @@ class CacheStore:
     def purge_url(self, host: bytes, target: bytes, soft: bool = False) -> int:
         """Purge one URL. `host` includes any port, and `target` is the path and query."""
         self._marks.mark(host.lower() + target)
-        targets = self._hosts.get(host.lower())
-        known = targets.get(target) if targets is not None else None
-        if known is None:
-            return 0
-        return self.purge(known if isinstance(known, list) else [known], soft)
+        return self.purge(self.of_url(host, target), soft)
 
     def purge_key(self, key: bytes, soft: bool = False, host: bytes = b"") -> int:
         """Purge one primary key. If `host` is given, also purge keys that extend it with a NUL-separated suffix."""
         self._marks.mark(key)
         if host:
-            return self.purge([entry for entry in self._of_host(host) if entry.key.partition(b"\x00")[0] == key], soft)
+            return self.purge([entry for entry in self.of_host(host) if entry.key.partition(b"\x00")[0] == key], soft)
         return self.purge(self._of_key(key) + self._of_key(part_key(key)), soft)
 
     def purge_prefix(self, host: bytes, prefix: bytes, soft: bool = False) -> int:
         self._marks.mark_all()
-        return self.purge([entry for entry in self._of_host(host) if entry.target.startswith(prefix)], soft)
+        return self.purge([entry for entry in self.of_host(host) if entry.target.startswith(prefix)], soft)
 
     def purge_host(self, host: bytes, soft: bool = False) -> int:
         self._marks.mark_all()
-        return self.purge(self._of_host(host), soft)
+        return self.purge(self.of_host(host), soft)
 
     def purge_tag(self, tag: bytes, soft: bool = False) -> int:
         self._marks.mark_all()
-        return self.purge([node for node in self._tags.of(tag) if isinstance(node, Entry)], soft)
+        return self.purge(self.of_tag(tag), soft)
 
     def purge_service(self, service: str, soft: bool = False) -> int:
         self._marks.mark_all()
@@ -297,13 +293,23 @@ class CacheStore:
         marks = self._marks
         return marks.all_since(epoch) or marks.since(epoch, host + target) or marks.since(epoch, key.partition(b"\x00")[0])
 
+    def of_url(self, host: bytes, target: bytes) -> list[Entry]:
+        targets = self._hosts.get(host.lower())
+        known = targets.get(target) if targets is not None else None
+        if known is None:
+            return []
+        return list(known) if isinstance(known, list) else [known]
+
+    def of_tag(self, tag: bytes) -> list[Entry]:
+        return [node for node in self._tags.of(tag) if isinstance(node, Entry)]
+
     def _of_key(self, key: bytes) -> list[Entry]:
         slot = self.slots.get(key)
         if slot is None:
             return []
         return ([slot.entry] if slot.entry is not None else []) + list(slot.variants.values())
 
-    def _of_host(self, host: bytes) -> list[Entry]:
+    def of_host(self, host: bytes) -> list[Entry]:
         targets = self._hosts.get(host.lower())
         return _flat(targets) if targets is not None else []
 
@@ -319,7 +325,7 @@ class CacheStore:
     def listing(self, service: str = "", host: bytes = b"", prefix: bytes = b"", limit: int = 100) -> list[Entry]:
         """Up to `limit` entries that match."""
         found: list[Entry] = []
-        for entry in self._of_host(host) if host else self.entries():
+        for entry in self.of_host(host) if host else self.entries():
             if (not service or entry.service == service) and entry.target.startswith(prefix):
                 if len(found) >= limit:
                     break

@@ -88,6 +88,8 @@ class EndpointFact(Struct, frozen=True, array_like=True):
     tags: Annotated[dict[Short, Short], Meta(max_length=16)] = {}
     weight: Annotated[int, Meta(ge=0, le=1000)] = 1
     healthy: bool = True
+    namespace: Short = ""
+    """The announcing pod's Kubernetes namespace, if any."""
 
 
 class RemoteEndpoints(Struct, frozen=True, array_like=True):

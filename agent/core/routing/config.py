@@ -460,7 +460,8 @@ class Service(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     identity: str = ""
     """The endpoints are sidecars: connect with mTLS and expect this SPIFFE ID or path (``/ns/shop/sa/web``, ``/ns/shop/*``)."""
     discovered: bool = False
-    """Add the endpoints that cluster members announce under this service's name. ``endpoints`` may then be empty."""
+    """Add the endpoints that cluster members announce under this service's name. ``endpoints`` may then be empty.
+    Those of another Kubernetes namespace need the name ``NAME.NAMESPACE``."""
     shards: ShardRouting | None = None
     """Route by shard key. The shard map supplies owner addresses, so ``endpoints`` is an optional fallback until a map arrives. For
     ``application``, this lets the instance own shards in the set."""

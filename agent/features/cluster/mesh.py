@@ -26,6 +26,7 @@ from agent.framework.load import AppReport, LoadMeter
 from agent.proxy.announcer import Announcer
 from agent.proxy.cache.purging import KINDS, purge
 from agent.proxy.config import Announcement
+from agent.runtime.pod import pod_namespace
 from agent.runtime.resolver import is_name
 
 if TYPE_CHECKING:
@@ -93,6 +94,7 @@ class Mesh:
         """Called when object invalidations before the given time (`time.perf_counter`) may have been missed."""
         self.refused = 0
         """Count of unusable announcements, such as those without an IP address or weight."""
+        self._namespace = pod_namespace()
         self._found: dict[str, tuple[AnnouncedEndpoint, ...]] = {}
         self._members: dict[str, list[str]] = {}
         """Addresses that each member announces."""
@@ -165,7 +167,8 @@ class Mesh:
             if spec is None:
                 self.refused += 1
                 continue
-            rows.setdefault(one.fact.service, []).append((one.member, spec))
+            for name in _names_of(one.fact, self._namespace):
+                rows.setdefault(name, []).append((one.member, spec))
             if not one.far:  # a gateway reports its own load, not that of other regions' endpoints
                 self._members.setdefault(one.member, []).append(spec.address)
         self.directory.update(rows, self._states(self._others()), self.agent.loop.time())
@@ -195,7 +198,16 @@ class Mesh:
     def _own(self) -> list[EndpointFact]:
         identity = self.agent.settings.agent
         return [
-            EndpointFact(one.service, spec.host, spec.port, one.zone or identity.zone, identity.region, one.tags, one.weight)
+            EndpointFact(
+                one.service,
+                spec.host,
+                spec.port,
+                one.zone or identity.zone,
+                identity.region,
+                one.tags,
+                one.weight,
+                namespace=self._namespace,
+            )
             for one, spec in self.announcer.healthy()
         ]
 
@@ -378,6 +390,14 @@ def caches(cluster: Cluster) -> bool:
     """Whether the service or any of its routes has caching enabled."""
     service = cluster.service
     return service.cache.enabled or any(route.cache is not None and route.cache.enabled for route in service.routes)
+
+
+def _names_of(fact: EndpointFact, namespace: str) -> list[str]:
+    """Return the services that an endpoint serves for an agent in `namespace`. As in DNS, other namespaces use NAME.NAMESPACE."""
+    if not fact.namespace:
+        return [fact.service]
+    qualified = f"{fact.service}.{fact.namespace}"
+    return [fact.service, qualified] if namespace in ("", fact.namespace) else [qualified]
 
 
 def _spec(one: AnnouncedEndpoint) -> EndpointSpec | None:

@@ -10,6 +10,7 @@ from agent.features.cluster.spec import CLUSTER, NO_CLUSTER
 from agent.features.shared_cache.spec import SHARED_CACHE
 from agent.features.shared_cache.status import SharedCacheStatus
 from agent.proxy.cache.purging import subject
+from agent.proxy.remote_cache.spaces import space_of
 
 if TYPE_CHECKING:
     from agent.features.shared_cache.service import SharedCache
@@ -49,5 +50,5 @@ def _describe(sharing: "SharedCache", service: str, url: str) -> SharedCacheStat
     }
     if url:
         host, target = subject("url", url)
-        found["owner"] = fleet.owner(f"http.{service}", sharing.key_of(service, host, target))
+        found["owner"] = fleet.owner(space_of(service), sharing.key_of(service, host, target))
     return found

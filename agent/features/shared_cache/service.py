@@ -23,6 +23,7 @@ from agent.framework.config import Settings
 from agent.framework.context import AgentContext
 from agent.proxy.remote_cache.hotlist import PLACE, HotList
 from agent.proxy.remote_cache.service import RemoteCache
+from agent.proxy.remote_cache.spaces import space_of
 from agent.runtime.discovery import parse_place
 
 if TYPE_CHECKING:
@@ -161,11 +162,11 @@ class SharedCache:
 
     def _writes_hot_list(self, service: str) -> bool:
         """Whether this agent is the one member that writes the service's hot-key list."""
-        return self.fleet is None or self.fleet.owner(f"http.{service}", PLACE) in ("", self.fleet.name)
+        return self.fleet is None or self.fleet.owner(space_of(service), PLACE) in ("", self.fleet.name)
 
     def _is_url_owner(self, service: str, name: bytes) -> bool:
         """Two members own a purge, so that one still does while their views of the membership differ."""
-        ring = self.fleet.ring(f"http.{service}") if self.fleet is not None else None
+        ring = self.fleet.ring(space_of(service)) if self.fleet is not None else None
         if self.fleet is None or ring is None or len(ring.members) <= 2:
             return True
         return self.fleet.name in (ring.owner(name), ring.second(name))

@@ -101,7 +101,7 @@ def cache_writer_for(
     location = response.get(b"content-location")
     if location is None or same_origin_target(head, location) != head.target:
         return None
-    key = primary_key(policy.key_prefix, head, policy.cache) + suffix
+    key = primary_key(policy.key_prefix, head, policy.cache) + path.key_suffix(policy) + suffix
     now = path.wall()
     decision = storage_of(path, policy, head, response, now)
     lifetime = decision.lifetime

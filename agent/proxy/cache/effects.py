@@ -66,9 +66,10 @@ def after_response(path: DataPath, policy: RoutePolicy, head: RequestHead, respo
         if policy.cache.key_query != "whole":
             # With a normalized query, several targets share one key.
             shaped = key_of(policy.key_prefix, host, target, policy.cache)
-            path.store.purge_key(shaped)
+            own = path.key_suffix(policy)
+            path.store.purge_key(shaped + own)
             if head.flags & f.SITE:
-                path.store.purge_key(shaped + site_key_suffix(head))
+                path.store.purge_key(shaped + site_key_suffix(head) + own)
 
 
 def _refresh(path: DataPath, policy: RoutePolicy, head: RequestHead, response: ResponseHead, key: bytes) -> None:

@@ -14,6 +14,7 @@ from agent.core.clocks.hybrid import make
 from agent.core.objects.version import Version, first
 from agent.core.peer_cache.response import Copy
 from agent.proxy.remote_cache.copies import ResponseCopies
+from agent.proxy.remote_cache.spaces import space_of
 from agent.proxy.remote_cache.tiers import PurgeCheck, make_record, open_record
 from agent.runtime.redis.interfaces import Key, Tier, TierError
 
@@ -79,12 +80,12 @@ class HotList:
             keys.extend(key + b"\0" + entry.variant if slot.vary else key for entry in wanted)
         if keys:
             record = make_record(first(self._region, make(int(now * 1000)), self._origin), _encoder.encode(keys[:KEYS_MAX]), compress=True)
-            await self._tier.put(Key(f"http.{service}", PLACE), record, int(LASTS_S * 1000))
+            await self._tier.put(Key(space_of(service), PLACE), record, int(LASTS_S * 1000))
 
     async def fetch(self, service: str, bytes_left: int, on_loaded: Callable[[int], None]) -> bool:
         """Cache the listed responses, calling `on_loaded` with each size. Returns False if they exceed `bytes_left`. Raises TierError."""
         for batch in _batches(await self._list(service)):
-            records = await self._records([Key(f"http.{service}", key) for key in batch])
+            records = await self._records([Key(space_of(service), key) for key in batch])
             copies = [opened for opened in [self._decode(record, service) for record in records] if opened is not None]
             purged = await asyncio.gather(*(self._is_purged(self._tier, copy, version) for copy, version, _ in copies))
             for (copy, _, size), is_purged in zip(copies, purged, strict=True):
@@ -110,7 +111,7 @@ class HotList:
         return found
 
     async def _list(self, service: str) -> list[bytes]:
-        record = await self._tier.get(Key(f"http.{service}", PLACE))
+        record = await self._tier.get(Key(space_of(service), PLACE))
         try:
             return _decoder.decode(open_record(record)[1]) if record is not None else []
         except (ValueError, msgspec.DecodeError):

@@ -1,8 +1,8 @@
-"""Records purges of HTTP responses in the tiers' purge logs, and applies those that predate this agent.
+"""Records purges of HTTP responses in the tiers' purge logs, and applies those that gossip does not bring.
 
 Gossip brings a purge to every running member, and each writes it to its own tiers, because the agent that was asked may have other
 tiers or none. An agent that starts later checks responses against the tiers. It also follows their logs, since a purge can reach a tier
-late, after an outage or from another region.
+late, after an outage or from another region. For an agent without a cluster, the logs are the only source of purges.
 """
 
 import asyncio
@@ -10,18 +10,23 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from cachetools import FIFOCache
+
+from agent.core.cache.entry import Entry
 from agent.core.clocks.hybrid import COUNTER_MAX, make
 from agent.core.objects.version import Version
 from agent.core.peer_cache.response import Copy, purge_names
 from agent.proxy.remote_cache import tiers as response_tiers
 from agent.proxy.remote_cache.copies import ResponseCopies
+from agent.proxy.remote_cache.spaces import service_of, space_of
 from agent.runtime.redis.interfaces import Purge, Tier, TierError
 from agent.runtime.redis.purge_log import PurgeFollower, PurgeWriter
 
 PURGE_MARGIN_MS: Final = 60_000
 """A purge outlives the responses that it invalidates by at least this."""
 POLL_S: Final = 1.0
-PREFIX: Final = "http."
+OWN_MAX: Final = 65_536
+"""How many of its own purges the agent recognizes when the log returns them."""
 
 
 class ResponsePurges:
@@ -34,21 +39,29 @@ class ResponsePurges:
         self._writers = [PurgeWriter(tier, retention_ms, _service_tag, self._count) for tier in tiers]
         self._followers: dict[str, list[PurgeFollower]] = {}
         self._started_stamp = make(int(time.time() * 1000))
+        self._own: FIFOCache[tuple[str, int], None] = FIFOCache(OWN_MAX)
+        """Tags and stamps, kept only without gossip."""
         self._timer: asyncio.TimerHandle | None = None
 
     def __len__(self) -> int:
         """The number of purges that the slowest tier still lacks."""
         return max(map(len, self._writers), default=0)
 
+    @property
+    def _has_gossip(self) -> bool:
+        return self._copies.path.broadcast_invalidation is not None
+
     def write(self, names: list[bytes], services: Sequence[str]) -> None:
         """In the background, invalidate the services' responses that have these purge names, or all if there is none."""
         stamp = make(int(time.time() * 1000), COUNTER_MAX)
         for service in services:
-            namespace = PREFIX + service
+            namespace = space_of(service)
             own = _service_tag(namespace)
             tags = [name.decode("latin-1") for name in names] or [own]
             for tag in tags:
                 if tag == own or not tag.startswith("s:"):
+                    if not self._has_gossip:
+                        self._own[tag, stamp] = None
                     for writer in self._writers:
                         writer.add(namespace, Purge(tag, stamp))
 
@@ -58,7 +71,7 @@ class ResponsePurges:
         nearest = self._followers_of(service)[0]
         if not nearest.has_read and (failure := await nearest.catch_up()) is not None:  # or a late purge could fall between the two
             raise TierError(failure.reason, failure.detail, failure.why)
-        found = await tier.last_purges(PREFIX + service, [name.decode("latin-1") for name in purge_names(copy.entry)])
+        found = await tier.last_purges(space_of(service), [name.decode("latin-1") for name in purge_names(copy.entry)])
         has_history = version.stamp(response_tiers.GENERATION) in (0, found.generation)  # a stored response may lack one
         return max(found.stamps) >= version.newest or not has_history or self._copies.is_invalidated(copy)
 
@@ -77,6 +90,12 @@ class ResponsePurges:
             for follower in self._followers_of(service):
                 follower.poll()
 
+    def follow(self, service: str) -> None:
+        """Begin to read the service's logs before its first response is cached, so that no later purge is skipped."""
+        for follower in self._followers_of(service):
+            if not follower.has_read:
+                follower.poll()
+
     def stop(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
@@ -89,7 +108,7 @@ class ResponsePurges:
     def _followers_of(self, service: str) -> list[PurgeFollower]:
         followers = self._followers.setdefault(service, [])
         for writer in self._writers[len(followers) :]:
-            followers.append(PurgeFollower(writer, PREFIX + service, self, followers[-1] if followers else None))
+            followers.append(PurgeFollower(writer, space_of(service), self, followers[-1] if followers else None))
         return followers
 
     def _count(self, purges: int, reason: str) -> None:
@@ -99,23 +118,37 @@ class ResponsePurges:
     # -- PurgeSubscriber
 
     def on_purge(self, purge: Purge) -> None:
-        if purge.stamp >= self._started_stamp:
+        is_recent = purge.stamp >= self._started_stamp
+        if is_recent and (self._has_gossip or (purge.tag, purge.stamp) in self._own):
             return
         name = purge.tag.encode("latin-1", "replace")
         self._copies.watermarks.raise_to(name, purge.stamp)
+        entries = self._entries_named(name)
+        if is_recent:  # the log is read late, so some may have been fetched again since
+            entries = [entry for entry in entries if self._predates_purge(entry)]
+        self._copies.path.store.purge(entries, soft=False)
+
+    def has_missed(self, entry: Entry) -> bool:
+        """Return whether a purge came from the log while the entry was being fetched."""
+        return not self._has_gossip and self._predates_purge(entry)
+
+    def _predates_purge(self, entry: Entry) -> bool:
+        return self._copies.is_invalidated(Copy(entry, self._copies.requested_wall(entry)))
+
+    def _entries_named(self, name: bytes) -> list[Entry]:
+        """Return the entries in memory that have this purge name (`purge_names`)."""
         store = self._copies.path.store
         kind, value = name[:2], name[2:]
         if kind == b"t:":
-            store.purge_tag(value, soft=False)
-        elif kind == b"h:":
-            store.purge_host(value, soft=False)
-        elif kind == b"s:":
-            store.purge_service(value.decode("utf-8", "replace"), soft=False)
-        elif kind == b"k:":
-            store.purge_key(value)
-        else:
-            host, slash, path = value.partition(b"/")
-            store.purge_url(host, slash + path)
+            return store.of_tag(value)
+        if kind == b"h:":
+            return store.of_host(value)
+        if kind == b"s:":
+            return [entry for entry in store.entries() if entry.service.encode() == value]
+        if kind == b"k:":
+            return [entry for entry in store.of_host(_host_of(value)) if entry.key.partition(b"\x00")[0] == value]
+        host, slash, path = value.partition(b"/")
+        return store.of_url(host, slash + path)
 
     async def on_gap(self) -> None:
         """Do nothing: each response from a tier is looked up in its index."""
@@ -127,5 +160,10 @@ class ResponsePurges:
         """Do nothing: a lost ledger changes the generation, which invalidates the tier's responses."""
 
 
+def _host_of(key: bytes) -> bytes:
+    """Return the authority in a primary key (`agent.core.cache.rules.key_of`)."""
+    return key.rpartition(b" ")[2].partition(b"/")[0]
+
+
 def _service_tag(namespace: str) -> str:
-    return "s:" + namespace.removeprefix(PREFIX).encode().decode("latin-1")
+    return "s:" + service_of(namespace).encode().decode("latin-1")

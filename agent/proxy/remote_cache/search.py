@@ -9,6 +9,7 @@ from agent.core.peer_cache.interfaces import NO_RESPONSE, Outcome
 from agent.core.peer_cache.leases import BUSY, FOUND, LEASED, OVER, PASS
 from agent.core.peer_cache.response import Copy
 from agent.proxy.cache.fill import Fill
+from agent.proxy.remote_cache.spaces import space_of
 from agent.proxy.remote_cache.tiers import TierLease
 from agent.runtime.redis.interfaces import TOKEN_MAX
 
@@ -52,7 +53,7 @@ class Search:
         self._remote_cache = remote_cache
         self._fill = fill
         self._service: str = fill.policy.cluster.name
-        self._space = f"http.{self._service}"
+        self._space = space_of(self._service)
         self._key: bytes = fill.flight
         self._wait_s = min(fill.policy.cache.wait_timeout or WAIT_S_MAX, WAIT_S_MAX)
         self._until = time.monotonic() + self._wait_s

@@ -17,6 +17,7 @@ from agent.proxy.remote_cache.copies import ResponseCopies
 from agent.proxy.remote_cache.peer_store import PeerResponseStore
 from agent.proxy.remote_cache.purges import ResponsePurges
 from agent.proxy.remote_cache.search import Search, Ticket
+from agent.proxy.remote_cache.spaces import space_of
 from agent.proxy.remote_cache.stats import RemoteCacheStats
 from agent.proxy.remote_cache.tiers import ResponseTiers
 from agent.proxy.sink import ResponseSink
@@ -95,7 +96,7 @@ class RemoteCache:
 
     def peer_stores(self) -> dict[str, PeerResponseStore]:
         """Return the stores that this agent serves to peers, by key space."""
-        return {f"http.{name}": PeerResponseStore(self.copies, name) for name in self.services()}
+        return {space_of(name): PeerResponseStore(self.copies, name) for name in self.services()}
 
     def holder(self, space: str, key: bytes) -> str:
         """Return a peer that probably has the key, or an empty string."""
@@ -113,6 +114,7 @@ class RemoteCache:
     def seek(self, fill: ResponseSink, exchange: ResponseSink) -> None:
         """Start a remote lookup for a fill, falling back to the upstream. `exchange` is the request that started the fill."""
         assert isinstance(fill, Fill) and isinstance(exchange, Exchange)
+        self.purges.follow(fill.policy.cluster.name)
         self._searches.start(self._seek(fill, exchange))
 
     async def _seek(self, fill: Fill, exchange: Exchange) -> None:
@@ -157,12 +159,17 @@ class RemoteCache:
     def kept(self, entry: Entry, ticket: FillLease | None) -> None:
         """Share a response that a fill has stored."""
         assert ticket is None or isinstance(ticket, Ticket)
+        if self.purges.has_missed(entry):
+            self.path.store.remove(entry)
+            if ticket is not None:
+                self.lost(ticket, unshared=False)
+            return
         data = self.copies.write(entry)
         if data is None:
             if ticket is not None:
                 self.lost(ticket, unshared=True)
             return
-        space = f"http.{entry.service}"
+        space = space_of(entry.service)
         key = entry.key + b"\0" + entry.variant if entry.vary else entry.key
         peers = self.peers
         lease = None
@@ -182,7 +189,7 @@ class RemoteCache:
         """Release everything that the ticket still holds."""
         leased, ticket.leased = ticket.leased, None
         if leased is not None and self.peers is not None:
-            self.peers.release(leased, f"http.{ticket.service}", ticket.key, unshared=unshared)
+            self.peers.release(leased, space_of(ticket.service), ticket.key, unshared=unshared)
         lease, ticket.tier_lease = ticket.tier_lease, None
         if lease is not None and self.remote is not None:
             self.remote.release(ticket.service, lease)

@@ -20,6 +20,7 @@ from agent.core.clocks.hybrid import make
 from agent.core.objects.version import Version, VersionError, decode, encode, first
 from agent.core.peer_cache.response import Copy, encode_vary_marker
 from agent.proxy.remote_cache.copies import ResponseCopies
+from agent.proxy.remote_cache.spaces import space_of
 from agent.runtime.redis.interfaces import Found, Key, Leased, Tier, TierError, Wait
 from agent.runtime.redis.layout import FORMAT, MAGIC
 from agent.runtime.task_set import TaskSet
@@ -83,7 +84,7 @@ class ResponseTiers:
         `token` identifies the fill lease if one is granted.
         """
         until = time.monotonic() + wait_s
-        tier, tier_key = self._tiers[0], Key(f"http.{service}", key)
+        tier, tier_key = self._tiers[0], Key(space_of(service), key)
         seen: Version | None = None
         backoff = Backoff(POLL_FIRST_S, POLL_MAX_S)
         try:
@@ -112,7 +113,7 @@ class ResponseTiers:
     async def break_lease(self, service: str, key: bytes, token: int) -> None:
         """Release another agent's abandoned fill lease. Never raises."""
         with contextlib.suppress(TierError):  # the lease expires anyway
-            await self._tiers[0].release(Key(f"http.{service}", key), token)
+            await self._tiers[0].release(Key(space_of(service), key), token)
 
     async def _query_farther_tiers(self, service: str, tier_key: Key, primary: bytes, older: Entry | None, lease: TierLease) -> TierResult:
         """Query the farther tiers while holding the fill lease."""
@@ -173,7 +174,7 @@ class ResponseTiers:
             stamp = max(stamp, lease.behind.newest + 1)
         version = first(self._region, stamp, self._origin)
         ttl_ms = max(int(min(entry.fresh_until - time.time(), TTL_S_MAX) * 1000), 1)
-        namespace = f"http.{entry.service}"
+        namespace = space_of(entry.service)
         record = make_record(version, data, compress=not any(field.name == b"content-encoding" for field in entry.fields))
         key = entry.key + b"\0" + entry.variant if entry.vary else entry.key
         items = [(Key(namespace, key), record, ttl_ms)]
@@ -199,7 +200,7 @@ class ResponseTiers:
 
     def release(self, service: str, lease: TierLease) -> None:
         """Release an unused lease in the background."""
-        self._spawn(self._release(Key(f"http.{service}", lease.key), lease.token))
+        self._spawn(self._release(Key(space_of(service), lease.key), lease.token))
 
     async def _release(self, key: Key, token: int) -> None:
         await self._tiers[0].release(key, token)

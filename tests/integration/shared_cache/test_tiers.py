@@ -157,6 +157,31 @@ def test_purge_invalidates_the_redis_copy(pair: list[AgentProcess], origin: Orig
     assert len(origin.asked(target)) == 2
 
 
+@pytest.mark.parametrize("kind", ["url", "tag"])
+def test_a_purge_reaches_another_agents_memory(redis: RedisServer, origin: Origin, kind: str) -> None:
+    origin.headers = [("Cache-Tag", "red")]
+    target = fresh()
+    with AgentProcess(configured("a", origin, redis)) as a, AgentProcess(configured("b", origin, redis)) as b:
+        assert get(with_tiers(b), target).body == b"1 "
+        with_tiers(a).post("/cache/purge", {kind: f"http://{HOST}{target}" if kind == "url" else "red"})
+        wait_until(lambda: get(b, target).body == b"2 ", "the purge to arrive")
+
+
+def test_a_purge_from_the_log_voids_a_fill_in_flight(redis: RedisServer, origin: Origin) -> None:
+    origin.headers = [("Cache-Tag", "amber")]
+    witness, target = fresh(), fresh()
+    with AgentProcess(configured("a", origin, redis)) as a, AgentProcess(configured("b", origin, redis)) as b:
+        get(with_tiers(b), witness)
+        origin.free.clear()
+        in_flight = burst([b], target, 1)
+        wait_until(lambda: origin.asked(target), "the fill to start")
+        with_tiers(a).post("/cache/purge", {"tag": "amber"})
+        wait_until(lambda: b.get("/cache")["services"]["web"]["purged"], "the purge to arrive")
+        origin.free.set()
+        assert in_flight.replies()[0][2] == b"1 "
+        assert get(b, target).body == b"2 "
+
+
 def test_killed_loader_is_replaced_after_lease_expiry(redis: RedisServer, origin: Origin) -> None:
     target = fresh()
     origin.free.clear()
