@@ -19,6 +19,7 @@ ALL_BRANCHES: Final = Parameter("all_branches", "Include the messages of branche
 ALTERNATIVE: Final = Parameter("alternative", "Delete only this alternative of the message")
 BEFORE: Final = Parameter("before", "Only messages before the one with this ID or position")
 CONVERSATION: Final = Parameter("conversation", "The conversation's ID", is_required=True)
+LORE: Final = Parameter("lore", "Store it as lore, which every user's prompt may quote, instead of for a `user`")
 OLDEST: Final = Parameter("oldest", "Start at the first message")
 OR_MESSAGE: Final = Parameter("or_message", "Delete the message if `alternative` is its only one")
 REPLY: Final = (CONVERSATION, required(ID), Parameter("alternative", "The alternative that is streamed (default: the selected one)"))
@@ -32,8 +33,8 @@ _PERSONAS: Final = (
         "POST",
         "personas/{name}/memories",
         "personas.remember",
-        summary="Store a memory",
-        query=for_browsers(*CONSISTENCY),
+        summary="Store a memory about a user, or lore",
+        query=(*for_browsers(*CONSISTENCY), LORE),
         body=model.NewMemory,
         response=DocumentWritten,
         access=rules.write_persona,

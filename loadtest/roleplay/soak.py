@@ -52,7 +52,7 @@ async def _fillers(users: Users) -> list[Activity]:
 
     async def recall(number: int) -> None:
         persona, embedding = users.sidecar.persona(f"persona-{number % users.count}"), [random.random() for _ in range(EMBEDDING_SIZE)]
-        await persona.remember(SENTENCE, id=str(number), embedding=embedding)
+        await persona.remember(SENTENCE, id=str(number), embedding=embedding, lore=True)
         if [found.id for found in await persona.recall(1, embedding=embedding)] != [str(number)]:
             raise RuntimeError("recalled the wrong memory")
 

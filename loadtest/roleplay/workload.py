@@ -118,7 +118,7 @@ class Users(AsyncExitStack):
         turn, step = divmod(next(self._writes), 3)
         persona = self.sidecar.persona(f"persona-{turn % self.count}")
         if step == 2:
-            await persona.remember(SENTENCE, importance=0.5)
+            await persona.remember(SENTENCE, importance=0.5, lore=True)
         else:
             await persona.add_message("tavern", ("player", "persona")[step], SENTENCE)
 

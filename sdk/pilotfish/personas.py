@@ -96,11 +96,15 @@ class Persona:
         importance: float = 0.5,
         embedding: Iterable[float] | None = None,
         user: str | None = None,
+        lore: bool = False,
         metadata: Mapping[str, Any] | None = None,
     ) -> str:
-        """Store or replace a memory, and return its ID. `importance` is 0 to 1. Erasing `user` removes the memory."""
+        """Store or replace a memory, and return its ID. `importance` is 0 to 1. Erasing `user` removes the memory.
+
+        It needs `user`, or `lore` for what every user's prompt may quote. With neither, `id` must be that of a user's memory.
+        """
         body = _given(content=content, id=id, importance=importance, embedding=_floats(embedding), user=user, metadata=metadata)
-        return str((await self._request("POST", "memories", body))["id"])
+        return str((await self._request("POST", "memories", body, **_given(lore="true" if lore else None)))["id"])
 
     async def forget(self, id: str) -> None:
         await self._request("DELETE", "memories", id=id)
@@ -121,7 +125,7 @@ class Persona:
     ) -> list[Memory]:
         """The memories that best match the text `query`, the `embedding` or both, or else the best by importance and recency.
 
-        `user` selects those about one user, and `lore` the persona's own, which have no user. With neither, every user's are included.
+        `user` selects those about one user, and `lore` adds the persona's own. Without `user`, only the lore is returned.
         `where` selects those whose metadata has each of these values.
         """
         body = _given(limit=limit, query=query, embedding=_floats(embedding), user=user, lore=lore or None, where=where)

@@ -201,11 +201,15 @@ class Persona:
         importance: float = 0.5,
         embedding: Iterable[float] | None = None,
         user: str | None = None,
+        lore: bool = False,
         metadata: Mapping[str, Any] | None = None,
     ) -> str:
-        """Store or replace a memory, and return its ID. `importance` is 0 to 1. Erasing `user` removes the memory."""
+        """Store or replace a memory, and return its ID. `importance` is 0 to 1. Erasing `user` removes the memory.
+
+        It needs `user`, or `lore` for what every user's prompt may quote. With neither, `id` must be that of a user's memory.
+        """
         return self._portal.run(
-            self.asynchronous.remember(content, id=id, importance=importance, embedding=embedding, user=user, metadata=metadata)
+            self.asynchronous.remember(content, id=id, importance=importance, embedding=embedding, user=user, lore=lore, metadata=metadata)
         )
 
     def forget(self, id: str) -> None:
@@ -227,7 +231,7 @@ class Persona:
     ) -> list[Memory]:
         """The memories that best match the text `query`, the `embedding` or both, or else the best by importance and recency.
 
-        `user` selects those about one user, and `lore` the persona's own, which have no user. With neither, every user's are included.
+        `user` selects those about one user, and `lore` adds the persona's own. Without `user`, only the lore is returned.
         `where` selects those whose metadata has each of these values.
         """
         return self._portal.run(self.asynchronous.recall(limit, query=query, embedding=embedding, user=user, lore=lore, where=where))

@@ -61,7 +61,7 @@ def test_rolling_restart_fails_no_request_and_adds_a_server(tmp_path):
                 Update().set("n", number), subject=f"user-{number % 2}"
             )
         for number in range(20):
-            client.persona(f"persona-{number}").remember("kept", embedding=[1.0])
+            client.persona(f"persona-{number}").remember("kept", embedding=[1.0], lore=True)
         with counting(client):
             regions.postgres["eu"] = [first.url(), second.url()]
             for name in ("eu-2", "eu-3"):

@@ -60,7 +60,7 @@ def read(sidecar):
         "messages": [message_fields(message) for message in mira.history("inn", 1000)],
         "conversations": [[found.id, found.metadata, found.message_count] for found in mira.conversations(user="ann")],
         "with_bob": [found.id for found in mira.conversations(user="bob")],
-        "memories": [memory.content for memory in mira.recall(embedding=[0.1, 1.0])],
+        "memories": [memory.content for user in ("bob", "ann") for memory in mira.recall(embedding=[0.1, 1.0], user=user)],
         "room": sidecar.rooms.content("map"),
         "room_version": sidecar.rooms.content("map", version="opening"),
         "scene": [[event.kind, event.author, event.data] for event in scene.history()],

@@ -3,13 +3,33 @@
 Arguments: the agent's API address, an action and a name. Prints the result as JSON.
 """
 
+import inspect
 import json
 import sys
+from http.client import HTTPConnection
 
-from pilotfish import Sidecar, Update
+from pilotfish import Sidecar, SidecarError, Update
 
 address, action, name = sys.argv[1:]
 guest = f"{name}-guest"
+
+
+def add_lore(persona, **memory):
+    """Agents after 0.8.0 need the parameter `lore`, which earlier SDKs cannot send."""
+    try:
+        persona.remember(**memory)
+    except SidecarError:
+        connection = HTTPConnection(address, timeout=60)
+        connection.request("POST", f"/v1/personas/{name}/memories?lore=true", json.dumps(memory), {"Content-Type": "application/json"})
+        assert connection.getresponse().status == 200
+        connection.close()
+
+
+def memories(persona):
+    """Up to 0.8.0, a recall without a user also returns the guest's. The SDK of 0.2.0 cannot name a user."""
+    of_guest = persona.recall(user=guest) if "user" in inspect.signature(persona.recall).parameters else []
+    found = {memory.id: memory for memory in of_guest + persona.recall()}
+    return [[memory.content, memory.importance] for memory in found.values()]
 
 
 def create(sidecar):
@@ -25,7 +45,7 @@ def create(sidecar):
 
     persona = sidecar.persona(name)
     persona.remember("likes tea", id="tea", importance=0.75, embedding=[0.5, 0.25, 1.0], user=guest)
-    persona.remember("the bridge is out", id="bridge", importance=0.25)
+    add_lore(persona, content="the bridge is out", id="bridge", importance=0.25)
     persona.feel({"calm": 0.5})
     persona.relate(guest, {"trust": 0.25})
     persona.add_message("camp", guest, "Tea?", id="1")
@@ -59,7 +79,7 @@ def read(sidecar):
         shared = [len(room.text("lore")), room.text("sign"), room.array("guests"), room.map("props")]
     return {
         "sheets": [found.value for found in sidecar.documents.scan("sheets") if found.id.startswith(name)],
-        "memories": [[memory.content, memory.importance] for memory in persona.recall()],
+        "memories": memories(persona),
         "emotions": persona.emotions(),
         "relationships": list(persona.relationships().values()),
         "messages": [[message.content, message.reply_to] for message in persona.history("camp")],

@@ -17,9 +17,9 @@ def main(number, router):
         cards.put(text, text)
         assert cards.get(text) is not None
         persona = sidecar.persona(text)
-        persona.remember(f"Ann owes {text}", embedding=[1, 0])
-        assert persona.recall(embedding=[1, 0])[0].content == f"Ann owes {text}"
-        assert persona.recall(query="owes")[0].content == f"Ann owes {text}"
+        persona.remember(f"Ann owes {text}", embedding=[1, 0], user="ann")
+        assert persona.recall(embedding=[1, 0], user="ann")[0].content == f"Ann owes {text}"
+        assert persona.recall(query="owes", user="ann")[0].content == f"Ann owes {text}"
         with sidecar.rooms.join("log") as room:
             room.append("lines", text)
             room.flush()

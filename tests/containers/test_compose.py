@@ -189,7 +189,7 @@ def test_a_leaking_application_is_drained_and_returns_after_its_restart():
 
 
 def test_recall_uses_qdrant_only_while_its_profile_is_on():
-    remember = "sidecar.persona('mira').remember('Likes cider', id='cider', embedding=[1, 0])"
+    remember = "sidecar.persona('mira').remember('Likes cider', id='cider', embedding=[1, 0], lore=True)"
     recall = python("eu-1", "print(sidecar.persona('mira').recall(embedding=[1, 0.1])[0].content)")
     with_qdrant = f"{COMPOSE} --profile qdrant"
     eventually(python("eu-1", remember))

@@ -281,7 +281,7 @@ def test_unknown_parameters_are_named(store):
 
 def test_erasure_matches_whole_names(sidecar):
     for name in ("eve", "evelyn"):
-        sidecar.persona(name).remember("a memory")
+        sidecar.persona(name).remember("a memory", lore=True)
         sidecar.persona("host").relate(name, {"trust": 0.5})
     exported = {document["id"]: document["value"] for document in sidecar.documents.export("eve").documents}
     assert exported.keys() == {"eve/memories", "host"} and exported["host"] == {"relationships": {"eve": {"trust": 0.5}}}

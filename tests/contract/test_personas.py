@@ -7,6 +7,7 @@ from pathlib import Path
 from random import Random
 from urllib.parse import quote
 
+import httpx
 import pytest
 
 from pilotfish import Conflict, InvalidRequest, NotFound, Sidecar, TooLarge, Update
@@ -47,13 +48,32 @@ def test_retention_is_per_user_and_spares_new_memories(persona):
     persona.forget("a0")
     persona.forget("a22")
     persona.remember("changed", id="a22", importance=1, user="bo")
-    assert ids(persona.recall(2)) == ["a22", "a1"] and ids(persona.recall(user="bo")) == ["a22", "bo"]
-    assert len(persona.recall(100)) == 20
+    assert ids(persona.recall(1, user="ann")) == ["a1"] and ids(persona.recall(user="bo")) == ["a22", "bo"]
+    assert len(persona.recall(100, user="ann")) == 18
+
+
+def test_a_memory_becomes_lore_only_if_the_caller_says_so(persona):
+    persona.remember("Is seeing a lawyer", id="private", user="ann")
+    persona.remember("The inn has nine rooms", id="inn", lore=True)
+    for options in ({}, {"id": "new"}, {"id": "ann/new"}, {"id": "inn"}, {"user": "ann", "lore": True}):
+        with pytest.raises(InvalidRequest, match="lore"):
+            persona.remember("Is getting a divorce", **options)
+    with pytest.raises(Conflict, match="lore needs another ID"):
+        persona.remember("Is getting a divorce", id="private", lore=True)
+    assert {memory.content for memory in persona.recall(user="ann", lore=True)} == {"Is seeing a lawyer", "The inn has nine rooms"}
+
+
+def test_recall_without_a_user_returns_only_lore(store, persona):
+    persona.remember("Has a lawyer", user="ann", embedding=[1, 0], metadata={"kind": "law"})
+    persona.remember("The town has a lawyer", id="lore", lore=True, embedding=[1, 1], metadata={"kind": "law"})
+    for body in ({}, {"user": None}, {"query": "lawyer"}, {"embedding": [1, 0]}, {"where": {"kind": "law"}}):
+        response = httpx.post(f"http://{store.api}/v1/personas/{quote(persona.name)}/recall", json=body, timeout=60, trust_env=False)
+        assert [memory["id"] for memory in response.json()["memories"]] == ids(persona.recall(**body)) == ["lore"]
 
 
 def test_lore_is_recalled_without_other_users_memories(persona):
     for name, user in (("lore", None), ("of ann", "ann"), ("of bo", "bo")):
-        persona.remember(name, id=name, user=user, embedding=[1, len(name)])
+        persona.remember(name, id=name, user=user, lore=user is None, embedding=[1, len(name)])
     for options in ({}, {"embedding": [1, 1]}):
         assert sorted(ids(persona.recall(user="ann", lore=True, **options))) == ["lore", "of ann"]
         assert ids(persona.recall(lore=True, **options)) == ["lore"]
@@ -69,15 +89,15 @@ def test_recall_by_text_needs_no_model(sidecar, persona):
     for name, text in texts.items():
         persona.remember(text, id=name, user="zed", embedding=[1, 0] if name == "tea" else [0, 1])
     persona.remember("Has a sister too", id="other", user="abe")
-    persona.remember("Mira hikes every day", id="lore")
+    persona.remember("Mira hikes every day", id="lore", lore=True)
     for query, expected in (("What are my sisters' names?", ["sister"]), ("zoe", ["sister"]), ("猫", ["cat"]), ("the", []), ("", [])):
         assert ids(persona.recall(query=query, user="zed")) == expected, query
     assert ids(persona.recall(query="Did I go for a hike?", user="zed", lore=True)) == ["hike", "lore"]
-    assert sorted(ids(persona.recall(query="sister"))) == ["other", "sister"]
+    assert ids(persona.recall(query="sister", user="abe")) == ["other"]
     assert ids(persona.recall(2, query="sister", embedding=[1, 0], user="zed")) == ["sister", "tea"]
     persona.remember("Has a brother", id="sister", user="zed")
     sidecar.documents.erase("abe")
-    assert persona.recall(query="sister") == []
+    assert persona.recall(query="sister", user="abe") == persona.recall(query="sister", user="zed") == []
 
 
 def test_memories_are_filtered_and_forgotten_by_metadata(persona):
@@ -91,7 +111,7 @@ def test_memories_are_filtered_and_forgotten_by_metadata(persona):
     assert found.metadata == {"chat": 2, "tags": ["even"]}
     assert persona.forget_all(user="uma", where={"tags": "even"}) == 6
     assert persona.forget_all(user="uma") == 6
-    assert ids(persona.recall()) == ["other"]
+    assert ids(persona.recall(user="ivo")) == ["other"]
     with pytest.raises(InvalidRequest, match="`user` or `lore`"):
         persona.forget_all()
 
@@ -100,9 +120,9 @@ def test_corrected_memory_keeps_its_user(sidecar, persona):
     for memory_id in ("birthday", "yan/birthday"):
         persona.remember("In May", id=memory_id, user="yan")
         persona.remember("In June", id=memory_id)
-    assert [(memory.content, memory.user) for memory in persona.recall()] == [("In June", "yan")] * 2
+    assert [(memory.content, memory.user) for memory in persona.recall(user="yan", lore=True)] == [("In June", "yan")] * 2
     sidecar.documents.erase("yan")
-    assert persona.recall() == []
+    assert persona.recall(user="yan", lore=True) == []
 
 
 @pytest.mark.parametrize("memory_id", ["birthday", "yan/birthday"], ids=["plain", "prefixed"])
@@ -112,10 +132,10 @@ def test_a_memory_never_replaces_another_users(persona, memory_id):
         persona.remember("In July", id=memory_id, user="zed")
     assert "yan" not in str(refusal.value).replace(memory_id, "")
     persona.remember("In June", id=memory_id)
-    assert [(memory.content, memory.user) for memory in persona.recall()] == [("In June", "yan")]
+    assert [(memory.content, memory.user) for memory in persona.recall(user="yan", lore=True)] == [("In June", "yan")]
     persona.forget(memory_id)
     persona.remember("In July", id=memory_id, user="zed")
-    assert [(memory.content, memory.user) for memory in persona.recall()] == [("In July", "zed")]
+    assert [(memory.content, memory.user) for memory in persona.recall(user="zed", lore=True)] == [("In July", "zed")]
 
 
 def test_simultaneous_memories_with_one_id_are_kept_or_refused(persona):
@@ -135,7 +155,7 @@ def test_simultaneous_memories_with_one_id_are_kept_or_refused(persona):
 
 def test_concurrent_memories_leave_exactly_the_limit(persona):
     with ThreadPoolExecutor(8) as pool:
-        list(pool.map(lambda number: persona.remember("fact", importance=number % 7 / 7), range(50)))
+        list(pool.map(lambda number: persona.remember("fact", importance=number % 7 / 7, lore=True), range(50)))
     assert len(persona.recall(100)) == 20
 
 
@@ -144,15 +164,16 @@ def test_similarity_recall_needs_no_service_and_never_fills_up(sidecar, persona)
     vectors = {f"m{number}": [random.gauss(0.3, 1) for _ in range(2048)] for number in range(30)}  # three times the document limit
     for number, (name, vector) in enumerate(vectors.items()):
         persona.remember(name, id=name, embedding=vector, user=f"user{number % 2}")
-    persona.remember("another size", embedding=[0.0, 0.0])
+    persona.remember("another size", embedding=[0.0, 0.0], lore=True)
     query = [one + other for one, other in zip(vectors["m3"], vectors["m28"], strict=True)]
     cosines = {name: sum(map(float.__mul__, one, query)) / math.hypot(*one) / math.hypot(*query) for name, one in vectors.items()}
     best = sorted(cosines, key=cosines.get, reverse=True)
-    recalled = persona.recall(4, embedding=query)
-    assert ids(recalled) == best[:4] and recalled[0].score == pytest.approx(cosines[best[0]])
+    even = [name for name in best if not int(name[1:]) % 2]
+    recalled = persona.recall(4, embedding=query, user="user0", lore=True)
+    assert ids(recalled) == even[:4] and recalled[0].score == pytest.approx(cosines[even[0]])
     assert ids(persona.recall(3, embedding=query, user="user1")) == [name for name in best if int(name[1:]) % 2][:3]
     sidecar.documents.erase("user1")
-    assert ids(persona.recall(100, embedding=query)) == [name for name in best if not int(name[1:]) % 2]
+    assert [ids(persona.recall(100, embedding=query, user=user)) for user in ("user0", "user1")] == [even, []]
     assert [memory.score for memory in persona.recall(embedding=[1, 2])] == [0]
 
 
@@ -164,12 +185,12 @@ def test_memories_in_the_shared_document_are_kept(sidecar, persona):
     wait_until(lambda: len(persona.recall(100, user="kit")) == 15, "the memories to reach their user's partition")
     persona.forget("old14")
     assert ids(persona.recall(2, user="kit")) == ["old13", "old12"]
-    persona.remember("new", id="new")
-    assert ids(persona.recall(100)) == ["new", *(f"old{number}" for number in range(13, -1, -1))]
+    persona.remember("new", id="new", lore=True)
+    assert ids(persona.recall(100, user="kit", lore=True)) == ["new", *(f"old{number}" for number in range(13, -1, -1))]
     (exported,) = sidecar.documents.export("kit").documents
     assert (exported["id"], len(exported["value"]["memories"])) == (f"{persona.name}/memories", 14)
     sidecar.documents.erase("kit")
-    assert ids(persona.recall(100)) == ["new"]
+    assert ids(persona.recall(100, user="kit", lore=True)) == ["new"]
 
 
 def test_message_is_edited_in_place_and_history_pages(sidecar, persona):

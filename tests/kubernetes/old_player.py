@@ -24,7 +24,7 @@ def write(sidecar, region, kind, text):
         with sidecar.lock("turn"):
             sidecar.kv.put(f"moves/{text}", text)
     elif kind == "persona":
-        sidecar.persona(text).remember(text)
+        sidecar.persona(text).remember(text, user="guest")
     elif kind == "room":
         with sidecar.rooms.join("log") as room:
             room.append("lines", text)
@@ -39,7 +39,7 @@ def is_stored(sidecar, region, kind, text):
     if kind == "state":
         return sidecar.kv.get(f"moves/{text}") is not None
     if kind == "persona":
-        return [memory.content for memory in sidecar.persona(text).recall()] == [text]
+        return [memory.content for memory in sidecar.persona(text).recall(user="guest")] == [text]
     if kind == "room":
         with sidecar.rooms.join("log") as room:
             return text in room.array("lines")

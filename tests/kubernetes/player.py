@@ -32,7 +32,7 @@ def write(sidecar, kind, text):
     elif kind == "objects":
         sidecar.objects.namespace("cards").put(text, text, ttl_s=OBJECT_TTL_S)
     elif kind == "persona":
-        sidecar.persona(text).remember(text)
+        sidecar.persona(text).remember(text, user="guest")
     elif kind == "room":
         with sidecar.rooms.join("log") as room:
             room.append("lines", text)
@@ -62,7 +62,7 @@ def is_stored(sidecar, kind, text):
     if kind == "objects":
         return sidecar.objects.namespace("cards").get(text) is not None
     if kind == "persona":
-        return [memory.content for memory in sidecar.persona(text).recall()] == [text]
+        return [memory.content for memory in sidecar.persona(text).recall(user="guest")] == [text]
     if kind == "room":
         with sidecar.rooms.join("log") as room:
             return text in room.array("lines")

@@ -161,7 +161,7 @@ class RequestRouter:
         return home is not None and await has_detached_chats(self._cell, home.cell, name, self._cell.requests.deadline(call))
 
     async def _write_memory(self, endpoint: DocumentEndpoint, call: Call, addressed: _Addressed) -> Reply:
-        """A memory without a user is lore, unless its ID is that of a user's memory, in any cell."""
+        """A request without a user goes where lore is written, unless its ID is that of a user's memory, in any cell."""
         persona = persona_name(call)
         user = addressed.user
         memory_id = addressed.id or call.plan.text("id")

@@ -26,7 +26,7 @@ from agent.documents.interface.service import Versioned
 from agent.documents.interface.subjects import token_user
 from agent.documents.keys import DocumentKey, check_name
 from agent.runtime.api.call import Call
-from agent.runtime.api.errors import NO, ApiError
+from agent.runtime.api.errors import NO, ApiError, bad
 
 _MEMORY: Final = Decoder(model.NewMemory)
 _RECALL: Final = Decoder(model.RecallQuery)
@@ -67,6 +67,9 @@ class PersonaApi:
 
     async def remember(self, call: Call) -> Response:
         new = call.read_body(_MEMORY)
+        is_lore = call.plan.flag("lore")
+        if is_lore and new.user is not None:
+            raise bad("user", new.user, "no user with `lore`, which every user's prompt may quote")
         key = self._memories_key(call, new.user)
         required = self._requests.requirement(call, key)
         memory_id = new.id or new_id(call)
@@ -74,7 +77,9 @@ class PersonaApi:
         vector = memory_model.pack(new.embedding)
         fence = ErasureFence(self._requests, call, [new.user or ""])
         write = write_of(call, Editor.delete, new.user or "").guarded_by(fence.check)
-        remember = partial(self._memories.remember, persona_name(call), memory, vector, write, required.deadline, is_new=new.id is None)
+        is_new = new.id is None
+        persona = persona_name(call)
+        remember = partial(self._memories.remember, persona, memory, vector, write, required.deadline, is_new=is_new, is_lore=is_lore)
         served = await fence.run(partial(self._consistency.write, key, required, remember))
         return {"id": memory.id, **envelope(served, required)}
 

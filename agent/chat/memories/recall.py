@@ -100,9 +100,9 @@ def _best(memories: Iterable[Memory], limit: int) -> list[Memory]:
 
 
 def _users_of(query: RecallQuery) -> list[str | None]:
-    if not query.lore:
-        return [query.user]
-    return [LORE] if query.user is None else [query.user, LORE]
+    if query.user is None:
+        return [LORE]
+    return [query.user, LORE] if query.lore else [query.user]
 
 
 class Recall:

@@ -95,6 +95,17 @@ def _places_to_replace(memory: Memory, places: list[Place]) -> list[Place]:
     return [place for place in places if not place.user or place.user == memory.user]
 
 
+def _user_to_keep(memory_id: str, places: list[Place], *, is_lore: bool) -> str | None:
+    """The user of a memory whose request names none. Raises ApiError unless it is declared as lore or replaces a user's memory."""
+    user = next((place.user for place in places if place.user), None)
+    if is_lore and user:
+        raise ApiError(409, "conflict", f"id: found {memory_id!r}, which a memory about a user has; lore needs another ID", NO)
+    if not is_lore and not user:
+        detail = "expected the `user` whom the memory is about, or `lore=true` for one that every user's prompt may quote"
+        raise ApiError(400, "bad_request", detail, NO)
+    return user
+
+
 def _write_own(editor: Editor, key: DocumentKey, memory: Memory, vector: bytes) -> None:
     """Another user may have taken the ID since the request looked for it."""
     if memory.id in editor.document.field(("memories",)).children:
@@ -137,7 +148,7 @@ class Memories:
     # -- requests
 
     async def remember(
-        self, persona: str, memory: Memory, vector: bytes, write: Write, deadline: float, *, is_new: bool
+        self, persona: str, memory: Memory, vector: bytes, write: Write, deadline: float, *, is_new: bool, is_lore: bool
     ) -> Versioned[None]:
         """Store or replace a memory. `write` has the request's idempotency key and guard. A memory that names no user keeps its own."""
         places: list[Place] = []
@@ -146,8 +157,8 @@ class Memories:
             partitions = {partition_of(persona), partition_of(memory.id)} if is_named_for_user else None
             places = await self._find(persona, memory.id, partitions, deadline)
         places = _places_to_replace(memory, places)
-        if memory.user is None and places:
-            memory = replace(memory, user=max(places, key=lambda place: place.time).user)
+        if memory.user is None:
+            memory = replace(memory, user=_user_to_keep(memory.id, places, is_lore=is_lore))
         key = key_for_user(own_key(persona, memory.id), memory.user)
         stored = MemoryWrite(key.id, memory.id, write.request, write.fingerprint, memory, vector)
         return await self._write_everywhere(stored, places, write, deadline)

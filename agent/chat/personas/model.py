@@ -31,6 +31,7 @@ class NewMemory(Struct, frozen=True, forbid_unknown_fields=True):
     importance: ForBrowsers[Annotated[float, Meta(ge=0, le=1)]] = 0.5
     embedding: ForBrowsers[Embedding | None] = None
     user: ForBrowsers[Name | None] = None
+    """Whom it is about. Required, except with the parameter `lore`, or with the `id` of a user's memory, which keeps its user."""
     metadata: ForBrowsers[Metadata | None] = None
 
 
@@ -38,9 +39,9 @@ class RecallQuery(Struct, frozen=True, forbid_unknown_fields=True):
     limit: ForBrowsers[Annotated[int, Meta(ge=1, le=10_000)]] = 10
     embedding: ForBrowsers[Embedding | None] = None
     user: ForBrowsers[Name | None] = None
-    """Only the memories about this user. Without `user` and `lore`, those about every user are recalled."""
+    """Only the memories about this user. Without one, only the lore is recalled."""
     lore: ForBrowsers[bool] = False
-    """The persona's own memories, which have no user: beside those about `user`, or else alone."""
+    """Add the persona's own memories, which have no user, to those about `user`."""
     query: ForBrowsers[Content | None] = None
     """Rank by how well the words match this text, combined with `embedding` if there is one."""
     where: ForBrowsers[Filter] = {}

@@ -10,6 +10,8 @@ from pilotfish.portal import Portal
 from pilotfish.transport import quoted
 
 NAMESPACE: Final = "distributed"
+KEY_PREFIX: Final = "entry/"
+"""Marks the objects that hold a value together with its user."""
 AFFINITY_BYTES_MAX: Final = 255
 
 
@@ -39,7 +41,7 @@ class CacheManager:
         geographic_affinity: Sequence[str] = (),
         ttl_s: float | None = None,
     ) -> objects.Put:
-        """Store a value. `user_id` tags it for `purge_user`. Each affinity region gets a copy; a single one also excludes the others."""
+        """Store a value, with `user_id` for that user only. Each affinity region gets a copy; a single one also excludes the others."""
         regions = [geographic_affinity] if isinstance(geographic_affinity, str) else list(geographic_affinity)
         affinity = ",".join(regions) or None
         if affinity is not None and len(regions) > 1 and len(affinity.encode()) > AFFINITY_BYTES_MAX:
@@ -47,18 +49,22 @@ class CacheManager:
             affinity = ""
         tags = [_user_tag(user_id)] if user_id else []
         kind = cast(objects.DataType, str(data_type))
-        return await self._portal.run_async(self._objects.put(key, value, ttl_s=ttl_s, tags=tags, data_type=kind, affinity=affinity))
+        entry = {"user": user_id, "value": value}
+        put = self._objects.put(KEY_PREFIX + key, entry, ttl_s=ttl_s, tags=tags, data_type=kind, affinity=affinity)
+        return await self._portal.run_async(put)
 
     async def get(self, key: str, user_id: str = "", region: str = "") -> tuple[Any, objects.Layer | None]:
         """Return the value and the layer that had it, or (None, None).
 
-        `user_id` and `region` do not affect the lookup: all users share the keys, and the search starts at the local agent.
+        A value that was stored with a `user_id` is a miss for any other, and for none. The search starts locally, whatever the `region`.
         """
-        found = await self._portal.run_async(self._objects.get(key))
-        return (found.value, found.layer) if found else (None, None)
+        found = await self._portal.run_async(self._objects.get(KEY_PREFIX + key))
+        if found is None or found.value["user"] not in ("", user_id):
+            return None, None
+        return found.value["value"], found.layer
 
     async def delete(self, key: str) -> None:
-        await self._portal.run_async(self._objects.delete(key))
+        await self._portal.run_async(self._objects.delete(KEY_PREFIX + key))
 
     async def purge_user(self, user_id: str) -> None:
         """Remove every value that was stored with this `user_id`."""

@@ -1,10 +1,15 @@
 """`manager.ai_consensus_manager`: replicated persona state."""
 
 from collections.abc import Mapping
+from dataclasses import replace
+from typing import Final
 
 from pilotfish.aio import AsyncSidecar
 from pilotfish.personas import Memory
 from pilotfish.portal import Portal
+
+MANAGER_USER: Final = "pilotfish:manager"
+"""Owns the memories that name no user. They may well be about one, so they must not become lore."""
 
 
 class AIConsensusManager:
@@ -14,16 +19,21 @@ class AIConsensusManager:
         self._portal = portal
         self._sidecar = sidecar
 
-    async def propose_ai_memory_update(self, ai_id: str, memory_id: str, content: str, importance_score: float = 0.5) -> None:
-        await self._portal.run_async(self._sidecar.persona(ai_id).remember(content, id=memory_id, importance=importance_score))
+    async def propose_ai_memory_update(
+        self, ai_id: str, memory_id: str, content: str, importance_score: float = 0.5, user_id: str = ""
+    ) -> None:
+        """Store or replace a memory. Without `user_id`, it enters no user's prompt."""
+        persona = self._sidecar.persona(ai_id)
+        await self._portal.run_async(persona.remember(content, id=memory_id, importance=importance_score, user=user_id or MANAGER_USER))
 
     async def propose_emotional_state_update(self, ai_id: str, emotional_changes: Mapping[str, float]) -> None:
         """Add the changes to the persona's emotions, which stay within -1 and 1."""
         await self._portal.run_async(self._sidecar.persona(ai_id).feel(dict(emotional_changes)))
 
-    async def get_ai_memories(self, ai_id: str, limit: int = 10) -> list[Memory]:
-        """Return memories ranked by importance and recency."""
-        return await self._portal.run_async(self._sidecar.persona(ai_id).recall(limit=limit))
+    async def get_ai_memories(self, ai_id: str, limit: int = 10, user_id: str = "") -> list[Memory]:
+        """Return the lore and the memories that were stored with this `user_id`, or with none, ranked by importance and recency."""
+        memories = await self._portal.run_async(self._sidecar.persona(ai_id).recall(limit, user=user_id or MANAGER_USER, lore=True))
+        return [replace(memory, user=None) if memory.user == MANAGER_USER else memory for memory in memories]
 
     async def get_emotional_state(self, ai_id: str) -> dict[str, float]:
         return await self._portal.run_async(self._sidecar.persona(ai_id).emotions())

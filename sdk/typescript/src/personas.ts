@@ -340,10 +340,17 @@ export class Persona {
     await this.#send("DELETE", "conversations", { ...options, query: { conversation } });
   }
 
-  /** Store or replace a memory, and return its ID. `importance` is 0 to 1. Erasing `user` removes the memory. */
-  async remember(content: string, options: Options<Embedded<Omit<Body<"/v1/personas/{name}/memories", "post">, "content">>> = {}): Promise<string> {
-    const [call, fields] = splitOptions(options);
-    return (await this.#send<Written>("POST", "memories", { ...call, json: { ...fields, content } })).id;
+  /**
+   * Store or replace a memory, and return its ID. `importance` is 0 to 1. Erasing `user` removes the memory.
+   * A backend passes `user`, or `lore` for what every user's prompt may quote. With neither, `id` must be that of a user's memory.
+   */
+  async remember(
+    content: string,
+    options: Options<Embedded<Omit<Body<"/v1/personas/{name}/memories", "post">, "content">> & { lore?: boolean }> = {},
+  ): Promise<string> {
+    const [call, { lore, ...fields }] = splitOptions(options);
+    const query = { lore: lore ? "true" : undefined };
+    return (await this.#send<Written>("POST", "memories", { ...call, query, json: { ...fields, content } })).id;
   }
 
   async forget(id: string, options: CallOptions = {}): Promise<void> {
@@ -359,7 +366,7 @@ export class Persona {
   /**
    * The memories that best match the text `query`, the `embedding` or both, or else the best by importance and recency.
    * `where` selects those whose metadata has each of these values.
-   * `user` selects those about one user, and `lore` the persona's own, which have no user. With neither, every user's are included.
+   * `user` selects those about one user, and `lore` adds the persona's own. Without `user`, a backend gets only the lore.
    */
   async recall(options: Options<Embedded<Body<"/v1/personas/{name}/recall", "post">>> = {}): Promise<Memory[]> {
     const [call, json] = splitOptions(options);

@@ -45,7 +45,7 @@ class Personas(Deployment):
         number, remembered = next(numbers), self._remembered[agent]
         try:
             with self.region.client(agent, timeout_s) as sidecar:
-                sidecar.persona(agent).remember(str(number), embedding=embedding(number))
+                sidecar.persona(agent).remember(str(number), embedding=embedding(number), lore=True)
                 remembered.append(number)
                 for wanted in (remembered[0], number):
                     self._check_recall(sidecar, agent, wanted)

@@ -221,7 +221,7 @@ def test_readers_are_found_by_the_data_that_they_got(tmp_path, capsys):
             persona.add_message(chat, author, "a private thought", user=user)
             persona.history(chat)
         persona.remember("a private thought", user="ada")
-        for body in ({"query": "thought"}, {"user": "bob"}):
+        for body in ({"query": "thought", "user": "ada"}, {"user": "bob"}):
             assert send(agent, "game", "POST /v1/personas/mira/recall", body)[0] == 200
         assert send(agent, "game", "GET /v1/documents/personas")[0] == 200
     assert main(["audit", "user", "ada", str(tmp_path / "audit")]) == 0

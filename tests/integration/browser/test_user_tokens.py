@@ -196,7 +196,7 @@ def test_reads_default_to_the_users_own_data(sidecar, browser, user):
         sidecar.documents.document("notes", f"{owner}/day").put({"a": 1})
         sidecar.persona("inn").remember(f"about {owner}", user=owner, embedding=[1, 0])
         sidecar.persona("inn").add_message(f"{owner}/1", owner, "hi")
-    sidecar.persona("inn").remember("about nobody", embedding=[1, 0])
+    sidecar.persona("inn").remember("about nobody", embedding=[1, 0], lore=True)
     own = sidecar.user_token(user, **everything("read"))
     assert [one["id"] for one in browser(own, "GET documents/notes").json()["documents"]] == [f"{user}/day"]
     assert [one["id"] for one in browser(own, "GET personas/inn/conversations?after=a").json()["conversations"]] == [f"{user}/1"]
@@ -334,7 +334,7 @@ def test_rates_and_delegation_under_access_control(tmp_path, browser):
 
 
 def test_lore_needs_a_grant_that_earlier_tokens_lack(sidecar, browser, user):
-    sidecar.persona("inn").remember("The cellar's password")
+    sidecar.persona("inn").remember("The cellar's password", lore=True)
     recall = partial(browser, line="POST personas/inn/recall", body={"lore": True})
     earlier = sidecar.user_token(user, **everything())
     assert recall(earlier).status_code == 403

@@ -21,7 +21,7 @@ def test_existing_cluster_becomes_the_first_cell(tmp_path):
             eu.persona("mira").add_message(f"{user}/1", user, "old words")
         eu.persona("zed").add_message("tavern", "zed", "old group")
         eu.persona("mira").remember("old fact", user="quiet")
-        eu.persona("mira").remember("old lore")
+        eu.persona("mira").remember("old lore", lore=True)
         old_token = eu.user_token("erased", conversations={"mira": "write"})
         assert eu.documents.erase("erased", wait_s=30).complete
 
@@ -79,7 +79,7 @@ def test_failed_directory_affects_only_its_own_users(tmp_path, fault):
     with Cells(tmp_path, "eu", "us", "ap") as cells:
         us, ap = cells.client("us"), cells.client("ap")
         cells.client("eu").persona("mira").add_message("tavern", "mira", "Welcome")
-        us.persona("mira").remember("lore")
+        us.persona("mira").remember("lore", lore=True)
         for user in ("ann", "bob"):
             us.persona("mira").add_message(f"{user}/1", user, f"{user} says hello")
             us.persona("mira").add_message("tavern", user, f"{user} says cheers")

@@ -102,9 +102,9 @@ def test_api_key_and_completions_work_at_another_cell(cells, eu, us, model, user
 
 
 def test_lore_reaches_every_cell_and_leaves_it(cells, eu, us):
-    us.persona("sage").remember("The moon is hollow", id="moon")
+    us.persona("sage").remember("The moon is hollow", id="moon", lore=True)
     assert cells.holders("The moon is hollow") == {"eu", "us"}
-    eu.persona("sage").remember("The moon is solid", id="moon")
+    eu.persona("sage").remember("The moon is solid", id="moon", lore=True)
     assert [one.content for one in us.persona("sage").recall(query="moon", lore=True)] == ["The moon is solid"]
     us.persona("sage").forget("moon")
     assert eu.persona("sage").recall(lore=True) == us.persona("sage").recall(lore=True) == []
@@ -113,12 +113,12 @@ def test_lore_reaches_every_cell_and_leaves_it(cells, eu, us):
 def test_memory_is_found_by_its_id_and_never_becomes_lore(cells, eu, us, user):
     memory = us.persona("keeper").remember("old secret", user=user)
     eu.persona("keeper").remember(f"secret of {user}", id=memory)
-    assert [(one.user, one.content) for one in eu.persona("keeper").recall()] == [(user, f"secret of {user}")]
+    assert [(one.user, one.content) for one in eu.persona("keeper").recall(user=user, lore=True)] == [(user, f"secret of {user}")]
     assert cells.holders(f"secret of {user}") == {"us"}
     eu.persona("keeper").forget(memory)
-    assert us.persona("keeper").recall() == []
+    assert us.persona("keeper").recall(user=user, lore=True) == []
     for owner in (user, None):
-        us.persona("keeper").remember("more", user=owner)
+        us.persona("keeper").remember("more", user=owner, lore=owner is None)
     assert us.persona("keeper").forget_all(user=user, lore=True) == 2
 
 

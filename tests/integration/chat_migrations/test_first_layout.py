@@ -51,7 +51,7 @@ def fill(client):
     mira.set_conversation_metadata("user_0/1", {"title": "First"}, user="user_0")
     mira.add_message("deleted", "user_0", "Gone")
     mira.delete_conversation("deleted")
-    mira.remember("Fears the sea", id="lore")
+    mira.remember("Fears the sea", id="lore", lore=True)
     mira.feel({"joy": 0.5})
     client.documents.document("personas", "mira/memories").update(Update().set(["memories", "old"], shared), subject="user_1")
     long = Update()
@@ -64,10 +64,11 @@ def everything(client):
     """Without times, and without the IDs that the agent chooses."""
     mira = client.persona("mira")
     histories = [mira.history(name, 1000) for name in ("user_0/1", "user_5/1", "tavern", "deleted")]
+    memories = [memory for user in (None, *USERS) for memory in mira.recall(100, user=user)]
     return {
         "listed": [(one.id, one.metadata, one.message_count) for one in mira.conversations()],
         "of user": [one.id for one in mira.conversations(user="user_2")],
-        "memories": sorted((memory.id, memory.content, memory.user) for memory in mira.recall(100)),
+        "memories": sorted((memory.id, memory.content, memory.user) for memory in memories),
         "about user": [memory.id for memory in mira.recall(user="user_1", lore=True)],
         "similar": [memory.id for memory in mira.recall(embedding=[1, 1], user="user_3")],
         "export": [document["id"] for document in client.documents.export("user_1").documents],

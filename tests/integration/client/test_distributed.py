@@ -12,7 +12,7 @@ import httpx
 import psutil
 import pytest
 
-from pilotfish import AgentUnreachable, address
+from pilotfish import AgentUnreachable, Sidecar, address
 from pilotfish.admin import Admin
 from pilotfish.distributed import DistributedSystemsManager, Request, RequestType, fleet
 from pilotfish.distributed.overview import percent
@@ -81,7 +81,7 @@ def test_examples_run_on_a_sidecar_and_the_overview_measures_it(agent):
         assert {"region", "caching.l1_max_size_mb", "load_balancing.cluster_id"} < set(manager.unused_config)
         assert manager.get_system_overview()["system_status"] == "healthy"
         asyncio.run(manager.cache_manager.purge_user("user_123"))
-        assert asyncio.run(manager.cache_manager.get("user_profile_123")) == (None, None)
+        assert asyncio.run(manager.cache_manager.get("user_profile_123", user_id="user_123")) == (None, None)
         with httpx.Client(trust_env=False, timeout=60) as http:
             for status in (200, 200, 404, 500):
                 http.post(f"{agent.url}/{status}")
@@ -93,6 +93,29 @@ def test_examples_run_on_a_sidecar_and_the_overview_measures_it(agent):
         assert "global_latency_p99" not in overview["no_data_yet"]
         agent.stop()
         assert manager.get_system_overview()["system_status"] == "unavailable"
+
+
+def test_memories_stay_with_their_user_or_with_the_manager(agent):
+    with DistributedSystemsManager({}) as manager, Sidecar(timeout_s=60) as sidecar:
+        personas = manager.ai_consensus_manager
+        sidecar.persona("mira").remember("Wolves live here", id="lore", lore=True)
+        asyncio.run(personas.propose_ai_memory_update("mira", "unnamed", "User fears wolves"))
+        asyncio.run(personas.propose_ai_memory_update("mira", "of ann", "Keeps wolves", user_id="ann"))
+        for user, own in (("", {"unnamed": None}), ("ann", {"of ann": "ann"}), ("bob", {})):
+            assert {one.id: one.user for one in asyncio.run(personas.get_ai_memories("mira", user_id=user))} == {"lore": None, **own}
+        context = sidecar.persona("mira").context("bob", "Any wolves?")
+        assert [fact.id for fact in context.lore + context.memories] == ["lore"]
+
+
+def test_a_cached_value_is_a_miss_for_other_users(agent):
+    with DistributedSystemsManager({}) as manager:
+        cache = manager.cache_manager
+        asyncio.run(cache.put("profile", "of ann", user_id="ann"))
+        asyncio.run(cache.put("map", "shared"))
+        assert [asyncio.run(cache.get("profile", user))[0] for user in ("ann", "bob", "")] == ["of ann", None, None]
+        assert [asyncio.run(cache.get("map", user))[0] for user in ("ann", "")] == ["shared", "shared"]
+        asyncio.run(cache.delete("profile"))
+        assert asyncio.run(cache.get("profile", "ann")) == (None, None)
 
 
 def test_the_overview_says_once_that_it_has_no_data_yet(agent, caplog):

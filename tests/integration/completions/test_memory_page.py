@@ -73,7 +73,7 @@ def test_a_user_cannot_see_or_forget_a_neighbours_memory(agent, sidecar):
     neighbour = User(agent, sidecar, next(name for name in names if partition_of(name) == partition_of(ann.name)))
     neighbour.say([], "My sister is called Liv.", model="mira/winter")
     fact = neighbour.persona.remember("Has a sister", user=neighbour.name, metadata={"only_in_story": "winter"})
-    lore = neighbour.persona.remember("The inn has a sister inn.")
+    lore = neighbour.persona.remember("The inn has a sister inn.", lore=True)
     key = managing_key(sidecar, ann)
     assert request(agent, key, "overview", None).json() == {"user": ann.name, "chats": [], "facts": [], "more": False}
     assert request(agent, key, "recall", {"question": "sister", "story": "winter"}).json() == {"facts": [], "passages": []}

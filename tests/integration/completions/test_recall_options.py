@@ -32,7 +32,7 @@ def agent(model, tmp_path_factory):
 @pytest.fixture(scope="module")
 def sidecar(agent):
     with Sidecar(agent.addresses["api"][0], timeout_s=60) as client:
-        client.persona("mira").remember("The inn has nine rooms.")
+        client.persona("mira").remember("The inn has nine rooms.", lore=True)
         yield client
 
 

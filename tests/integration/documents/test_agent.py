@@ -114,11 +114,12 @@ def test_strong_reads_and_conditions_see_the_latest_write(tmp_path):
 def test_similarity_recall(tmp_path):
     with standalone(tmp_path, chat={"qdrant": "local"}) as agent, Sidecar(agent.addresses["api"][0], timeout_s=30) as sidecar:
         persona = sidecar.persona("mira")
-        sidecar.persona("other").remember("foreign", embedding=[1, 0])
+        sidecar.persona("other").remember("foreign", embedding=[1, 0], lore=True)
         for name, embedding in (("east", [1, 0]), ("between", [3, 4]), ("north", [0, 1]), ("longer", [1, 0, 0]), ("plain", None)):
-            persona.remember(name, id=name, embedding=embedding, user=name)
-        assert [(memory.id, round(memory.score, 3)) for memory in persona.recall(2, embedding=[2, 0])] == [("east", 1), ("between", 0.6)]
-        persona.remember("moved", id="between", embedding=[-1, 0])
-        assert sidecar.documents.erase("east", wait_s=60).complete
-        assert [memory.content for memory in persona.recall(embedding=[2, 0])] == ["north", "moved"]
+            persona.remember(name, id=name, embedding=embedding, user="ann" if name == "east" else None, lore=name != "east")
+        recalled = persona.recall(2, embedding=[2, 0], user="ann", lore=True)
+        assert [(memory.id, round(memory.score, 3)) for memory in recalled] == [("east", 1), ("between", 0.6)]
+        persona.remember("moved", id="between", embedding=[-1, 0], lore=True)
+        assert sidecar.documents.erase("ann", wait_s=60).complete
+        assert [memory.content for memory in persona.recall(embedding=[2, 0], user="ann", lore=True)] == ["north", "moved"]
         assert persona.recall(embedding=[1]) == []

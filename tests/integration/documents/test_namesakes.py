@@ -16,7 +16,7 @@ def write_both(sidecar, name):
     persona.add_message("bo/inn", "bo", "theirs: a question")
     persona.add_message("bo/inn", name, "theirs: a reply without a user")
     persona.remember("theirs: a memory", user="bo")
-    persona.remember("theirs: lore")
+    persona.remember("theirs: lore", lore=True)
     persona.add_message(f"{name}/inn", "narrator", "mine: a chat with the namesake")
     persona.remember("mine: a memory", user=name)
     sidecar.persona("other").add_message(f"{name}/inn", name, "mine: another chat")

@@ -95,7 +95,7 @@ def test_queries_and_memories_work_through_a_client(region):
     for number in range(12):
         persona.remember("fact", id=str(number), importance=number / 12, embedding=[1, number], user="ann")
     assert [memory.id for memory in persona.recall(20, user="ann")] == [str(number) for number in range(11, 1, -1)]
-    assert [memory.id for memory in persona.recall(2, embedding=[1, 0])] == ["2", "3"]
+    assert [memory.id for memory in persona.recall(2, embedding=[1, 0], user="ann")] == ["2", "3"]
 
 
 def test_conditional_purchase_succeeds_once_across_agents(region):

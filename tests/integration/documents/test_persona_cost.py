@@ -42,8 +42,8 @@ class CountingDatabase(SqliteDatabase):
         return CountingDatabase(self._path.parent, self._owner, read_only=True)
 
 
-def call(name, **body):
-    made = BufferedCall(CallPlan(Sender(_NO_HEADERS), "POST", Route("test", None), name.encode(), {}, 600.0))
+def call(name, parameters=(), **body):
+    made = BufferedCall(CallPlan(Sender(_NO_HEADERS), "POST", Route("test", None), name.encode(), dict(parameters), 600.0))
     made.body = encode(body)
     return made
 
@@ -84,7 +84,9 @@ def test_cost_does_not_grow_with_other_users(tmp_path, monkeypatch):
             costs = []
             for numbers in (range(100), range(100, 500)):
                 await asyncio.gather(*(personas.feel(call(f"persona_{number}", changes={"joy": 1})) for number in numbers))
-                await asyncio.gather(*(personas.remember(call(f"persona_{number}", content="Lore")) for number in numbers))
+                await asyncio.gather(
+                    *(personas.remember(call(f"persona_{number}", {"lore": b"true"}, content="Lore")) for number in numbers)
+                )
                 await asyncio.gather(*(turn(f"user_{number}") for number in numbers))
                 await subjects.erase(call(f"user_{numbers[0]}"))
                 user = f"newest_{numbers[0]}"

@@ -44,8 +44,8 @@ def test_persona_converges_after_a_partition(regions):
     regions.cut()
     here.feel({"joy": 0.5})
     there.feel({"joy": 0.25, "fear": -0.5})
-    here.remember("Ann likes dragons", importance=0.9)
-    there.remember("It rained", importance=0.1)
+    here.remember("Ann likes dragons", importance=0.9, lore=True)
+    there.remember("It rained", importance=0.1, lore=True)
     unseen = here.add_message("inn", "ann", "Hello?")
     with pytest.raises(Conflict, match="has not arrived"):
         impatiently(lambda: regions.client("us", 1.0).persona("mira").add_message("inn", "mira", "Yes?", reply_to=unseen))
@@ -161,8 +161,8 @@ def test_forgotten_memory_is_not_restored_by_a_concurrent_move(regions):
     synced(us, "personas", "wren")
     regions.cut()
     eu.persona("wren").forget("forgotten")
-    eu.persona("wren").remember("new text", id="changed", importance=0.9)
-    us.persona("wren").remember("another", importance=0)
+    eu.persona("wren").remember("new text", id="changed", importance=0.9, lore=True)
+    us.persona("wren").remember("another", importance=0, lore=True)
     regions.heal()
     for client in (eu, us):
         wait_until(lambda client=client: synced(client, "personas", "wren/memories") is None, "the memories to get their own documents")
@@ -245,7 +245,7 @@ def test_erasure_reaches_every_disk(regions):
     eu.documents.document("private", "zoe").update(Update().set("address", "zoe-secret-old"))
     eu.documents.document("private", "zoe").update(Update().set("address", "zoe-secret-new"))
     eu.persona("bard").remember("zoe-secret-memory", user="zoe")
-    eu.persona("bard").remember("kept")
+    eu.persona("bard").remember("kept", lore=True)
     export = us.documents.export("zoe", wait_s=30)
     assert export.complete and [document["id"] for document in export.documents] == ["bard/memories", "zoe"]
     assert ap.documents.export("zoe", wait_s=0).restricted == {"private": ["eu", "us"]}

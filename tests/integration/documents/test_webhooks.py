@@ -82,7 +82,7 @@ def test_changes_arrive_in_order_despite_refusals_and_a_crash(tmp_path, engine):
         store.restart(webhooks={"app": {**receiver.settings, "rooms": True}})
         receiver.status_for = lambda data: 500 if data.get("id") == "a/refused" else 200
         sidecar.documents.document("notes", "a/refused").put({"n": 1})
-        mira.remember("not selected")
+        mira.remember("not selected", lore=True)
         for number in range(1, 21):
             note.update(Update().increment("n"))
             mira.add_message("inn", "ann", str(number), id=str(number))

@@ -233,7 +233,7 @@ def use_every_feature(game, redis):
         wait_until(lambda: httpx.put(f"{api}/v1/kv/game/turn", content="1", timeout=BOUND_S).is_success, "a leader")
         assert httpx.put(f"{api}/v1/kv/other/turn", content="1", timeout=BOUND_S).status_code == 403
         wait_until(lambda: sidecar.objects.namespace("cards").put("ace", "spades") and redis.cli("DBSIZE"), "the object in Redis")
-        sidecar.persona("innkeeper").remember("The ranger owes two coins")
+        sidecar.persona("innkeeper").remember("The ranger owes two coins", lore=True)
         assert [memory.content for memory in sidecar.persona("innkeeper").recall()] == ["The ranger owes two coins"]
         with sidecar.rooms.join("tavern") as room:
             room.append_text("story", "The door opens.")
@@ -268,6 +268,6 @@ def test_the_qdrant_client_reaches_a_strict_server(mesh, tmp_path):
         sections = {"documents": {"data": str(tmp_path)}, "chat": {"qdrant": f"http://{host}:{port}"}}
         with mesh.agent("web", {"api": {"listen": "127.0.0.1:0"}, **sections}) as web:
             with Sidecar(ready(web).addresses["api"][0], timeout_s=BOUND_S) as sidecar:
-                sidecar.persona("mira").remember("east", embedding=[1, 0])
+                sidecar.persona("mira").remember("east", embedding=[1, 0], lore=True)
                 wait_until(lambda: sidecar.persona("mira").recall(embedding=[1, 0]) and requests, "a request to Qdrant")
             assert WEB in requests[0] and f"{host}:{port}" in requests[0]

@@ -122,7 +122,7 @@ def test_qdrant(tmp_path):
     addresses = {"qdrant:6333": "127.0.0.1:6333"}
     with own_network(), QdrantServer(("127.0.0.1", 6333), api_key=None) as server, member("qdrant", tmp_path, addresses) as sidecar:
         mira = sidecar.persona("mira")
-        mira.remember(SENTENCE, embedding=[1, 0])
+        mira.remember(SENTENCE, embedding=[1, 0], lore=True)
 
         def uses_qdrant():
             assert [memory.content for memory in mira.recall(embedding=[1, 0.1])] == [SENTENCE]

@@ -18,7 +18,7 @@ class Form(NamedTuple):
 
 
 def remember(client, user, place, text):
-    client.persona(PERSONA).remember(text, id=place if user else place.replace("/", "-"), user=user or None)
+    client.persona(PERSONA).remember(text, id=place if user else place.replace("/", "-"), user=user or None, lore=not user)
 
 
 def recall(client, user, place):

@@ -156,7 +156,7 @@ def test_absent_memories_are_sought_once_and_the_first_is_found(ann, monkeypatch
             with monkeypatch.context() as patch:
                 patch.delattr(IndexScans, "run")
                 assert not (await user.context("wolf"))[kind]
-            await user.chats.personas.remember(call("mira", content="Fears a wolf", **owner))
+            await user.chats.personas.remember(call("mira", {} if owner else {"lore": b"true"}, content="Fears a wolf", **owner))
             await user.context("ale")
             assert [one.content for one in (await user.context("wolf"))[kind]] == ["Fears a wolf"]
 

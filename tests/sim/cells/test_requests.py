@@ -66,7 +66,7 @@ def test_a_memory_is_found_by_its_id_and_never_becomes_lore(world, ap, eu, us):
     assert world.holders("secret") == world.holders("secret two") == {"us"}
     assert eu.attempt("POST", "personas/mira/memories", {"content": "new", "id": "unknown"})["error"] == "cell_unavailable"
     eu.request("DELETE", "personas/mira/memories", id="fact")
-    us.remember("lore")
+    us.remember("lore", lore=True)
     us.request("DELETE", "personas/mira/memories", id="ann/fact")
     us.remember("more", user="ann")
     with us.pausing("cells.update_shared"):
@@ -77,17 +77,17 @@ def test_a_memory_is_found_by_its_id_and_never_becomes_lore(world, ap, eu, us):
 
 def test_lore_and_characters_are_in_every_cell_when_their_write_returns(world, ap, eu, us):
     for text in ("hollow", "solid"):
-        us.remember(text, id="moon")
+        us.remember(text, id="moon", lore=True)
         assert lore(ap) == lore(eu) == lore(us) == [text]
     us.request("PUT", "documents/persona-characters/mira", {"prompt": "You guide."})
     world.cut_off.add("ap")
     assert ap.request("GET", "documents/persona-characters/mira")["value"] == {"prompt": "You guide."}
-    assert ap.attempt("POST", "personas/mira/memories", {"content": "refused"}).status == 503
+    assert ap.attempt("POST", "personas/mira/memories", {"content": "refused"}, lore="true").status == 503
     us.request("DELETE", "documents/persona-characters/mira")
     assert ap.holds("You guide.")
     assert not us.holds("You guide.")
     with us.pausing("cells.update_shared"):
-        assert us.request("POST", "personas/mira/memories", {"content": "slow"}, timeout="1s").seconds == about(0.5)
+        assert us.request("POST", "personas/mira/memories", {"content": "slow"}, lore="true", timeout="1s").seconds == about(0.5)
 
 
 def test_a_cell_gets_the_lore_that_it_has_missed_in_steps(world, ap, eu, us, monkeypatch):
@@ -95,7 +95,7 @@ def test_a_cell_gets_the_lore_that_it_has_missed_in_steps(world, ap, eu, us, mon
     eu.reload(["eu", "us"])
     world.cut_off.add("us")
     for text in "abcdefg":
-        eu.remember(text)
+        eu.remember(text, lore=True)
     world.cut_off.clear()
     with us.failing("cells.summary"):
         world.tick(shared, 0.1)
@@ -110,7 +110,7 @@ def test_a_cell_gets_the_lore_that_it_has_missed_in_steps(world, ap, eu, us, mon
     eu.request("POST", "personas/mira/emotions", {"changes": {"joy": 0.5}})
     world.tick(shared, 0.1)
     assert world.sent == []
-    eu.remember("h")
+    eu.remember("h", lore=True)
     assert [len(one.query.parcels) for one in world.take("cells.update_shared")] == [1]
 
 
@@ -118,7 +118,7 @@ def test_a_restored_cell_gets_its_missing_lore_at_the_next_check(world, eu, us, 
     monkeypatch.setattr(shared, "RECHECK_S", 0.5)
     eu.reload(["eu", "us"])
     backup = us.backup()
-    eu.remember("a")
+    eu.remember("a", lore=True)
     restored = world.start("us", backup)
     world.tick(shared, 0.5)
     assert lore(restored) == []
@@ -130,13 +130,13 @@ def test_a_restored_cell_gets_its_missing_lore_at_the_next_check(world, eu, us, 
 
 def test_lore_is_compared_again_if_a_cells_position_is_not_of_the_directorys_log(world, eu, us):
     eu.reload(["eu", "us"])
-    eu.remember("first")
+    eu.remember("first", lore=True)
     before = us.service.state.clock(partition_of("mira"), "personas").seen
     revision = eu.service.state.positions[partition_of("mira")].revision
     for count, position in enumerate([("", revision), ("z", revision), (eu.service.state.id, 1000)], 2):
         us.commit("mira", partial(records.set_summary, partition=partition_of("mira"), field="shared", value=position))
         world.sent.clear()
-        eu.remember("more")
+        eu.remember("more", lore=True)
         assert [len(one.query.parcels) for one in world.take("cells.update_shared")] == [count]
     changes = us.service.state.clock(partition_of("mira"), "personas").seen
     assert sum(changes.values()) - sum(before.values()) == 3, "unchanged lore is not written again"

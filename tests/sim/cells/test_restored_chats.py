@@ -182,9 +182,9 @@ def test_a_restored_directory_takes_back_the_lore_that_its_backup_lacks(world, e
         recalled = (agent.request("POST", "personas/mira/recall", {"lore": True})["memories"] for agent in world.agents.values())
         return [sorted(memory["content"] for memory in memories) for memories in recalled]
 
-    eu.remember("old lore")
+    eu.remember("old lore", lore=True)
     backup = eu.backup()
-    eu.remember("new lore")
+    eu.remember("new lore", lore=True)
     eu = world.start("eu", backup, is_restored=True)
     recover(world)
     world.tick(shared, 3)

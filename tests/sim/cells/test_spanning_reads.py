@@ -23,13 +23,13 @@ def test_the_second_copy_of_a_moving_user_is_never_shown(world, eu, target):
         return (
             [ids(agent.request("GET", path)) for path in (RECENT, OF_PERSONA, "subjects/ann", "documents/notes")],
             len(agent.request("GET", "users/ann/messages", query="hello")["matches"]),
-            sorted(one["content"] for one in agent.request("POST", "personas/mira/recall", {})["memories"]),
+            sorted(one["content"] for one in agent.request("POST", "personas/mira/recall", {"user": "ann", "lore": True})["memories"]),
         )
 
     eu.say("ann/1", "hello")
     eu.put("ann")
     eu.remember("fact", user="ann")
-    eu.remember("lore")
+    eu.remember("lore", lore=True)
     expected = [["ann/1"], ["ann/1"], ["ann", "mira/conversations/ann/1", "mira/memories"], ["ann"]], 1, ["fact", "lore"]
     with world[target].pausing("cells.move.seal"):
         assert eu.move("ann", target, "0.1s")["stage"] == "frozen"

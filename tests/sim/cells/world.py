@@ -240,8 +240,8 @@ class Agent:
         page = self.request("GET", f"personas/{persona}/messages", conversation=chat, limit=1000)
         return [one["content"] for one in page["messages"]]
 
-    def remember(self, text, **fields):
-        return self.request("POST", "personas/mira/memories", {"content": text, **fields})
+    def remember(self, text, lore=False, **fields):
+        return self.request("POST", "personas/mira/memories", {"content": text, **fields}, lore=int(lore))
 
     def move(self, name, to, wait="2s"):
         return self.request("POST", f"users/{name}/move", {"cell": to, "source": self.name}, wait=wait)

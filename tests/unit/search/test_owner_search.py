@@ -81,7 +81,7 @@ async def test_context_has_only_the_users_own_story_and_memories(tmp_path):
         assert await quoted(owner, "wolf") == []
         await owner.say("My wolf")
         for memory in ({}, {"user": "ann"}, {"user": neighbour}, {"metadata": {"only_in_story": "winter"}}):
-            await owner.call("personas.remember", {"content": memory.get("user", "lore"), **memory})
+            await owner.call("personas.remember", {"content": memory.get("user", "lore"), **memory}, lore=int("user" not in memory))
         found = await context(owner, "wolf")
         assert [[one["content"] for one in found[kind]] for kind in ("lore", "memories", "passages")] == [["lore"], ["ann"], ["My wolf"]]
         assert [len((await context(owner, "ann", size))["memories"]) for size in (79, 80)] == [0, 1]

@@ -136,8 +136,10 @@ test("values that JSON would lose are refused, and float arrays are embeddings",
     await assert.rejects(documents.document("notes", "lost").put({ nested: [lost] }), TypeError);
   }
   const seer = sidecar.persona("seer");
-  await seer.remember("north", { embedding: new Float32Array([0, 1]) });
-  await seer.remember("east", { embedding: [1, 0] });
+  await seer.remember("north", { embedding: new Float32Array([0, 1]), lore: true });
+  await seer.remember("east", { embedding: [1, 0], lore: true });
+  await seer.remember("private", { embedding: [0.1, 1], user: "jo" });
+  await assert.rejects(seer.remember("about nobody"), /lore=true/);
   assert.deepEqual((await seer.recall({ embedding: new Float64Array([0.1, 1]) })).map(({ content }) => content), ["north", "east"]);
 });
 
