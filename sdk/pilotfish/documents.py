@@ -247,13 +247,10 @@ class Documents:
         """The local replica's lag, backlog and conflicts, and its view of the other replicas."""
         return await self.request("GET", "/v1/documents", {})
 
-    async def export(self, subject: str, *, wait_s: float = 10.0, user_only: bool = False) -> Export:
-        """A user's or persona's data, after waiting up to `wait_s` to sync with every replica.
-
-        `user_only` leaves out a persona with the same name.
-        """
+    async def export(self, subject: str, *, wait_s: float = 10.0, user_only: bool = True) -> Export:
+        """A user's data, after waiting up to `wait_s` to sync with every replica. `user_only=False` is `export_persona`."""
         path = f"/v1/subjects/{segment(subject)}"
-        query = {"user_only": "true"} if user_only else {}
+        query = {"user_only": "true" if user_only else "false"}
         page = await self.request("GET", path, query, wait_s=wait_s)
         export = Export(page["documents"], page["complete"], page["pending"], page["restricted"])
         while page["more"]:
@@ -261,17 +258,24 @@ class Documents:
             export.documents.extend(page["documents"])
         return export
 
-    async def erase(self, subject: str, *, wait_s: float = 10.0, repeat_after_s: float | None = None, user_only: bool = False) -> Erasure:
-        """Erase a user's or persona's data everywhere, and wait up to `wait_s` for confirmation.
+    async def erase(self, subject: str, *, wait_s: float = 10.0, repeat_after_s: float | None = None, user_only: bool = True) -> Erasure:
+        """Erase a user's data everywhere, and wait up to `wait_s` for confirmation.
 
         With `repeat_after_s`, the agents erase once more after that long, which covers documents that running jobs still write.
-        `user_only` spares a persona with the same name.
+        A persona with the same name stays: `user_only=False` is `erase_persona`.
         """
         query = {} if repeat_after_s is None else {"repeat_after": duration(repeat_after_s)}
-        if user_only:
-            query["user_only"] = "true"
+        query["user_only"] = "true" if user_only else "false"
         result = await self.request("DELETE", f"/v1/subjects/{segment(subject)}", query, wait_s=wait_s)
         return _erasure_of(result)
+
+    async def export_persona(self, persona: str, *, wait_s: float = 10.0) -> Export:
+        """A persona's data, with every user's chats with it, and all else that has its name."""
+        return await self.export(persona, wait_s=wait_s, user_only=False)
+
+    async def erase_persona(self, persona: str, *, wait_s: float = 10.0, repeat_after_s: float | None = None) -> Erasure:
+        """Erase a persona, with every user's chats with it, and all else that has its name, including a user."""
+        return await self.erase(persona, wait_s=wait_s, repeat_after_s=repeat_after_s, user_only=False)
 
     async def erasure(self, subject: str, *, wait_s: float = 0.0) -> Erasure:
         """The progress of an earlier `erase`."""

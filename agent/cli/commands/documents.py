@@ -50,7 +50,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         if "subject" in positionals:
             added.add_argument("--wait", type=float, default=10.0, metavar="SECONDS", help="wait for other replicas (default: 10)")
         if name in ("export", "erase"):
-            added.add_argument("--user-only", action="store_true", help="leave out a persona with the same name")
+            extent = added.add_mutually_exclusive_group()
+            extent.add_argument("--persona", action="store_true", help="the persona with this name, and every user's chats with it")
+            extent.add_argument("--user-only", action="store_true", help="only the user with this name (default)")
         return added
 
     status = command("status", "show replication status; exit 1 if storage fails, or a replica is unreachable or differs")
@@ -69,8 +71,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     watch.add_argument("id", nargs="?", help="document ID (default: the whole collection)")
     watch.add_argument("--after", default="", metavar="CURSOR", help="resume an earlier watch")
     watch.add_argument("--skip-deleted", action="store_true", help="leave out a collection's earlier deletions")
-    command("export", "print a user's or persona's data; exit 1 if it may be incomplete", "subject")
-    command("erase", "irreversibly erase a user's or persona's data; exit 1 unless the erasure is complete", "subject")
+    command("export", "print a user's data; exit 1 if it may be incomplete", "subject")
+    command("erase", "irreversibly erase a user's data; exit 1 unless the erasure is complete", "subject")
     command("erasure", "check an earlier erase; exit 1 unless it is complete", "subject")
     import_chats.add_arguments(command("import-chats", "import SillyTavern chats and ChatGPT exports; exit 1 if any could not be"))
     resend = command("resend", "send all stored data to a webhook or destination again, and show the progress", "webhook")
@@ -154,7 +156,7 @@ def _lacks_data(args: argparse.Namespace) -> bool:
     found = find_api(args.api)
     api = Admin(f"unix:{found.socket}" if found.socket else found.base)
     with suppress(AdminError):
-        page = api.get(f"/v1/subjects/{quote(args.subject, safe='')}?wait=0")
+        page = api.get(f"/v1/subjects/{quote(args.subject, safe='')}?wait=0&user_only={int(not args.persona)}")
         return not page["documents"] and not page["more"]
     return False
 
@@ -201,7 +203,7 @@ def _administer(documents: Documents, args: argparse.Namespace) -> int:
         print(json.dumps(status) if args.json else _describe(status))
         return int(bool(status["error"] or status.get("differing")) or not all(replica["reachable"] for replica in status["replicas"]))
     lacked_data = args.command == "erase" and _lacks_data(args)
-    options = {} if args.command == "erasure" else {"user_only": args.user_only}
+    options = {} if args.command == "erasure" else {"user_only": not args.persona}
     result = getattr(documents, args.command)(args.subject, wait_s=args.wait, **options)
     _print(result)
     if lacked_data or (args.command == "export" and not result.documents):

@@ -116,6 +116,11 @@ def _has_request(replica: Replica, query: SubjectQuery, *, has_cells: bool) -> b
     return requested_at == query.time or (query.since is not None and requested_at >= query.since)
 
 
+def _is_user_only(call: Call) -> bool:
+    """A user may have a persona's name, so only a request that says so covers the persona."""
+    return call.plan.flag("user_only", default=True)
+
+
 class SubjectApi:
     """Handles export and erasure by asking every partition's owner for its share."""
 
@@ -164,7 +169,7 @@ class SubjectApi:
         await service.wait_for(lambda: not unsynced(), deadline)
         pending = unsynced()
         cursor = call.plan.text("after")
-        parts = await self._scatter(call, _EXPORT, subject, cursor, user_only=call.plan.flag("user_only"))
+        parts = await self._scatter(call, _EXPORT, subject, cursor, user_only=_is_user_only(call))
         documents = sorted((document for part in parts for document in part.documents), key=_place)
         ends = [_place(part.documents[-1]) for part in parts if part.more]
         if ends:  # beyond the first owner's last document, the page could have gaps
@@ -219,7 +224,7 @@ class SubjectApi:
         """Responds only once every partition has the request, so that writes after the response survive."""
         subject = check_name("subject", path_name(call))
         removal_deadline = self._requests.loop.time() + call.plan.timeout_s / 2
-        intent = Intent(subject, call.plan.sender.idempotency or secrets.token_urlsafe(12), time.time(), call.plan.flag("user_only"))
+        intent = Intent(subject, call.plan.sender.idempotency or secrets.token_urlsafe(12), time.time(), _is_user_only(call))
         accepted = [intent]
         if repeat_after_s := call.plan.seconds("repeat_after", 0.0, REPEAT_AFTER_MAX_S):
             accepted.append(intent.repeated(repeat_after_s))

@@ -28,7 +28,7 @@ export type MergePatch<T> = { [Name in keyof T]?: (T[Name] extends unknown[] ? T
 
 export interface EraseOptions extends CallOptions {
   wait_s?: number;
-  /** Leave out a persona with the same name. A user token always does. */
+  /** True by default. False also covers the persona with this name, as `exportPersona` and `erasePersona` do. */
   user_only?: boolean;
   /** The agents erase once more after this long, which covers documents that running jobs still write. */
   repeat_after_s?: number;
@@ -172,8 +172,8 @@ export class Documents {
     return this.causal.transport.json({ ...options, method: "GET", path: "/v1/documents" });
   }
 
-  /** A user's or persona's data, after waiting up to `wait_s` to sync with every replica. */
-  async export(subject: string, { wait_s = 10, user_only, ...options }: Omit<EraseOptions, "repeat_after_s"> = {}): Promise<Export> {
+  /** A user's data, after waiting up to `wait_s` to sync with every replica. */
+  async export(subject: string, { wait_s = 10, user_only = true, ...options }: Omit<EraseOptions, "repeat_after_s"> = {}): Promise<Export> {
     const call = { ...options, method: "GET" as const, path: `/v1/subjects/${segment(subject)}` };
     let page = await this.causal.send<Result<"/v1/subjects/{name}", "get">>("", { ...call, query: { user_only }, wait_s });
     const { documents, complete, pending, restricted } = page;
@@ -184,10 +184,20 @@ export class Documents {
     return { documents, complete, pending, restricted };
   }
 
-  /** Erase a user's or persona's data everywhere, and wait up to `wait_s` for confirmation. */
-  async erase(subject: string, { wait_s = 10, repeat_after_s, user_only, ...options }: EraseOptions = {}): Promise<Erasure> {
+  /** Erase a user's data everywhere, and wait up to `wait_s` for confirmation. */
+  async erase(subject: string, { wait_s = 10, repeat_after_s, user_only = true, ...options }: EraseOptions = {}): Promise<Erasure> {
     const query = { repeat_after: repeat_after_s === undefined ? undefined : duration(repeat_after_s), user_only };
     return this.causal.send("", { ...options, method: "DELETE", path: `/v1/subjects/${segment(subject)}`, query, wait_s });
+  }
+
+  /** A persona's data, with every user's chats with it, and all else that has its name. */
+  async exportPersona(persona: string, options: Omit<EraseOptions, "repeat_after_s" | "user_only"> = {}): Promise<Export> {
+    return this.export(persona, { ...options, user_only: false });
+  }
+
+  /** Erase a persona, with every user's chats with it, and all else that has its name, including a user. */
+  async erasePersona(persona: string, options: Omit<EraseOptions, "user_only"> = {}): Promise<Erasure> {
+    return this.erase(persona, { ...options, user_only: false });
   }
 
   /** The progress of an earlier `erase`. */

@@ -116,7 +116,7 @@ def test_the_first_request_after_the_upgrade_finds_everything(tmp_path):
         assert mira.relationships("user_4") == {"user_4": {"trust": 0.75}}
         assert client.documents.erase("user_1").complete
         assert not client.documents.export("user_1").documents and not mira.history("user_1/1") and not mira.recall(user="user_1")
-        assert client.documents.erase("mira").complete
+        assert client.documents.erase_persona("mira").complete
         assert not any(everything(client)[part] for part in ("listed", "memories", "relationships", "emotions"))
 
 

@@ -3,6 +3,7 @@
 import httpx
 import pytest
 
+from agent.cli.main import main
 from tests.harness.completions import ScriptedModel
 from tests.harness.documents.cells import Cells
 from tests.harness.documents.regions import DocumentRegions
@@ -31,14 +32,14 @@ def counts(export):
 def check_user_then_persona(sidecar, name):
     documents = sidecar.documents
     write_both(sidecar, name)
-    assert counts(documents.export(name, user_only=True)) == (5, 0)
-    assert counts(documents.export(name)) == (5, 4)
-    report = documents.erase(name, user_only=True, wait_s=BOUND_S)
+    assert counts(documents.export(name)) == (5, 0)
+    assert counts(documents.export_persona(name)) == (5, 4)
+    report = documents.erase(name, wait_s=BOUND_S)
     assert report.complete and "persona" in report.not_covered[-1]
     assert documents.erasure(name, wait_s=BOUND_S).complete
-    assert counts(documents.export(name)) == (0, 4)
-    assert documents.erase(name, wait_s=BOUND_S).complete
-    assert counts(documents.export(name)) == (0, 0)
+    assert counts(documents.export_persona(name)) == (0, 4)
+    assert documents.erase_persona(name, wait_s=BOUND_S).complete
+    assert counts(documents.export_persona(name)) == (0, 0)
 
 
 @pytest.fixture(scope="module")
@@ -53,6 +54,17 @@ def test_a_backend_chooses_between_the_user_and_the_whole_name(region):
     check_user_then_persona(region.client("eu"), "tove")
 
 
+def test_the_api_and_the_cli_cover_the_persona_only_on_request(region, capsys):
+    write_both(region.client("eu"), "ylva")
+    api = region.agents["eu"].addresses["api"][0]
+    assert counts(httpx.get(f"http://{api}/v1/subjects/ylva", trust_env=False, timeout=BOUND_S).text) == (5, 0)
+    for options, left in (([], (0, 4)), (["--persona"], (0, 0))):
+        assert main(["documents", "erase", "ylva", "--api", api, "--wait", "50", *options]) == 0
+        capsys.readouterr()
+        main(["documents", "export", "ylva", "--api", api, "--persona"])
+        assert counts(capsys.readouterr().out) == left
+
+
 def test_a_user_token_never_covers_the_persona_also_in_a_repeated_erasure(region):
     sidecar = region.client("eu")
     write_both(sidecar, "oren")
@@ -64,7 +76,7 @@ def test_a_user_token_never_covers_the_persona_also_in_a_repeated_erasure(region
         wait_until(lambda: browser.delete(url, params={"repeat_after": "1ms"}).status_code != 429, "the rate limit", interval_s=0.5)
     assert sidecar.documents.erasure("oren", wait_s=BOUND_S).complete
     for name in region.agents:
-        assert counts(region.client(name).documents.export("oren")) == (0, 5)
+        assert counts(region.client(name).documents.export_persona("oren")) == (0, 5)
 
 
 @pytest.mark.slow
@@ -79,11 +91,11 @@ def test_migration_keeps_the_persona_while_the_users_erasure_is_pending(tmp_path
     with Upgraded(tmp_path, "eu", "us") as regions:
         documents = regions.client("eu").documents
         write_both(regions.client("us"), "tove")
-        assert counts(documents.export("tove", wait_s=BOUND_S)) == (5, 4)
+        assert counts(documents.export_persona("tove", wait_s=BOUND_S)) == (5, 4)
         regions.cut()
-        assert documents.erase("tove", user_only=True, wait_s=0).pending
+        assert documents.erase("tove", wait_s=0).pending
         regions.upgrade()
         assert len(regions.client("eu").persona("tove").history("bo/inn")) == 2
         regions.heal()
         assert documents.erasure("tove", wait_s=BOUND_S).complete
-        assert counts(documents.export("tove", wait_s=BOUND_S)) == (0, 4)
+        assert counts(documents.export_persona("tove", wait_s=BOUND_S)) == (0, 4)

@@ -15,7 +15,7 @@ def erase_without(agent, absent, subject):
     world = agent.world
     world.sleep(0.01)
     world.cut_off.add(absent)
-    agent.request("DELETE", f"subjects/{subject.replace('/', '%2F')}")
+    agent.request("DELETE", f"subjects/{subject.replace('/', '%2F')}", user_only="false")
     world.cut_off.clear()
     world.sleep(0.01)
     time = agent.erased_at(subject)

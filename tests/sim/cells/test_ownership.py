@@ -285,7 +285,7 @@ def test_group_chat_that_an_erasure_leaves_to_her_becomes_private(world, us, cha
     us.put("bob/profile")
     for author in ("bob", "ann", "ann"):
         us.say(chat, "toast", author)
-    us.request("DELETE", f"subjects/{erased}")
+    us.request("DELETE", f"subjects/{erased}", user_only=int(erased != "mira"))
     us.say(chat, "secret")
     world.sleep(1)
     assert world.holders("secret") == {"ap"}
@@ -297,7 +297,7 @@ def test_detached_group_chat_becomes_private_once_an_erasure_empties_it(world, u
     place(us, "bob", "us")
     for author in ("bob", "ann", "ann"):
         us.say("acme/1", "toast", author)
-    us.request("DELETE", f"subjects/{erased}")
+    us.request("DELETE", f"subjects/{erased}", user_only=int(erased != "mira"))
     us.say("acme/1", "secret")
     assert world.holders("secret") == {home}
 

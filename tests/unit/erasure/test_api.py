@@ -7,7 +7,7 @@ from msgspec.msgpack import decode, encode
 
 from agent.documents import queries
 from agent.documents.api import subjects as api
-from agent.documents.api.subjects import NOT_COVERED
+from agent.documents.api.subjects import NAMESAKE, NOT_COVERED
 from agent.documents.config import DocumentCollection
 from agent.documents.erasure import intents, records, sweeper
 from agent.documents.erasure.intents import Intent
@@ -22,7 +22,8 @@ from tests.unit.erasure.stores import HOME, OWN, TAVERN, append, count_rows, nam
 from tests.unit.tokens.requests import refused
 
 EVERYWHERE = sorted(DocumentKey("chats", name_in(partition)) for partition in range(PARTITIONS))
-LIMITS = {"not_covered": list(NOT_COVERED)}
+LIMITS = {"not_covered": [*NOT_COVERED, NAMESAKE]}
+WITHOUT_NAMESAKE = {"not_covered": list(NOT_COVERED)}
 COMPLETE = {"complete": True, "confirmed": ["eu/1"], "pending": [], **LIMITS}
 INCOMPLETE = {"complete": False, "confirmed": [], "pending": ["eu/1"], **LIMITS}
 
@@ -244,12 +245,12 @@ def test_an_erasure_that_was_never_requested_is_not_found(serve, node):
 def test_an_erasure_is_pending_while_a_partition_lacks_the_request(agent, node, partition):
     others = [replica for replica in node.store.replicas() if replica.partition != partition]
     run(node, lambda: [records.request_erasure(replica, "ann", []) for replica in others])
-    assert agent.erasure_status() == INCOMPLETE
+    assert agent.erasure_status() == INCOMPLETE | WITHOUT_NAMESAKE
 
 
 def test_an_erasure_is_known_as_soon_as_one_partition_has_it(agent, node):
     request_erasure(node)
-    assert agent.erasure_status() == INCOMPLETE
+    assert agent.erasure_status() == INCOMPLETE | WITHOUT_NAMESAKE
 
 
 # -- erasures that continue after their request
@@ -273,7 +274,7 @@ def interrupt_erasure(agent):
 def test_an_interrupted_erasure_is_resumed_until_it_succeeds(leader):
     interrupt_erasure(leader)
     leader.wait(10)
-    assert leader.erasure_status() == INCOMPLETE
+    assert leader.erasure_status() == INCOMPLETE | WITHOUT_NAMESAKE
     leader.owners.errors = None
     assert leader.erasure_status("ann?wait=10s") == COMPLETE
 
