@@ -27,21 +27,28 @@ Namespace = tuple[str, ...]
 class PilotfishStore(BaseStore):
     """Works in blocking and asynchronous graphs. It ranks by words instead of embeddings, and has no TTLs.
 
-    Export and erasure cover the namespaces that start with the user's ID. For other namespaces, `user_at` is the position of the
-    user's label, which also stores the items in that user's cell. Or `user_of` returns their user, and leaves them where they are.
+    Export and erasure must know whose an item is, so it needs one of two arguments. `user_at` is the position of the user's ID in
+    a namespace, which also stores the items in that user's cell. Or `user_of` returns their user, and leaves them where they are.
     """
 
     def __init__(
-        self, sidecar: Sidecar, collection: str = "langgraph", *, user_of: Callable[[Namespace], str] | None = None, user_at: int = 0
+        self,
+        sidecar: Sidecar,
+        collection: str = "langgraph",
+        *,
+        user_of: Callable[[Namespace], str] | None = None,
+        user_at: int | None = None,
     ) -> None:
         if not isinstance(sidecar, Sidecar):
             raise TypeError("sidecar: expected a blocking Sidecar, also for asynchronous graphs")
-        if user_at < 0:
+        if user_at is None and user_of is None:
+            raise TypeError('expected `user_at` or `user_of`: user_at=0 for namespaces like (USER, "facts"), or 1 for ("facts", USER)')
+        if user_at is not None and user_at < 0:
             raise ValueError(f"user_at: found {user_at}, expected a position counted from the start")
         self._documents = sidecar.documents
         self._collection = collection
         self._user_of = user_of
-        self._user_at = user_at
+        self._user_at = user_at or 0
         self._cache = ItemCache(self._documents, collection)
 
     def batch(self, ops: Iterable[Op]) -> list[Result]:

@@ -166,7 +166,7 @@ def comparable(result):
 
 def test_a_store_agrees_with_memory(sidecar):
     random = Random(1)
-    ours, theirs = PilotfishStore(sidecar, "generated"), InMemoryStore()
+    ours, theirs = PilotfishStore(sidecar, "generated", user_at=0), InMemoryStore()
     for _ in range(80):
         batch = [random_operation(random) for _ in range(random.randint(1, 4))]
         assert list(map(comparable, ours.batch(batch))) == list(map(comparable, theirs.batch(batch))), batch
@@ -183,7 +183,7 @@ def test_a_store_agrees_with_memory(sidecar):
 
 
 def test_a_search_returns_the_best_matches_and_the_newest(sidecar):
-    store = PilotfishStore(sidecar, "ranked")
+    store = PilotfishStore(sidecar, "ranked", user_at=0)
     facts = {"Am I allergic to peanuts?": "Has a peanut allergy", "How are my CATS?": "Owns a cat", "妹妹叫什么": "她的妹妹是小美"}
     store.batch(PutOp(("ann",), str(number), {"fact": [{"text": text}]}) for number, text in enumerate(facts.values()))
     store.batch(PutOp(("ann",), f"town {number}", {"text": "Has visited a town"}) for number in range(20))
@@ -197,7 +197,7 @@ def test_a_search_returns_the_best_matches_and_the_newest(sidecar):
 
 
 def test_a_search_fetches_only_changes_and_misses_none(sidecar, monkeypatch):
-    reader, writer = PilotfishStore(sidecar, "cached"), PilotfishStore(sidecar, "cached")
+    reader, writer = PilotfishStore(sidecar, "cached", user_at=0), PilotfishStore(sidecar, "cached", user_at=0)
     writer.batch(PutOp(("dee",), str(number), {"n": [number]}) for number in range(20))
     reader.search(("dee",))[0].value["n"].clear()
     fetched, decode = [], graph_cache.StoredItem
@@ -212,11 +212,20 @@ def test_a_search_fetches_only_changes_and_misses_none(sidecar, monkeypatch):
 
 @pytest.mark.parametrize("user", ["eve", "VXNlcjo0Mg==", "ab/c+d=", "100%", "auth0|龍 1"])
 def test_export_and_erasure_cover_a_users_items_whatever_the_id(sidecar, user):
-    store = PilotfishStore(sidecar, "owned")
+    store = PilotfishStore(sidecar, "owned", user_at=0)
     store.batch([PutOp((user, "facts"), "a/b", {}), PutOp((user,), "k", {}), PutOp((f"{user}2",), "k", {})])
     assert len(store.search((user,))) == len(sidecar.documents.export(user).documents) == 2
     assert sidecar.documents.erase(user, wait_s=50).complete
     assert (store.search((user,)), len(store.search((f"{user}2",)))) == ([], 1)
+
+
+def test_a_store_must_know_where_the_user_is(sidecar):
+    with pytest.raises(TypeError, match="`user_at` or `user_of`"):
+        PilotfishStore(sidecar)
+    store = PilotfishStore(sidecar, "second", user_at=1)
+    store.batch([PutOp(("memories", user), "k", {}) for user in ("gil", "hana")])
+    assert sidecar.documents.erase("gil", wait_s=50).complete
+    assert [item.namespace for item in store.search(("memories",))] == [("memories", "hana")]
 
 
 def test_erasure_spares_other_documents_below_the_escaped_id(sidecar):
@@ -252,7 +261,7 @@ def test_concurrent_graphs_keep_every_key_and_whole_values_until_erasure(sidecar
 )
 def test_what_a_store_cannot_keep_is_refused(sidecar, put, error):
     with pytest.raises(error):
-        PilotfishStore(sidecar, "refused").batch([put])
+        PilotfishStore(sidecar, "refused", user_at=0).batch([put])
 
 
 def test_the_guides_examples_run(address, monkeypatch):

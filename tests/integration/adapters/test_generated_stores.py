@@ -72,7 +72,7 @@ def comparable(result):
 @pytest.mark.parametrize("seed", sampled_seeds(range(8)))
 def test_a_store_agrees_with_sqlite(sidecar, seed):
     random = Random(seed)
-    workers = [PilotfishStore(sidecar, f"generated{seed}") for _ in range(2)]
+    workers = [PilotfishStore(sidecar, f"generated{seed}", user_at=0) for _ in range(2)]
     namespaces = [(random.choice(["ann", label]), label, "facts")[: random.randint(1, 3)] for label in LABELS]
     names = [(random.choice(namespaces), key) for key in KEYS * 3]
     batches = [[*random_reads(random, *name), random_write(random, *name)] for name in random.choices(names, k=60)]
@@ -89,7 +89,7 @@ def test_a_store_agrees_with_sqlite(sidecar, seed):
 def test_where_langgraphs_stores_disagree_the_results_stay_fixed(sidecar, seed):
     """`$ne` matches a missing field, "10" is above "9", and a namespace's children follow it, all as in `InMemoryStore`."""
     random = Random(seed)
-    ours, theirs = PilotfishStore(sidecar, f"disputed{seed}"), InMemoryStore()
+    ours, theirs = PilotfishStore(sidecar, f"disputed{seed}", user_at=0), InMemoryStore()
     numerals = ["9", "10", "-1", "2.5", "100"]
     for key in range(25):
         namespace = tuple(random.choices(["a", "a b", "a-b", "ab"], k=random.randint(1, 2)))
@@ -105,7 +105,7 @@ def test_where_langgraphs_stores_disagree_the_results_stay_fixed(sidecar, seed):
 
 @pytest.mark.parametrize(("key", "length"), [("k" * 600, 1), ("new", 3_000_000)], ids=["long key", "large value"])
 def test_a_refused_move_keeps_the_item(sidecar, key, length):
-    store = PilotfishStore(sidecar, "moved")
+    store = PilotfishStore(sidecar, "moved", user_at=0)
     store.put(("ann",), "old", {"text": "kept"})
     with pytest.raises(SidecarError):
         store.batch([PutOp(("ann",), "old", None), PutOp(("ann",), key, {"text": "x" * length})])
