@@ -33,6 +33,8 @@ class Diagnostics:
 
     def on_refusal(self, reason: str, now: float) -> None:
         """This agent has refused a member of an unsupported release."""
+        if not self.refusal(now):
+            self._log.warning("member_refused", text=reason)
         self._refusal, self._refused_at = reason, now
 
     def refusal(self, now: float) -> str:

@@ -231,6 +231,11 @@ class ClusterNode(ClusterState):
         """Return the members whose hot key filter matches any of these cache keys, and how many publish a filter."""
         return member_queries.holders(self, keys)
 
+    def refusal(self) -> str:
+        """Why a member, or on a gateway another region's gateway, was recently refused. Otherwise empty."""
+        wan = self.gateway.wan if self.gateway is not None else None
+        return self.diagnostics.refusal(time.monotonic()) or (wan.refusal() if wan is not None else "")
+
     def _problem(self) -> str:
         """The membership problem that the status shows. On a gateway, it may be one among the regions' gateways."""
         if not self.running:

@@ -1,12 +1,15 @@
 """An agent refuses the members of a release before the last, and says so. Run by `make compat`."""
 
+import json
 import shutil
+import subprocess
 import sys
 
 import pytest
 
+from agent.features.cluster.feature import JOINING_S
 from tests.compat.builds import CURRENT, Agent, Build, group_configs
-from tests.harness.wait import wait_until
+from tests.harness.wait import BOUND_S, wait_until
 
 pytestmark = pytest.mark.slow
 REFUSAL = "member-0 runs version 0.7.0, but this version works only beside 0.8 or later"
@@ -25,23 +28,31 @@ def members(tmp_path, count):
     return [{section: config[section] for section in ("agent", "cluster")} for config in group_configs(tmp_path, count)]
 
 
+def start_agent(config, folder):
+    file = folder / f"{config['agent']['id']}.yaml"
+    file.write_text(json.dumps(config | {"listen": {"egress": "127.0.0.1:0", "admin": "127.0.0.1:0"}, "drain": {"delay": "0s"}}))
+    command = [sys.executable, "-m", "agent", "agent", "--config", file]
+    return subprocess.Popen(command, cwd=CURRENT.directory, env=CURRENT.environ, stderr=subprocess.PIPE, text=True)
+
+
 def names(agent):
     return {row["name"] for row in agent.get("/cluster/members")}
 
 
-def test_the_first_upgraded_agent_of_an_older_fleet_is_not_ready(older, tmp_path):
-    old_config, new_config = members(tmp_path, 2)
-    with Agent(older, old_config), Agent(CURRENT, new_config) as new:
-        wait_until(lambda: REFUSAL in str(new.call("/readyz")), "the refusal")
-        assert new.call("/readyz")[0] == 503
-        assert REFUSAL in wait_until(lambda: new.event("cluster_membership_problem"), "the log line")["text"]
-        assert names(new) == {"member-1"}
+def test_upgraded_agents_that_join_an_older_fleet_exit(older, tmp_path):
+    old_config, *configs = members(tmp_path, 3)
+    with Agent(older, old_config):
+        joiners = [start_agent(config, tmp_path) for config in configs]
+        for joiner in joiners:
+            _, log = joiner.communicate(timeout=BOUND_S)
+            assert (joiner.returncode, REFUSAL in log) == (2, True)
 
 
 def test_a_fleet_keeps_serving_when_an_older_agent_joins(older, tmp_path):
-    old_config, *configs = members(tmp_path, 3)
-    with Agent(CURRENT, configs[0]) as first, Agent(CURRENT, configs[1]):
-        wait_until(lambda: len(names(first)) == 2, "the fleet")
+    old_config, config = members(tmp_path, 2)
+    with Agent(CURRENT, config) as agent:
+        joined_at = agent.get("/status")["uptime_s"] + JOINING_S
+        wait_until(lambda: agent.get("/status")["uptime_s"] > joined_at, "the agent to have joined", interval_s=0.5)
         with Agent(older, old_config):
-            wait_until(lambda: REFUSAL in str(first.get("/cluster/health")), "the refusal")
-            assert (first.call("/readyz")[0], names(first)) == (200, {"member-1", "member-2"})
+            assert REFUSAL in wait_until(lambda: agent.event("member_refused"), "the log line")["text"]
+            assert (agent.call("/readyz")[0], names(agent)) == (200, {"member-1"})

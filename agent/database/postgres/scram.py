@@ -8,7 +8,7 @@ import hmac
 import secrets
 import ssl
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import lru_cache
 from typing import Final
 
@@ -24,11 +24,10 @@ _ITERATIONS: Final = 4096
 
 
 def _prepared(password: str) -> bytes:
-    """PostgreSQL uses a password as it is if SASLprep (RFC 4013) prohibits it, as it does most emoji."""
-    try:
-        return bytes(saslprep(password), "utf-8")
-    except scramp.ScramException:
-        return password.encode(errors="surrogateescape")
+    """PostgreSQL uses a password as it is if SASLprep (RFC 4013) prohibits it, as it does most emoji, or leaves nothing of it."""
+    with suppress(scramp.ScramException):
+        password = saslprep(password) or password
+    return password.encode(errors="surrogateescape")
 
 
 @lru_cache(maxsize=256)

@@ -1,6 +1,7 @@
 """Runs the cluster node and connects it to the proxy."""
 
 import time
+from typing import Final
 
 from agent.cluster.node import ClusterNode
 from agent.core.gossip.facts import CacheUse
@@ -18,6 +19,9 @@ from agent.proxy.telemetry.counters import CLASSES, HIT, REVALIDATED, SHARED, ST
 
 ANSWERED = (HIT, STALE, REVALIDATED, SHARED)
 
+JOINING_S: Final = 15.0
+"""For this long after its start, the members that an agent meets are those of the fleet that it joins."""
+
 
 class ClusterFeature(Feature):
     def setup(self, settings: Settings) -> None:
@@ -27,6 +31,7 @@ class ClusterFeature(Feature):
         self.node = agent.provide(CLUSTER, make_node(agent, settings))
         self.mesh.attach(self.node)
         self._second = 0
+        self._joining_until = 0.0
         self._awaits_first_peer = settings.cluster.join_before_ready
         agent.discovered_endpoints = self.mesh.announced
         agent.purge_broadcaster = self.mesh
@@ -39,6 +44,7 @@ class ClusterFeature(Feature):
         self.mesh.install(announced_specs(settings))
 
     async def start(self) -> None:
+        self._joining_until = time.monotonic() + JOINING_S
         try:
             await self.node.start()
         except OSError as error:
@@ -48,19 +54,23 @@ class ClusterFeature(Feature):
         self.node.admin_at(self.agent.admin_address)
 
     def tick(self, now: float) -> None:
+        self._refuse_older_fleet()
         if int(now) != self._second:
             self._second = int(now)
             self.mesh.tick(now)
         if self._awaits_first_peer and self.node.swim.live_count > 1:
             self._awaits_first_peer = False
 
+    def _refuse_older_fleet(self) -> None:
+        """An agent that joins members of an unsupported release exits, which stops a rolling upgrade. One that already serves goes on."""
+        if time.monotonic() < self._joining_until and (refusal := self.node.refusal()):
+            self._joining_until = 0.0
+            self.agent.refuse_to_run(refusal)
+
     def needs_prompt_ticks(self) -> bool:
         return self._awaits_first_peer
 
     def not_ready(self) -> str:
-        refusal = self.node.diagnostics.refusal(time.monotonic())
-        if refusal and self.node.swim.live_count == 1:  # stops a rolling upgrade at its first agent
-            return refusal
         return "waiting to join another member of the cluster" if self._awaits_first_peer else ""
 
     def collect(self, families: Families) -> None:
