@@ -103,7 +103,7 @@ class FillWriter:
             await self._writer.notify_written(Write(*writes.name, record.version, record.affinity, is_fill=True))
             return
         self._stats.superseded += 1
-        self._writer.store.invalidate(namespace, writes.name.key, newer)
+        self._writer.store.supersede(namespace, writes.name.key, newer)
         await self._writer.queues[L2].invalidate_now(writes.name, newer)
 
     def _refuse(self) -> NoReturn:

@@ -162,7 +162,7 @@ class HotObjects:
     async def _from_copy(self, namespace: Namespace, key: bytes, copy: bytes, tier: Tier) -> bool:
         """Try to load the object from a replica key. The copy may be one refresh interval old, and is dated accordingly."""
         store, reader = self.service.store, self.service.reader
-        epoch = store.epoch
+        doubts = store.doubts
         asked_at = self._clock() - self.config.renew
         try:
             await reader.purges.prepare(namespace, tier)
@@ -170,7 +170,7 @@ class HotObjects:
             if data is None:
                 return False
             record = records.unpacked(records.decode(data), reader.codec.decompress)
-            if record.tombstone or not await reader.is_valid(namespace, tier, key, record) or store.invalidated(namespace, key, epoch):
+            if record.tombstone or not await reader.is_valid(namespace, tier, key, record) or store.doubts != doubts:
                 return False
         except (TierError, RecordError):
             return False

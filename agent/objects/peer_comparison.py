@@ -60,7 +60,10 @@ async def put_at_owner(writer: Writer, peers: PeerTier, namespace: Namespace, ke
             if current is not None and current.version in put_request.tried:  # an earlier attempt's response was lost
                 return _complete(writer, namespace, key, current)
             # Otherwise a client that rereads from L1 and retries would never make progress.
-            writer.store.invalidate(namespace, key, current.version if current is not None else None)
+            if current is None:
+                writer.store.invalidate(namespace, key)
+            else:
+                writer.store.supersede(namespace, key, current.version)
             raise Refused("compare_failed", DIFFERS, current)
         if outcome.kind != INVALIDATED or len(outcome.body) != hybrid.STAMP_BYTES:
             break

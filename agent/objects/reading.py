@@ -8,7 +8,7 @@ from agent.core.cache.eviction.wtinylfu import Sketch
 from agent.core.clocks.hybrid import physical_ms
 from agent.core.objects import record as records
 from agent.core.objects.affinity import allows_copy
-from agent.core.objects.guards import TrackingToken
+from agent.core.objects.guards import PendingRead, TrackingToken
 from agent.core.objects.item import Item
 from agent.core.objects.record import Record, RecordError
 from agent.core.objects.store import FRESH, GONE, Namespace, ObjectStore
@@ -94,7 +94,7 @@ class Reader:
         name = Key(namespace.name, key)
         tracker = self.warrants if namespace.policy.coherence != "ttl" else None
         mark = tracker.begin(name) if tracker is not None else None
-        epoch, asked_at = self.store.epoch, self.loop.time()
+        doubts, asked_at = self.store.doubts, self.loop.time()
         seal = None
         try:
             found, layer, degraded = await self._ask(namespace, name, self.tiers(namespace), lease, least)
@@ -103,7 +103,7 @@ class Reader:
         finally:
             if tracker is not None and mark is not None:
                 seal = tracker.end(mark)
-        result = self._reconcile(namespace, key, (found, layer), degraded, (epoch, asked_at), seal)
+        result = self._reconcile(namespace, key, (found, layer), degraded, (doubts, asked_at), mark, seal)
         if lease is None:  # a lease is written to the key
             self._untrack_if_absent(name, layer, seal, result)
         if found is not None and result.record is found:
@@ -128,11 +128,12 @@ class Reader:
         best: tuple[Record | None, str],
         degraded: str,
         asked: tuple[int, float],
+        mark: PendingRead | None,
         seal: TrackingToken | None,
     ) -> ReadResult:
         """Reconcile the tiers' best record with L1, and cache it if allowed.
 
-        `asked` holds the store's epoch and the time before the read.
+        `asked` holds the store's `doubts` and the time before the read.
         """
         found, layer = best
         if found is not None and self.store.purged(namespace, found):  # while a farther tier was read
@@ -145,16 +146,16 @@ class Reader:
             return self.own(own, found is not None, degraded)
         if found is None or found.tombstone:
             if own is not None and found is not None:
-                self.store.invalidate(
-                    namespace, key, found.version
-                )  # without an invalidation channel, this is how deletions are discovered
+                self.store.supersede(namespace, key, found.version)  # without an invalidation channel, this reveals deletions
             return ReadResult(MISS, None, None, degraded)
         now_ms = round(self._wall_s() * 1000)
         if now_ms >= found.stale_until_ms:
             return ReadResult(MISS, None, None, degraded)
-        epoch, asked_at = asked
+        doubts, asked_at = asked
+        is_in_doubt = doubts != self.store.doubts or asked_at <= namespace.missed_before
+        is_outdated = (mark is not None and mark.is_changed) or self.store.replaced(namespace, key, found)
         item: Item | None = Item(namespace, key, found, asked_at, seal, layer)
-        if item is None or asked_at <= namespace.missed_before or self.store.invalidated(namespace, key, epoch) or not self.store.put(item):
+        if item is None or is_in_doubt or is_outdated or not self.store.put(item):
             item = None
         is_unconfirmed = bool(degraded) and layer != L3 and self.may_be_stale(namespace) and not self._is_recent(found)
         fresh = now_ms < found.fresh_until_ms and not is_unconfirmed
@@ -285,7 +286,7 @@ class Reader:
         names = {key: Key(namespace.name, key) for key in keys}
         tracker = self.warrants if namespace.policy.coherence != "ttl" else None
         marks = {key: tracker.begin(name) for key, name in names.items()} if tracker is not None else {}
-        asked = self.store.epoch, self.loop.time()
+        asked = self.store.doubts, self.loop.time()
         seals: dict[bytes, TrackingToken | None] = {}
         try:
             best, degraded = await self._query_many(namespace, names)
@@ -295,7 +296,7 @@ class Reader:
         results: dict[bytes, ReadResult] = {}
         for key, name in names.items():
             found, layer = best.get(key, (None, ""))
-            results[key] = self._reconcile(namespace, key, (found, layer), degraded, asked, seals.get(key))
+            results[key] = self._reconcile(namespace, key, (found, layer), degraded, asked, marks.get(key), seals.get(key))
             self._untrack_if_absent(name, layer, seals.get(key), results[key])
         return results
 

@@ -420,9 +420,13 @@ class ObjectService:
         """Handle a queued write that another agent's newer write superseded."""
         self.stats.superseded += 1
         try:
-            self.invalidate(key.namespace, key.key, records.version_of(data))
+            version = records.version_of(data)
         except records.RecordError:
             self.stats.malformed += 1
+            return
+        if (namespace := self.store.namespaces.get(key.namespace)) is not None:
+            self.store.supersede(namespace, key.key, version)
+            self.filler.wake(namespace, key.key)
 
     # -- lifecycle
 

@@ -44,13 +44,15 @@ class TrackingToken:
 class PendingRead:
     """An in-flight read. `guard` is its connection's, or None before it is sent. A `dirty` read must not be cached."""
 
-    __slots__ = ("dirty", "epoch", "guard", "key")
+    __slots__ = ("dirty", "epoch", "guard", "is_changed", "key")
 
     def __init__(self, key: bytes) -> None:
         self.key: Final = key
         self.guard: Guard | None = None
         self.epoch = 0
         self.dirty = False
+        self.is_changed = False
+        """Whether the server has reported a change of the key, so that the value may not even be kept as a stale copy."""
 
 
 class Guards:
@@ -89,7 +91,8 @@ class Guards:
         """Record invalidated keys. The caller drops its cached copies."""
         for key in keys:
             self.changed += 1
-            self.invalidate_reads(key)
+            for read in self._flights.get(key, ()):
+                read.dirty = read.is_changed = True
 
     def invalidate_reads(self, key: bytes) -> None:
         """Prevent the key's in-flight reads from being cached."""

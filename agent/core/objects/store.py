@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from agent.core.cache.bookkeeping import PartStats, PurgeMarks, Sweep, TagIndex
+from agent.core.cache.bookkeeping import PartStats, Sweep, TagIndex
 from agent.core.cache.eviction import make_policy
 from agent.core.cache.eviction.base import Node, Policy
 from agent.core.clocks.hybrid import physical_ms
@@ -78,7 +78,8 @@ class ObjectStore:
         self._shared = make_policy(policy, size_bytes)
         self._quota_policies: dict[str, Policy] = {}
         """Eviction policies of the namespaces with a quota."""
-        self._marks = PurgeMarks()
+        self.doubts = 0
+        """Counts the times that invalidations were missed or forgotten. A read that spans one is not cached."""
         self.writes = PurgeWatermarks(WRITES_MAX)
         """By `name_of`, the stamp up to which the latest announced writes have replaced a key's values."""
         self._swept: list[str] = []
@@ -94,11 +95,6 @@ class ObjectStore:
     @property
     def count(self) -> int:
         return sum([len(namespace.items) for namespace in self.namespaces.values()])
-
-    @property
-    def epoch(self) -> int:
-        """The purge counter. A fill records it at the start and passes it to `invalidated`."""
-        return self._marks.epoch
 
     # -- namespaces
 
@@ -206,12 +202,9 @@ class ObjectStore:
     # -- invalidation
 
     def invalidate(self, namespace: Namespace, key: bytes, version: Version | None = None) -> bool:
-        """Invalidate the key's item and in-flight fills, unless the item already covers `version`. None is unconditional."""
+        """Remove the key's item, unless it already covers `version`. None is unconditional."""
         item = namespace.items.get(key)
-        if item is not None and version is not None and covers(item.record.version, version):
-            return False
-        self._marks.mark(name_of(namespace.name, key))
-        if item is None:
+        if item is None or (version is not None and covers(item.record.version, version)):
             return False
         namespace.stats.purged += 1
         return self.remove(item)
@@ -231,13 +224,21 @@ class ObjectStore:
         return self._purge([node for node in namespace.tags.of(tag) if isinstance(node, Item)], stamp)
 
     def doubt_reads(self) -> None:
-        """Keep the reads in flight from being cached, because an unknown purge may cover them."""
-        self._marks.mark_all()
+        """Keep the reads in flight from being cached, because an unknown invalidation may cover them."""
+        self.doubts += 1
 
     def note_write(self, namespace: Namespace, key: bytes, version: Version) -> None:
         """Remember a write, so that an older value is rejected if a peer or a tier still has one."""
         namespace.newest = max(namespace.newest, version.newest)
+        forgotten = self.writes.forgotten
         self.writes.raise_to(name_of(namespace.name, key), version.newest - 1)
+        if self.writes.forgotten != forgotten:
+            self.doubt_reads()
+
+    def supersede(self, namespace: Namespace, key: bytes, version: Version) -> None:
+        """Remove the key's older item, and reject older values from now on, also those of reads in flight."""
+        self.note_write(namespace, key, version)
+        self.invalidate(namespace, key, version)
 
     def _purge(self, items: list[Item], stamp: int) -> int:
         count = 0
@@ -271,13 +272,6 @@ class ObjectStore:
         forgotten = max(self.writes.forgotten, namespace.purges.forgotten if record.tags else 0)
         is_in_doubt = record.version.newest <= forgotten and now_ms - physical_ms(forgotten) < PEER_LAG_MS
         return not is_in_doubt and not self.purged(namespace, record)
-
-    def invalidated(self, namespace: Namespace, key: bytes, epoch: int) -> bool:
-        """Return whether the key was written or purged since `epoch`, so that a fill started then must not be stored."""
-        marks = self._marks
-        if marks.epoch == epoch:
-            return False
-        return marks.all_since(epoch) or marks.since(epoch, name_of(namespace.name, key))
 
     # -- inspection
 

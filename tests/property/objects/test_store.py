@@ -60,14 +60,11 @@ class StoreMachine(RuleBasedStateMachine):
     @rule(name=NAMES, key=KEYS, ahead=st.integers(-1, 1))
     def invalidate(self, name: str, key: bytes, ahead: int) -> None:
         item = self.parts[name].items.get(key)
-        epoch = self.store.epoch
         at = item.record.version.newest + ahead if item is not None else 5
         went = self.store.invalidate(self.parts[name], key, first("eu", at, "x"))
         assert went == (item is not None and ahead > 0)
         if item is None or ahead > 0:
             self.model.pop((name, key), None)
-            assert self.store.invalidated(self.parts[name], key, epoch)
-            assert not self.store.invalidated(self.parts[name], b"other", epoch)
 
     @rule(name=NAMES, tag=st.sampled_from([b"t1", b"t2"]), back=st.integers(0, 5))
     def purge_tag(self, name: str, tag: bytes, back: int) -> None:
@@ -162,9 +159,8 @@ def test_value_is_load_time_times_type_weight() -> None:
 def test_purged_tag_overflow_invalidates_in_flight_fills() -> None:
     store = ObjectStore(1 << 20)
     part = store.open("a", resolve(NamespaceConfig()), "a")
-    epoch = store.epoch
     for number in range(FLOORS_MAX):
         store.purge(part, b"%d" % number, number + 1)
-    assert not store.invalidated(part, b"k", epoch)
+    assert store.doubts == 0
     store.purge(part, b"one more", 50_000)
-    assert store.invalidated(part, b"k", epoch)
+    assert store.doubts == 1

@@ -216,6 +216,22 @@ def test_read_in_flight_during_missed_gossip_is_not_cached(make, monkeypatch):
     assert [rig.get(b, b"k")[0] for _ in range(2)] == ["l2", "l1"]
 
 
+def test_read_in_flight_during_an_announced_write_is_not_cached(make, monkeypatch):
+    fleet = Fleet(make(l3=False), "b")
+    rig, b = fleet.rig, fleet.rig.agent("b")
+    old = rig.put(rig.agent("a"), b"k", b"1").version
+    query = b.reader._ask
+
+    async def interrupted(*args):
+        result = await query(*args)
+        fleet.agents["b"].on_gossip(*invalidation.encode(Invalidation("n", b"k", first("eu", old.newest + 1, "a"))))
+        return result
+
+    monkeypatch.setattr(b.reader, "_ask", interrupted)
+    assert rig.get(b, b"k") == ("l2", b"1")
+    assert not b.open("n").items
+
+
 def test_purges_are_sent_in_every_mode(fleet: Fleet) -> None:
     rig, a, b = fleet.rig, fleet.rig.agent("a"), fleet.rig.agent("b")
     for key, tags in ((b"k", (b"t",)), (b"l", ())):

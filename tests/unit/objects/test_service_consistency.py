@@ -8,7 +8,7 @@ import pytest
 
 from agent.core.objects import record as records
 from agent.core.objects.config import CoherenceConfig, NamespaceConfig
-from agent.core.objects.guards import PendingRead, TrackingToken
+from agent.core.objects.guards import Guards, PendingRead, TrackingToken
 from agent.core.objects.version import Version, first, succeed
 from agent.objects.interfaces import Refused
 from agent.runtime.redis.interfaces import ABSENT, Key
@@ -73,8 +73,8 @@ class Trust:
         self.holds = True
         self.confirmed = float("inf")
 
-    def begin(self, key: Key) -> Any:
-        return key
+    def begin(self, key: Key) -> PendingRead:
+        return PendingRead(key.key)
 
     def end(self, mark: Any) -> Any:
         return self.seals
@@ -108,6 +108,23 @@ def test_cached_read_is_trusted_while_tracked(make: Make) -> None:
     trust.holds, trust.seals = True, None
     b.invalidate("n", b"k")
     assert [rig.get(b, b"k")[0] for _ in range(2)] == ["l2", "l2"]
+
+
+def test_object_that_changes_in_flight_is_not_kept(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+    rig = make()
+    rig.put(rig.agent("a"), b"k", b"v")
+    b, guards, get = rig.agent("b"), Guards(2.0), rig.l2["eu"].get
+    b.warrants = Trust()
+    monkeypatch.setattr(b.warrants, "begin", lambda key: guards.begin(key.key))
+
+    async def overtaken(key: Key) -> bytes | None:
+        found = await get(key)
+        guards.change([key.key])
+        return found
+
+    monkeypatch.setattr(rig.l2["eu"], "get", overtaken)
+    assert rig.get(b, b"k") == ("l2", b"v")
+    assert not b.open("n").items
 
 
 class FakeVersionOracle:

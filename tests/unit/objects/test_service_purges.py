@@ -5,7 +5,7 @@ from collections.abc import Callable
 
 from agent.core.objects.config import NamespaceConfig
 from agent.core.objects.record import NEGATIVE
-from agent.runtime.redis.interfaces import LOG_END, Key, Purge, TierError
+from agent.runtime.redis.interfaces import LOG_END, Purge, TierError
 from tests.harness.objects.services import ObjectsRig, space
 
 Make = Callable[..., ObjectsRig]
@@ -124,18 +124,3 @@ def test_negative_entry_lasts_for_its_ttl(make: Make) -> None:
     assert rig.get(b, b"k") == ("l1", None)
     rig.now += 4
     assert rig.get(b, b"k") == ("miss", None)
-
-
-def test_object_purged_in_flight_is_not_cached(make: Make) -> None:
-    rig = make()
-    rig.put(rig.agent("a"), b"k", b"v")
-    b = rig.agent("b")
-    get = rig.l2["eu"].get
-
-    async def slow(key: Key) -> bytes | None:
-        found = await get(key)
-        b.invalidate("n", b"k")
-        return found
-
-    rig.l2["eu"].get = slow  # type: ignore[method-assign]
-    assert [rig.get(b, b"k")[0] for _ in range(2)] == ["l2", "l2"]
