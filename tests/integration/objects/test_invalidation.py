@@ -279,9 +279,11 @@ from agent.runtime.redis.tier import RedisTier
 RedisTier.on_failover = lambda self, callback: False
 """
 GOSSIP_DOES_NOT_REACH_L2 = """
-from agent.objects.gossip_relay import GossipRelay
-GossipRelay.add = lambda self, namespace, message: None
+from agent.objects.coherence import Coherence
+on_gossip = Coherence.on_gossip
+Coherence.on_gossip = lambda self, kind, host, value, is_for_tiers: on_gossip(self, kind, host, value)
 """
+"""Also undone with the rules for failing tiers, since it would make up for them."""
 A_SNAPSHOT_IS_TRUSTED = """
 import agent.runtime.redis.restored_records as restored
 restored.may_be_restored = lambda info: False
@@ -293,9 +295,9 @@ BUGS = {
     "late stamp with Redis": (Regions, healthy, FILL_STAMPED_AT_ITS_END),
     "purge of pages stays in its region": (Regions, healthy, ONLY_THE_ASKED_AGENT_WRITES_A_PURGE + PURGES_ARE_NOT_COPIED_TO_L2),
     "purge of objects stays in its region": (Regions, healthy, PURGES_ARE_NOT_COPIED_TO_L2),
-    "dropped deletes": (Regions, l2_outage, A_FULL_QUEUE_DROPS_DELETES),
-    "slow catching up": (Regions, l3_outage, ONE_INVALIDATION_PER_ROUND_TRIP),
-    "full server": (Regions, full_l3, A_FULL_SERVER_KEEPS_OLD_VALUES),
+    "dropped deletes": (Regions, l2_outage, A_FULL_QUEUE_DROPS_DELETES + GOSSIP_DOES_NOT_REACH_L2),
+    "slow catching up": (Regions, l3_outage, ONE_INVALIDATION_PER_ROUND_TRIP + GOSSIP_DOES_NOT_REACH_L2),
+    "full server": (Regions, full_l3, A_FULL_SERVER_KEEPS_OLD_VALUES + GOSSIP_DOES_NOT_REACH_L2),
     "failover": (Regions, planned_failover, A_FAILOVER_UNDOES_WRITES),
 }
 
