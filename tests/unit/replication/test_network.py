@@ -83,9 +83,9 @@ def frame_of(message, group="documents.2"):
     ("store", "state"),
     [
         (Advertisement(), 0b00001),
-        (Advertisement(1, joining=True), 0b01011),
-        (Advertisement(2, upgrades=True), 0b10101),
-        (Advertisement(2, joining=True, upgrades=True), 0b10111),
+        (Advertisement(1, joining=True), 0b01010),
+        (Advertisement(2, upgrades=True), 0b10100),
+        (Advertisement(2, joining=True, upgrades=True), 0b10110),
     ],
 )
 def test_advertisement_keeps_its_wire_format(store, state):
@@ -93,6 +93,10 @@ def test_advertisement_keeps_its_wire_format(store, state):
     named = store._replace(replica="00000000001f")
     assert named.endpoint(("host", 7), False) == RegionEndpoint(state, 31, "host", 7, False)
     assert Advertisement.of(RegionEndpoint(state, 31)) == named
+
+
+def test_a_store_of_0_8_is_recognized_by_the_lowest_bit():
+    assert Advertisement.of(RegionEndpoint(0b10101, 31)) == Advertisement(2, "00000000001f", upgrades=True, runs_0_8=True)
 
 
 def test_new_network_has_not_settled():
