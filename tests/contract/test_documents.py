@@ -331,8 +331,7 @@ def test_responses_match_the_openapi_description(store):
         "post {id}": {"operations": [{"op": "increment", "path": "n"}]},
         "put {id}": {"n": 1},
         "post {collection}": {"order_by": "n"},
-        "post documents": {"format": 2},
-        "post memories": {"content": "text"},
+        "post memories": {"content": "text", "user": "ann"},
         "post context": {"user": "ann", "query": "text", "bytes": 1000},
         "post turns": {"user": "ann", "question": "text", "bytes": 1000},
         "put character": {"prompt": "text"},
@@ -353,8 +352,7 @@ def test_responses_match_the_openapi_description(store):
                     "?user=ann" if path.endswith("/character") else "?conversation=x&id=x&user=ann"
                 )
                 status, body = store.call(method.upper(), target, bodies.get(f"{method} {path.split('/')[-1]}"))
-                needs_cluster = (method, path) == ("post", "/v1/documents") and "postgres" in store.settings
-                assert status == (404 if "replicas" in path or "erasure" in path else 409 if needs_cluster else 200), (path, body)
+                assert status == (404 if "replicas" in path or "erasure" in path else 200), (path, body)
                 schema = operations[method]["responses"][str(status)]["content"]["application/json"]["schema"]
                 jsonschema.validate(body, {**schema, "components": description["components"]})
                 if path.endswith("/pop"):  # the later routes need the message

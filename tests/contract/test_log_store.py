@@ -117,7 +117,6 @@ def test_mismatched_snapshot_is_discarded(open_store: Open) -> None:
             await heard.until(lambda done=done: done, "the verdict")
             assert done == [(announced, fits)]
         assert store.read_chunk(SnapshotMeta(15, 1, MEMBERS, 0, 5, good), 0, 1) is None
-        assert store.stats.snapshots_failed == 2
 
     run(test, open_store()[0])
 

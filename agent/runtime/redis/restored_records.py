@@ -13,8 +13,8 @@ from agent.runtime.redis.config import TierConfig
 from agent.runtime.redis.connection import Connection
 from agent.runtime.redis.interfaces import TierError
 from agent.runtime.redis.layout import KeyLayout
+from agent.runtime.redis.node_sweep import NodeSweep
 from agent.runtime.redis.scripts import Script
-from agent.runtime.redis.sweep import NodeSweep
 
 NO_OFFSET: Final = "-1"
 

@@ -1,54 +1,13 @@
-"""Deletes matching records from a tier with an incremental SCAN of each node."""
+"""Deletes matching records from every node of a tier."""
 
-import asyncio
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
 
-from hiredis import ReplyError
-
-from agent.runtime.redis.connection import Argument, Connection, Reply
 from agent.runtime.redis.interfaces import Key, TierError
-from agent.runtime.redis.layout import KeyLayout
-
-if TYPE_CHECKING:
-    from agent.runtime.redis.tier import RedisTier
-
-COUNT: Final = 500
-"""Keys scanned per step, which takes the server about 0.2 ms."""
-STEP_TIMEOUT_S: Final = 1.0
-START: Final = b"0"
-"""The cursor before the first step, and after the last."""
+from agent.runtime.redis.node_sweep import NodeSweep
+from agent.runtime.redis.tier import RedisTier
 
 
-class NodeSweep:
-    """Unlinks one node's records that `wanted` selects. `on_error` gets a rejected command and its error."""
-
-    def __init__(self, names: KeyLayout, wanted: Callable[[Key], bool], on_error: Callable[[str, str], object]) -> None:
-        self.count = 0
-        self._names = names
-        self._wanted = wanted
-        self._on_error = on_error
-        self._cursor = START
-
-    async def step(self, connection: Connection) -> bool:
-        """Sweep some keys, and return whether more remain. Raises TierError."""
-        self._cursor, names = await self._call(connection, "SCAN", self._cursor, "COUNT", COUNT)
-        matching = [name for name in names if (key := self._names.key(name)) is not None and self._wanted(key)]
-        for result in await asyncio.gather(*(self._call(connection, "UNLINK", name) for name in matching), return_exceptions=True):
-            if isinstance(result, BaseException):  # the key may have moved, so the sweep must be repeated
-                raise result
-        self.count += len(matching)
-        return self._cursor != START
-
-    async def _call(self, connection: Connection, command: str, *arguments: Argument) -> Reply:
-        reply = await connection.call(command, *arguments, timeout_s=STEP_TIMEOUT_S)
-        if isinstance(reply, ReplyError):
-            self._on_error(command, str(reply))
-            raise TierError("protocol", str(reply))
-        return reply
-
-
-async def sweep(tier: "RedisTier", wanted: Callable[[Key], bool]) -> int:
+async def sweep(tier: RedisTier, wanted: Callable[[Key], bool]) -> int:
     """Unlink the records that `wanted` selects and return their number. Concurrent writes may remain. Raises TierError."""
     count = 0
     for node in list(tier.client.node_pool.serving):
