@@ -1,5 +1,6 @@
 /** Geo-replicated documents: `client.documents`. */
 
+import { checkConditions } from "./conditions.js";
 import { type Query, duration, segment } from "./encoding.js";
 import { InvalidRequest } from "./errors.js";
 import { unixTime } from "./recent_reads.js";
@@ -316,6 +317,7 @@ export class Document<T extends object = Fields> {
   }
 
   async #write(method: Call["method"], json: unknown, options: WriteOptions): Promise<Receipt> {
+    checkConditions(options);
     const [call, { subject, ttl_s, if_match, if_absent }] = splitOptions(options);
     if (if_match === NO_ETAG) throw new InvalidRequest("if_match: expected the etag of a snapshot", "bad_request");
     const readAt = this.#readAt ?? this.session.transport.documentReads.latest(this.collection, this.id);

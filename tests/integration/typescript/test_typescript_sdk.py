@@ -145,6 +145,31 @@ def test_missing_values_do_not_lift_conditions_or_filters(application, agent):
     node(application, *script(code), PILOTFISH_API=agent.addresses["api"][0])
 
 
+def test_a_condition_from_a_read_that_found_nothing_replaces_no_value(application, agent):
+    code = """
+        const sidecar = new Sidecar({ timeout_s: 30 });
+        const document = sidecar.documents.document("mottos", "bo");
+        const objects = sidecar.objects.namespace("mottos");
+        const writes = [
+            ["if_match", (text, options) => document.put({ text }, options), async () => (await document.get()).value.text],
+            ["if_version", (text, options) => objects.put("bo", text, options), async () => (await objects.get("bo")).value],
+            ["if_version", (text, options) => sidecar.kv.put("bo", text, options), async () => (await sidecar.kv.get("bo")).text],
+            ["if_revision", (text, options) => sidecar.kv.put("cy", text, options), async () => (await sidecar.kv.get("cy")).text],
+        ];
+        for (const [condition, write, read] of writes) {
+            await write("first", { [condition]: undefined, if_absent: true });
+            await assert.rejects(write("second", { [condition]: undefined, if_absent: true }), sdk.CompareFailed);
+            await assert.rejects(write("second", { [condition]: undefined }), new RegExp(`${condition}: found no value`));
+            assert.equal(await read(), "first");
+        }
+        await assert.rejects(document.delete({ if_match: undefined }), sdk.InvalidRequest);
+        await assert.rejects(sidecar.kv.delete("bo", { if_revision: undefined }), sdk.InvalidRequest);
+        await sidecar.kv.put("dee", "first", { if_revision: 0, if_version: undefined });
+        await sidecar.close();
+    """
+    node(application, *script(code), PILOTFISH_API=agent.addresses["api"][0])
+
+
 @pytest.mark.parametrize("name", ["ai", "ai_generated", "state", "documents"])
 def test_suite(application, agent, name):
     addresses = {"PILOTFISH_API": agent.addresses["api"][0], "BROWSER_LISTENER": agent.addresses["rooms"][0]}

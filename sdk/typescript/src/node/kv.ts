@@ -1,5 +1,6 @@
 /** The replicated key-value store: `sidecar.kv`. */
 
+import { checkConditions } from "../conditions.js";
 import { type Bytes, type Query, duration, segment, toBytes, toText } from "../encoding.js";
 import { Compacted, InvalidRequest } from "../errors.js";
 import type { Schemas } from "../schemas.js";
@@ -112,14 +113,17 @@ export class Kv {
   }
 
   async put(key: Bytes, value: Bytes, options: KvPutOptions = {}): Promise<Schemas["Put"]> {
+    checkConditions(options);
     const { if_revision, if_version, if_absent, ttl_s, lease, ...rest } = options;
     const query = { if_revision, if_version, if_absent: if_absent || undefined, ttl: duration(ttl_s), lease };
     return this.#commands.send({ ...rest, method: "PUT", path: `/v1/kv/${segment(key)}`, query, body: toBytes(value) });
   }
 
   /** Returns whether the key existed. */
-  async delete(key: Bytes, { if_revision, if_version, ...options }: KvConditions = {}): Promise<boolean> {
-    const call = { ...options, path: `/v1/kv/${segment(key)}`, query: { if_revision, if_version } };
+  async delete(key: Bytes, options: KvConditions = {}): Promise<boolean> {
+    checkConditions(options);
+    const { if_revision, if_version, ...rest } = options;
+    const call = { ...rest, path: `/v1/kv/${segment(key)}`, query: { if_revision, if_version } };
     return (await this.#commands.send<Schemas["Deleted"]>({ ...call, method: "DELETE" })).deleted > 0;
   }
 

@@ -1,6 +1,7 @@
 /** The object cache: `sidecar.objects`. */
 
 import { isTransient } from "../classify.js";
+import { checkConditions } from "../conditions.js";
 import { type Bytes, type Query, duration, randomId, segment, toBytes, toJson, toText } from "../encoding.js";
 import { Full, TooLarge } from "../errors.js";
 import type { Schemas } from "../schemas.js";
@@ -85,6 +86,7 @@ export class Namespace<T> {
 
   /** Throws CompareFailed if `if_version` or `if_absent` does not hold. */
   async put(key: Bytes, value: T, options: ObjectOptions & { if_version?: string; if_absent?: boolean } = {}): Promise<Schemas["ObjectWritten"]> {
+    checkConditions(options);
     const { if_version, if_absent, timeout_s, signal } = options;
     const headers = {
       "Content-Type": this.codec.content_type,
