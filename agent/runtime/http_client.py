@@ -1,10 +1,22 @@
 """Creates every HTTP client session of the agent. An architecture test forbids other constructions."""
 
 import json
+import ssl
 from collections.abc import Callable, Iterable, Mapping
+from functools import cache
 from typing import Any
 
 import aiohttp
+
+from agent.runtime.deferred_roots import deferred_roots
+from agent.runtime.trust import client_context
+
+
+@cache
+def system_context() -> ssl.SSLContext:
+    """Trusts the system's CAs. aiohttp's own context would refuse a CA without optional extensions."""
+    with deferred_roots():
+        return client_context(None)
 
 
 def client_session(
@@ -22,7 +34,7 @@ def client_session(
     """
     return aiohttp.ClientSession(
         timeout=timeout,
-        connector=connector,
+        connector=connector or aiohttp.TCPConnector(ssl=system_context()),
         headers=headers,
         auto_decompress=auto_decompress,
         skip_auto_headers=skip_auto_headers,

@@ -2,28 +2,20 @@
 
 import socket
 import ssl
-from functools import cache
 from typing import Any
 
 import aiohttp
 from aiohttp.abc import ResolveResult
 
 from agent.runtime import outbound
-from agent.runtime.deferred_roots import deferred_roots
-from agent.runtime.trust import client_context
-
-
-@cache
-def _system_context() -> ssl.SSLContext:
-    with deferred_roots():
-        return client_context(None)
+from agent.runtime.http_client import system_context
 
 
 class MeshConnector(aiohttp.TCPConnector):
     """Overrides a private method, because aiohttp does not pass IP addresses to its resolver."""
 
     def __init__(self, tls: ssl.SSLContext | None = None, limit: int = 100) -> None:
-        super().__init__(ssl=tls or _system_context(), limit=limit)
+        super().__init__(ssl=tls or system_context(), limit=limit)
 
     async def _resolve_host(self, host: str, port: int, traces: Any = None) -> list[ResolveResult]:
         local_host, local_port = await outbound.address(host, port)

@@ -17,7 +17,7 @@ from agent.core.backoff import Backoff
 from agent.core.discovery.config import ServiceDiscovery
 from agent.core.discovery.messages import PATH, SUBSCRIPTIONS_MAX, VERSION, CallersUpdate, Hello, Resolution, Subscription
 from agent.features.identity.spec import CallerSubscriber
-from agent.runtime.http_client import client_session
+from agent.runtime.http_client import client_session, system_context
 from agent.runtime.log import Logger
 
 HEARTBEAT_S: Final = 5.0
@@ -130,7 +130,7 @@ class DiscoveryClient:
         pod_uid = self.own_pod.pod_uid if self.own_pod is not None else ""
         backoff = Backoff(BACKOFF_MIN_S, BACKOFF_MAX_S)
         # A new connection per attempt lets kube-proxy pick another replica.
-        connector = aiohttp.TCPConnector(force_close=True)
+        connector = aiohttp.TCPConnector(ssl=system_context(), force_close=True)
         async with client_session(aiohttp.ClientTimeout(total=HEARTBEAT_S), connector=connector) as session:
             while True:
                 started, problem = monotonic(), "the stream ended"

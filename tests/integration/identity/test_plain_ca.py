@@ -14,14 +14,19 @@ from agent.chat.memories.qdrant import tls_context
 from agent.cli import coordinator_client, http_client
 from agent.coordinator.config import CoordinatorStore
 from agent.coordinator.store.etcd_client import EtcdClient
+from agent.core.discovery.config import ServiceDiscovery
 from agent.core.routing.config import UpstreamTls
+from agent.features.discovery.client import DiscoveryClient
+from agent.features.insights.scrape import scrape
 from agent.proxy.plugins.download import download
-from agent.runtime import outbound_http
+from agent.runtime.http_client import system_context
+from agent.runtime.log import Logger
 from agent.runtime.redis.config import TierConfig, TierTls
 from agent.runtime.redis.connect import connect
 from agent.runtime.tls.contexts import ClientTls
 from pilotfish import Credentials
 from tests.harness.programs import require_program
+from tests.harness.wait import until
 
 NEW_KEY = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
 
@@ -93,6 +98,18 @@ async def aiohttp_with_system_cas(port):
     await download(f"https://127.0.0.1:{port}", 100, {}, "", "")
 
 
+async def scrape_with_system_cas(port):
+    await scrape(f"https://127.0.0.1:{port}", ())
+
+
+async def discovery_with_system_cas(port):
+    client = DiscoveryClient(ServiceDiscovery(server=f"https://127.0.0.1:{port}"), Logger(), lambda: None)
+    running = asyncio.create_task(client.run(None, None))
+    await until(lambda: client.last_error, "the end of the first attempt", 60)
+    running.cancel()
+    await running
+
+
 async def command_line_with_system_cas(port):
     def send():
         with http_client.request(f"https://127.0.0.1:{port}", "GET", "/", None, {}, timeout_s=60):
@@ -106,15 +123,22 @@ async def qdrant_with_system_cas(port):
 
 
 WITH_FILE = [upstream, redis, etcd, command_line, key_set, sdk]
-WITH_SYSTEM_CAS = [aiohttp_with_system_cas, command_line_with_system_cas, qdrant_with_system_cas]
+WITH_SYSTEM_CAS = [
+    aiohttp_with_system_cas,
+    scrape_with_system_cas,
+    discovery_with_system_cas,
+    command_line_with_system_cas,
+    qdrant_with_system_cas,
+]
 
 
 @pytest.fixture(params=WITH_FILE + WITH_SYSTEM_CAS)
 def client(request, monkeypatch):
     if request.param in WITH_SYSTEM_CAS:
         monkeypatch.setenv("SSL_CERT_FILE", "ca.crt")
-        monkeypatch.setattr(outbound_http, "_system_context", outbound_http._system_context.__wrapped__)
-    return request.param
+    system_context.cache_clear()
+    yield request.param
+    system_context.cache_clear()
 
 
 def test_plain_ca_is_accepted(client):
