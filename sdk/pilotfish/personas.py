@@ -5,12 +5,13 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, 
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, field
 from functools import partial
+from types import EllipsisType
 from typing import Any, Final, Literal
 
 from pilotfish.context import Context
 from pilotfish.conversations import Conversation, ConversationChange, Message
 from pilotfish.documents import Documents, Level, level_options, persist, poll
-from pilotfish.errors import Conflict, NotFound
+from pilotfish.errors import Conflict, InvalidRequest, NotFound
 from pilotfish.parts import length_of
 from pilotfish.replies import IDLE_TIMEOUT_S, STREAMING, ReplyWriter, TokenMerger
 from pilotfish.transport import json_body, segment
@@ -73,6 +74,13 @@ def _floats(embedding: Iterable[float] | None) -> list[float] | None:
 def _whose(user: str | None, all_users: bool) -> dict[str, str]:
     """The query of a listing. The agent refuses one that names nobody, such as with an ID that the application failed to find."""
     return {"user": user or "", "all_users": "true" if all_users else "false"}
+
+
+def _character_owner(user: str | EllipsisType | None) -> str | None:
+    """None for the shared character. A missing ID must not publish a private character, or replace or delete the shared one."""
+    if user is None:
+        raise InvalidRequest("user: found None, expected a user's ID; leave the argument out for the shared character", "bad_request")
+    return None if user is ... else user
 
 
 class Persona:
@@ -165,7 +173,7 @@ class Persona:
         *,
         card: bytes = b"",
         prompt: str = "",
-        user: str | None = None,
+        user: str | EllipsisType = ...,
         model: str = "",
         remember: Literal["story", "all", "chat"] = "story",
         make_room: bool = False,
@@ -175,15 +183,15 @@ class Persona:
         With `user`, it is that user's own character, which nobody else sees. The other options are those of `completions.personas`.
         """
         body = _given(card=base64.b64encode(card).decode(), prompt=prompt, model=model, remember=remember, make_room=make_room)
-        await self._character("PUT", user, body)
+        await self._character("PUT", _character_owner(user), body)
 
     async def character(self, *, user: str | None = None) -> dict[str, Any] | None:
         """What `set_character` has stored, with the texts of its card."""
         return await self._character("GET", user)
 
-    async def delete_character(self, *, user: str | None = None) -> None:
+    async def delete_character(self, *, user: str | EllipsisType = ...) -> None:
         """Its chats and memories stay."""
-        await self._character("DELETE", user)
+        await self._character("DELETE", _character_owner(user))
 
     async def _character(self, method: str, user: str | None, body: object = None) -> dict[str, Any] | None:
         """The route takes no consistency level or session."""

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from types import EllipsisType
 from typing import Any, Literal, Self
 
 from pilotfish import documents as async_documents
@@ -283,7 +284,7 @@ class Persona:
         *,
         card: bytes = b"",
         prompt: str = "",
-        user: str | None = None,
+        user: str | EllipsisType = ...,
         model: str = "",
         remember: Literal["story", "all", "chat"] = "story",
         make_room: bool = False,
@@ -300,7 +301,7 @@ class Persona:
         """What `set_character` has stored, with the texts of its card."""
         return self._portal.run(self.asynchronous.character(user=user))
 
-    def delete_character(self, *, user: str | None = None) -> None:
+    def delete_character(self, *, user: str | EllipsisType = ...) -> None:
         """Its chats and memories stay."""
         self._portal.run(self.asynchronous.delete_character(user=user))
 

@@ -40,11 +40,10 @@ def run(args: argparse.Namespace) -> int:
 
 
 def _use(persona: Persona, args: argparse.Namespace) -> int:
+    owner = ... if args.user is None else args.user
     if args.command == "set":
         card = b"" if args.card is None else args.card.read_bytes()
-        persona.set_character(
-            card=card, prompt=args.prompt, user=args.user, model=args.model, remember=args.remember, make_room=args.make_room
-        )
+        persona.set_character(card=card, prompt=args.prompt, user=owner, model=args.model, remember=args.remember, make_room=args.make_room)
         return 0
     character = persona.character(user=args.user)
     if character is None:
@@ -52,5 +51,5 @@ def _use(persona: Persona, args: argparse.Namespace) -> int:
     if args.command == "get":
         print(json.dumps(character))
     else:
-        persona.delete_character(user=args.user)
+        persona.delete_character(user=owner)
     return 0

@@ -332,11 +332,11 @@ class Scenario:
 
     async def set_character(self, chat, user):
         character = self.characters[chat.persona, user] = Character(self.new_text(), self.random.choice(["story", "all"]))
-        await self.backend(chat).set_character(prompt=character.prompt, remember=character.remember, user=user)
+        await self.backend(chat).set_character(prompt=character.prompt, remember=character.remember, user=user or ...)
         await self.check_character(chat.persona, user)
 
     async def remove_character(self, chat, user):
-        await self.backend(chat).delete_character(user=user)
+        await self.backend(chat).delete_character(user=user or ...)
         del self.characters[chat.persona, user]
         await self.check_character(chat.persona, user)
 

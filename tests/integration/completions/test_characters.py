@@ -110,6 +110,18 @@ def test_a_bad_character_is_refused(sidecar, arguments):
     assert sidecar.persona("bad").character() is None
 
 
+def test_a_missing_user_neither_replaces_nor_deletes_the_shared_character(sidecar):
+    pet = sidecar.persona("pet")
+    pet.set_character(prompt="Shared")
+    with pytest.raises(InvalidRequest, match="user: found None"):
+        pet.set_character(prompt="Private", user=None)
+    with pytest.raises(InvalidRequest, match="user: found None"):
+        pet.delete_character(user=None)
+    assert pet.character()["prompt"] == "Shared"
+    pet.delete_character()
+    assert pet.character() is None
+
+
 @pytest.mark.parametrize("name", ["山田\u3000花子", "Witch 🧙\u200d♀️", "x" * 200], ids=["wide_space", "joined_emoji", "longest"])
 def test_a_name_that_is_accepted_is_served(agent, sidecar, model, name):
     ann = user_of_any_character(agent, sidecar)
