@@ -1,6 +1,7 @@
 """An AI persona's replicated state: `sidecar.persona(name)`."""
 
 import base64
+import math
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, field
@@ -177,13 +178,16 @@ class Persona:
         model: str = "",
         remember: Literal["story", "all", "chat"] = "story",
         make_room: bool = False,
+        started_at: float | None = None,
     ) -> None:
         """Serve this persona as a model, from the contents of a character card's file, a prompt, or both.
 
-        With `user`, it is that user's own character, which nobody else sees. The other options are those of `completions.personas`.
+        With `user`, it is that user's own character, which nobody else sees. Raises Conflict if they were erased after the Unix time
+        `started_at`, which agents before 0.9 refuse. The other options are those of `completions.personas`.
         """
         body = _given(card=base64.b64encode(card).decode(), prompt=prompt, model=model, remember=remember, make_room=make_room)
-        await self._character("PUT", _character_owner(user), body)
+        query = {"started_ms": str(math.ceil(started_at * 1000))} if started_at else {}
+        await self._character("PUT", _character_owner(user), body, **query)
 
     async def character(self, *, user: str | None = None) -> dict[str, Any] | None:
         """What `set_character` has stored, with the texts of its card."""
@@ -193,9 +197,9 @@ class Persona:
         """Its chats and memories stay."""
         await self._character("DELETE", _character_owner(user))
 
-    async def _character(self, method: str, user: str | None, body: object = None) -> dict[str, Any] | None:
+    async def _character(self, method: str, user: str | None, body: object = None, **query: str) -> dict[str, Any] | None:
         """The route takes no consistency level or session."""
-        response = await self._documents.request(method, self._path("character"), _given(user=user), body)
+        response = await self._documents.request(method, self._path("character"), _given(user=user, **query), body)
         character: dict[str, Any] | None = response["character"]
         return character
 

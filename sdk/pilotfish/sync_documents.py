@@ -288,13 +288,17 @@ class Persona:
         model: str = "",
         remember: Literal["story", "all", "chat"] = "story",
         make_room: bool = False,
+        started_at: float | None = None,
     ) -> None:
         """Serve this persona as a model, from the contents of a character card's file, a prompt, or both.
 
-        With `user`, it is that user's own character, which nobody else sees. The other options are those of `completions.personas`.
+        With `user`, it is that user's own character, which nobody else sees. Raises Conflict if they were erased after the Unix time
+        `started_at`, which agents before 0.9 refuse. The other options are those of `completions.personas`.
         """
         self._portal.run(
-            self.asynchronous.set_character(card=card, prompt=prompt, user=user, model=model, remember=remember, make_room=make_room)
+            self.asynchronous.set_character(
+                card=card, prompt=prompt, user=user, model=model, remember=remember, make_room=make_room, started_at=started_at
+            )
         )
 
     def character(self, *, user: str | None = None) -> dict[str, Any] | None:

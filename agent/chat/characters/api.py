@@ -17,6 +17,7 @@ from agent.chat.characters.model import (
 )
 from agent.chat.personas.request_names import persona_name
 from agent.chat.turns.calls import PersonaCalls, RouteCaller
+from agent.documents.interface.routes import STARTED
 from agent.documents.keys import check_name
 from agent.runtime.api.call import Call
 from agent.runtime.api.declaration import Endpoint, Parameter
@@ -62,7 +63,9 @@ async def _put(routes: RouteCaller, call: Call, new: NewCharacter) -> FoundChara
     user = _user_of(call)
     card = await asyncio.to_thread(_read_card, new.card) if new.card else None
     character = StoredCharacter(card, new.prompt, new.model, new.remember, new.make_room, persona_of(calls.persona, user))
-    await calls.call("documents.put", character, name=document_of(calls.persona, user))
+    started_ms = call.plan.number(STARTED.name, 0)
+    fence = {STARTED.name: str(started_ms)} if user and started_ms else {}
+    await calls.call("documents.put", character, name=document_of(calls.persona, user), **fence)
     return FoundCharacter(character)
 
 
@@ -82,7 +85,7 @@ API: Final = typed_api(
         "personas/{name}/character",
         _put,
         summary="Create or replace the character that the completions endpoint serves under this name",
-        query=_USER,
+        query=(*_USER, STARTED),
         body=NewCharacter,
         response=FoundCharacter,
         access=rules.write_persona,

@@ -5,7 +5,7 @@ chooses. There the handler uses `Requests` to read or write at the request's con
 A `Watcher` lets the client's own agent serve a route's long polls.
 """
 
-from agent.documents.api.endpoints import AFTER, API, CONSISTENCY, ID, LIMIT, PREFIX, WAIT, DocumentEndpoint
+from agent.documents.api.endpoints import AFTER, API, CONSISTENCY, ID, LIMIT, PREFIX, STARTED, WAIT, DocumentEndpoint
 from agent.documents.api.extension import Extension
 from agent.documents.api.requests import Layout, Requests, Response, envelope, path_name, wait_time, write_of
 from agent.documents.api.responses import DocumentWritten, Page, Served

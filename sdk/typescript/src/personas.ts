@@ -394,13 +394,17 @@ export class Persona {
 
   /**
    * Serve this persona as a model, from the contents of a character card's file, a prompt, or both.
-   * With `user`, it is that user's own character, which nobody else sees. The other options are those of `completions.personas`.
+   * With `user`, it is that user's own character, which nobody else sees. Throws Conflict if they were erased after the Unix time
+   * `started_at`, which agents before 0.9 refuse. The other options are those of `completions.personas`.
    */
-  async setCharacter(options: Options<Omit<Schemas["NewCharacter"], "card"> & { card?: Uint8Array; user?: string }>): Promise<void> {
+  async setCharacter(
+    options: Options<Omit<Schemas["NewCharacter"], "card"> & { card?: Uint8Array; user?: string; started_at?: number }>,
+  ): Promise<void> {
     checkOwner(options);
-    const [call, { card, user, ...fields }] = splitOptions(options);
+    const [call, { card, user, started_at, ...fields }] = splitOptions(options);
     const encoded = card && btoa(Array.from(card, (byte) => String.fromCharCode(byte)).join(""));
-    await this.#character("PUT", user, { ...call, json: { ...fields, card: encoded } });
+    const started_ms = started_at && Math.ceil(started_at * 1000);
+    await this.#character("PUT", user, { ...call, query: { started_ms }, json: { ...fields, card: encoded } });
   }
 
   /** What `setCharacter` has stored, with the texts of its card. */
@@ -417,7 +421,7 @@ export class Persona {
 
   /** The route takes no consistency level or session. */
   async #character(method: Call["method"], user: string | undefined, call: Omit<Call, "method" | "path">) {
-    const request = { ...call, method, path: `${this.#path}/character`, query: { user } };
+    const request = { ...call, method, path: `${this.#path}/character`, query: { ...call.query, user } };
     return (await this.#session.transport.json<Schemas["FoundCharacter"]>(request)).character;
   }
 

@@ -2,12 +2,13 @@
 
 import json
 import secrets
+import time
 
 import httpx
 import openai
 import pytest
 
-from pilotfish import InvalidRequest, Sidecar
+from pilotfish import Conflict, InvalidRequest, Sidecar
 from tests.harness.agent import AgentProcess
 from tests.harness.command import pilotfish
 from tests.harness.completions import ScriptedModel
@@ -75,6 +76,20 @@ def test_a_users_own_character_is_private_exported_and_erased(agent, sidecar, mo
     assert "You are Ann's dog." in str(sidecar.documents.export(ann.name))
     sidecar.documents.erase(ann.name)
     assert sidecar.persona("rex").character(user=ann.name) is None
+
+
+def test_a_late_character_does_not_bring_an_erased_user_back(sidecar):
+    rex = sidecar.persona("rex")
+    started_at = time.time() - 1
+    rex.set_character(prompt="In time", user="eve", started_at=started_at)
+    assert sidecar.documents.erase("eve").complete
+    with pytest.raises(Conflict) as refusal:
+        rex.set_character(prompt="Late", user="eve", started_at=started_at)
+    assert refusal.value.code == "user_erased"
+    assert rex.character(user="eve") is None
+    assert sidecar.documents.erasure("eve").complete
+    rex.set_character(prompt="Returned", user="eve", started_at=time.time())
+    assert rex.character(user="eve")["prompt"] == "Returned"
 
 
 def test_a_user_whose_id_is_the_name_of_anothers_character_neither_exports_nor_erases_its_chats(agent, sidecar, model):

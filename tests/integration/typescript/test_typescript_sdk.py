@@ -108,6 +108,19 @@ def test_a_null_lifetime_is_refused(application, agent):
     node(application, *script(code), PILOTFISH_API=agent.addresses["api"][0])
 
 
+def test_a_late_character_is_refused(application, agent):
+    code = """
+        const sidecar = new Sidecar({ timeout_s: 60 }), pet = sidecar.persona("pet");
+        const character = { prompt: "Private", user: "eve", started_at: Date.now() / 1000 - 1 };
+        await pet.setCharacter(character);
+        await sidecar.documents.erase("eve");
+        await assert.rejects(pet.setCharacter(character), { code: "user_erased" });
+        assert.equal(await pet.character({ user: "eve" }), null);
+        await sidecar.close();
+    """
+    node(application, *script(code), PILOTFISH_API=agent.addresses["api"][0])
+
+
 def test_scans_and_queries_yield_a_changed_document_once(application):
     code = """
         const { UserClient } = await import("pilotfish-sdk/browser");
