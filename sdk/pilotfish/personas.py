@@ -480,9 +480,13 @@ class Persona:
             earlier, more = page + earlier, len(page) == HISTORY_PAGE
         return earlier
 
-    def conversations(self, *, user: str | None = None, prefix: str = "", all_users: bool = False) -> AsyncIterator[Conversation]:
+    def conversations(
+        self, *, user: str | EllipsisType | None = ..., prefix: str = "", all_users: bool = False
+    ) -> AsyncIterator[Conversation]:
         """In the order of their IDs: those with a message or metadata of `user`, those with a `prefix`, or those of `all_users`."""
-        query = {**_whose(user, all_users), "prefix": prefix, **level_options(self._consistency)}
+        if prefix and user in (None, "") and not all_users:  # the agent would list every user's conversations with that prefix
+            raise InvalidRequest(f"user: found {user!r}, expected a user's ID; leave the argument out to select by prefix", "bad_request")
+        query = {**_whose(None if user is ... else user, all_users), "prefix": prefix, **level_options(self._consistency)}
         return list_conversations(self._documents, self._path("conversations"), query)
 
     async def set_conversation_metadata(self, conversation: str, metadata: Mapping[str, Any], *, user: str | None = None) -> None:

@@ -536,7 +536,7 @@ class Persona:
         """The whole conversation, each time it changes. Messages from other regions may be inserted before the end."""
         return self._portal.iterate(self.asynchronous.watch_history(conversation, tokens=tokens))
 
-    def conversations(self, *, user: str | None = None, prefix: str = "", all_users: bool = False) -> Iterator[Conversation]:
+    def conversations(self, *, user: str | EllipsisType | None = ..., prefix: str = "", all_users: bool = False) -> Iterator[Conversation]:
         """In the order of their IDs: those with a message or metadata of `user`, those with a `prefix`, or those of `all_users`."""
         return self._portal.iterate_stored(self.asynchronous.conversations(user=user, prefix=prefix, all_users=all_users))
 

@@ -391,6 +391,9 @@ def test_conversations_are_listed_by_persona_and_user(store, sidecar):
     ]
     assert listed == [("1", {}, 1, "from lu"), ("2", {}, 2, "from lu"), ("3", {"title": "Empty"}, 0, None)]
     assert ids(lena.conversations(user="max")) == ids(lena.conversations(prefix="2")) == ["2"]
+    for missing in (None, ""):
+        with pytest.raises(InvalidRequest, match="expected a user's ID"):
+            ids(lena.conversations(user=missing, prefix="2"))
     assert [(one.persona, one.id) for one in sidecar.conversations("lu")] == [("lena", "1"), ("lena", "2"), ("lena", "3"), ("otto", "1")]
     first = store.call("GET", "conversations?user=lu&limit=3")[1]
     last = store.call("GET", f"conversations?user=lu&limit=3&after={first['cursor']}")[1]

@@ -327,9 +327,13 @@ export class Persona {
   }
 
   /** In the order of their IDs: those with a message or metadata of `user`, those with a `prefix`, or those of `allUsers`. */
-  conversations(selection: Options<{ user?: string; prefix?: string; allUsers?: boolean }> = {}): AsyncGenerator<Conversation, void> {
+  async *conversations(selection: Options<{ user?: string; prefix?: string; allUsers?: boolean }> = {}): AsyncGenerator<Conversation, void> {
     const { user, prefix, allUsers, ...options } = selection;
-    return listConversations(this.#session, `${this.#path}/conversations`, { ...this.#level, user, prefix, all_users: allUsers }, options);
+    if (prefix && "user" in selection && !user && !allUsers) {
+      // The agent would list every user's conversations with that prefix.
+      throw new InvalidRequest("user: expected a user's ID; leave the option out to select by prefix", "bad_request");
+    }
+    yield* listConversations(this.#session, `${this.#path}/conversations`, { ...this.#level, user, prefix, all_users: allUsers }, options);
   }
 
   /** Replace it, creating the conversation if needed. Erasing `user` removes it. */

@@ -91,6 +91,7 @@ def test_a_missing_user_is_refused(application, agent):
             await assert.rejects(pet.deleteCharacter({ user }), sdk.InvalidRequest);
             await assert.rejects(pet.relationships({ user }), sdk.InvalidRequest);
             await assert.rejects(pet.conversations({ user }).next(), sdk.InvalidRequest);
+            await assert.rejects(pet.conversations({ user, prefix: "inn" }).next(), sdk.InvalidRequest);
         }
         assert.equal((await pet.character()).prompt, "Shared");
         await pet.deleteCharacter();
