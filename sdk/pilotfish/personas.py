@@ -1,16 +1,18 @@
 """An AI persona's replicated state: `sidecar.persona(name)`."""
 
 import base64
+import math
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, field
 from functools import partial
+from types import EllipsisType
 from typing import Any, Final, Literal
 
 from pilotfish.context import Context
 from pilotfish.conversations import Conversation, ConversationChange, Message
 from pilotfish.documents import Documents, Level, level_options, persist, poll
-from pilotfish.errors import Conflict, NotFound
+from pilotfish.errors import Conflict, InvalidRequest, NotFound
 from pilotfish.parts import length_of
 from pilotfish.replies import IDLE_TIMEOUT_S, STREAMING, ReplyWriter, TokenMerger
 from pilotfish.transport import json_body, segment
@@ -73,6 +75,13 @@ def _floats(embedding: Iterable[float] | None) -> list[float] | None:
 def _whose(user: str | None, all_users: bool) -> dict[str, str]:
     """The query of a listing. The agent refuses one that names nobody, such as with an ID that the application failed to find."""
     return {"user": user or "", "all_users": "true" if all_users else "false"}
+
+
+def _character_owner(user: str | EllipsisType | None) -> str | None:
+    """None for the shared character. A missing ID must not publish a private character, or replace or delete the shared one."""
+    if user is None:
+        raise InvalidRequest("user: found None, expected a user's ID; leave the argument out for the shared character", "bad_request")
+    return None if user is ... else user
 
 
 class Persona:
@@ -165,29 +174,32 @@ class Persona:
         *,
         card: bytes = b"",
         prompt: str = "",
-        user: str | None = None,
+        user: str | EllipsisType = ...,
         model: str = "",
         remember: Literal["story", "all", "chat"] = "story",
         make_room: bool = False,
+        started_at: float | None = None,
     ) -> None:
         """Serve this persona as a model, from the contents of a character card's file, a prompt, or both.
 
-        With `user`, it is that user's own character, which nobody else sees. The other options are those of `completions.personas`.
+        With `user`, it is that user's own character, which nobody else sees. Raises Conflict if they were erased after the Unix time
+        `started_at`, which agents before 0.9 refuse. The other options are those of `completions.personas`.
         """
         body = _given(card=base64.b64encode(card).decode(), prompt=prompt, model=model, remember=remember, make_room=make_room)
-        await self._character("PUT", user, body)
+        query = {"started_ms": str(math.ceil(started_at * 1000))} if started_at else {}
+        await self._character("PUT", _character_owner(user), body, **query)
 
     async def character(self, *, user: str | None = None) -> dict[str, Any] | None:
         """What `set_character` has stored, with the texts of its card."""
         return await self._character("GET", user)
 
-    async def delete_character(self, *, user: str | None = None) -> None:
+    async def delete_character(self, *, user: str | EllipsisType = ...) -> None:
         """Its chats and memories stay."""
-        await self._character("DELETE", user)
+        await self._character("DELETE", _character_owner(user))
 
-    async def _character(self, method: str, user: str | None, body: object = None) -> dict[str, Any] | None:
+    async def _character(self, method: str, user: str | None, body: object = None, **query: str) -> dict[str, Any] | None:
         """The route takes no consistency level or session."""
-        response = await self._documents.request(method, self._path("character"), _given(user=user), body)
+        response = await self._documents.request(method, self._path("character"), _given(user=user, **query), body)
         character: dict[str, Any] | None = response["character"]
         return character
 
@@ -468,9 +480,13 @@ class Persona:
             earlier, more = page + earlier, len(page) == HISTORY_PAGE
         return earlier
 
-    def conversations(self, *, user: str | None = None, prefix: str = "", all_users: bool = False) -> AsyncIterator[Conversation]:
+    def conversations(
+        self, *, user: str | EllipsisType | None = ..., prefix: str = "", all_users: bool = False
+    ) -> AsyncIterator[Conversation]:
         """In the order of their IDs: those with a message or metadata of `user`, those with a `prefix`, or those of `all_users`."""
-        query = {**_whose(user, all_users), "prefix": prefix, **level_options(self._consistency)}
+        if prefix and user in (None, "") and not all_users:  # the agent would list every user's conversations with that prefix
+            raise InvalidRequest(f"user: found {user!r}, expected a user's ID; leave the argument out to select by prefix", "bad_request")
+        query = {**_whose(None if user is ... else user, all_users), "prefix": prefix, **level_options(self._consistency)}
         return list_conversations(self._documents, self._path("conversations"), query)
 
     async def set_conversation_metadata(self, conversation: str, metadata: Mapping[str, Any], *, user: str | None = None) -> None:

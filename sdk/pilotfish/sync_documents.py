@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from types import EllipsisType
 from typing import Any, Literal, Self
 
 from pilotfish import documents as async_documents
@@ -283,24 +284,28 @@ class Persona:
         *,
         card: bytes = b"",
         prompt: str = "",
-        user: str | None = None,
+        user: str | EllipsisType = ...,
         model: str = "",
         remember: Literal["story", "all", "chat"] = "story",
         make_room: bool = False,
+        started_at: float | None = None,
     ) -> None:
         """Serve this persona as a model, from the contents of a character card's file, a prompt, or both.
 
-        With `user`, it is that user's own character, which nobody else sees. The other options are those of `completions.personas`.
+        With `user`, it is that user's own character, which nobody else sees. Raises Conflict if they were erased after the Unix time
+        `started_at`, which agents before 0.9 refuse. The other options are those of `completions.personas`.
         """
         self._portal.run(
-            self.asynchronous.set_character(card=card, prompt=prompt, user=user, model=model, remember=remember, make_room=make_room)
+            self.asynchronous.set_character(
+                card=card, prompt=prompt, user=user, model=model, remember=remember, make_room=make_room, started_at=started_at
+            )
         )
 
     def character(self, *, user: str | None = None) -> dict[str, Any] | None:
         """What `set_character` has stored, with the texts of its card."""
         return self._portal.run(self.asynchronous.character(user=user))
 
-    def delete_character(self, *, user: str | None = None) -> None:
+    def delete_character(self, *, user: str | EllipsisType = ...) -> None:
         """Its chats and memories stay."""
         self._portal.run(self.asynchronous.delete_character(user=user))
 
@@ -531,7 +536,7 @@ class Persona:
         """The whole conversation, each time it changes. Messages from other regions may be inserted before the end."""
         return self._portal.iterate(self.asynchronous.watch_history(conversation, tokens=tokens))
 
-    def conversations(self, *, user: str | None = None, prefix: str = "", all_users: bool = False) -> Iterator[Conversation]:
+    def conversations(self, *, user: str | EllipsisType | None = ..., prefix: str = "", all_users: bool = False) -> Iterator[Conversation]:
         """In the order of their IDs: those with a message or metadata of `user`, those with a `prefix`, or those of `all_users`."""
         return self._portal.iterate_stored(self.asynchronous.conversations(user=user, prefix=prefix, all_users=all_users))
 

@@ -91,6 +91,7 @@ def test_a_missing_user_is_refused(application, agent):
             await assert.rejects(pet.deleteCharacter({ user }), sdk.InvalidRequest);
             await assert.rejects(pet.relationships({ user }), sdk.InvalidRequest);
             await assert.rejects(pet.conversations({ user }).next(), sdk.InvalidRequest);
+            await assert.rejects(pet.conversations({ user, prefix: "inn" }).next(), sdk.InvalidRequest);
         }
         assert.equal((await pet.character()).prompt, "Shared");
         await pet.deleteCharacter();
@@ -103,6 +104,19 @@ def test_a_null_lifetime_is_refused(application, agent):
     code = """
         const sidecar = new Sidecar({ timeout_s: 60 });
         await assert.rejects(sidecar.objects.namespace("pets").put("rex", "dog", { ttl_s: null }), /found null/);
+        await sidecar.close();
+    """
+    node(application, *script(code), PILOTFISH_API=agent.addresses["api"][0])
+
+
+def test_a_late_character_is_refused(application, agent):
+    code = """
+        const sidecar = new Sidecar({ timeout_s: 60 }), pet = sidecar.persona("pet");
+        const character = { prompt: "Private", user: "eve", started_at: Date.now() / 1000 - 1 };
+        await pet.setCharacter(character);
+        await sidecar.documents.erase("eve");
+        await assert.rejects(pet.setCharacter(character), { code: "user_erased" });
+        assert.equal(await pet.character({ user: "eve" }), null);
         await sidecar.close();
     """
     node(application, *script(code), PILOTFISH_API=agent.addresses["api"][0])
