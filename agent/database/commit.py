@@ -6,8 +6,9 @@ lock before every writer has prepared. `agent.database.commit_order` relies on t
 
 import asyncio
 import time
-from collections.abc import Awaitable, Iterable
+from collections.abc import Awaitable, Collection, Iterable
 from contextlib import suppress
+from typing import Final
 
 from agent.database.postgres import wire
 from agent.database.postgres.connection import ServerConnection
@@ -15,6 +16,10 @@ from agent.database.sql import two_phase
 from agent.database.sql.errors import CONNECTION_FAILURE, SqlError
 from agent.database.sql.quoting import literal
 from agent.database.sql.shard_map import ShardMap
+
+ROLE_SETTINGS: Final = ("session_authorization", "role")
+_RESET_ROLE: Final = "RESET ROLE; RESET SESSION AUTHORIZATION;"
+_RESET_ROLE_LOCALLY: Final = "SET LOCAL role TO DEFAULT; SET LOCAL SESSION AUTHORIZATION DEFAULT;"
 
 
 async def together[T](work: Iterable[Awaitable[T]]) -> list[T]:
@@ -53,13 +58,18 @@ class Commit:
     """One commit. `servers` are in the order in which they joined.
 
     They finish in reverse, so that a client waiting for the transaction's first lock rarely finds another part still prepared.
-    With `resets_role`, the session may have changed its role.
+    With `resets_role`, the session may have changed its role. On `role_changers`, code may have done so.
     """
 
-    def __init__(self, servers: list[ServerConnection], shard_map: ShardMap, resets_role: bool) -> None:
+    def __init__(
+        self, servers: list[ServerConnection], shard_map: ShardMap, resets_role: bool, role_changers: Collection[ServerConnection] = ()
+    ) -> None:
         self.warnings: list[str] = []
         self.finished: list[tuple[str, str]] = []
         """The shards and the id of a two-phase commit that is complete on all of them."""
+        self.roles: dict[tuple[ServerConnection, str], bytes | None] = {}
+        """The session's `ROLE_SETTINGS` on those of the `role_changers` where the commit has reset them."""
+        self._role_changers = role_changers
         self._servers = servers[::-1]
         self._map = shard_map
         self._resets_role = resets_role
@@ -125,14 +135,19 @@ class Commit:
         if server.status == wire.IDLE or not server.synced:
             await server.query(b"BEGIN")  # turns an implicit transaction into a block
         sql = f"{self._receipt_sql} SELECT pilotfish.take_notifications();"
+        reads_role = server in self._role_changers
         if self._resets_role:  # only the role that prepared a transaction can finish it
-            sql += "SET CONSTRAINTS ALL IMMEDIATE; RESET ROLE; RESET SESSION AUTHORIZATION;"
+            sql += "SET CONSTRAINTS ALL IMMEDIATE;" + (_RESET_ROLE_LOCALLY if reads_role else _RESET_ROLE)
             server.settings = None
         name = literal(two_phase.prepared_name(self._map.id, decider, self._decision, server.shard))
         notifications = await server.query(f"{sql} PREPARE TRANSACTION {name}".encode())
         self._prepared.append((server, name.encode()))
         if notifications:
             self._notifications.append(notifications)
+        if self._resets_role and reads_role:
+            for setting in ROLE_SETTINGS:
+                self.roles[server, setting] = await server.query(f"SHOW {setting}".encode())
+            await server.query(_RESET_ROLE.encode())
 
     async def _complete(self, decider: ServerConnection, others: list[ServerConnection]) -> None:
         """Commit the prepared parts, then send the notifications that they queued."""

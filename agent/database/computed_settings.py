@@ -5,6 +5,7 @@ reads, and that the statement mentions.
 """
 
 import re
+from collections.abc import Iterable
 from typing import Final
 
 import msgspec
@@ -32,21 +33,25 @@ def is_needed(plan: StatementPlan) -> bool:
 async def remember(transaction: Transaction, plan: StatementPlan, arguments: Arguments, server: ServerConnection) -> None:
     """Record the values with which the statement starts."""
     if is_needed(plan):
-        transaction.earlier_settings[server] = await _values(transaction, plan, arguments, server)
+        transaction.earlier_settings[server] = await read_values(transaction, plan, arguments, server)
 
 
 async def changed(transaction: Transaction, plan: StatementPlan, arguments: Arguments, server: ServerConnection) -> list[str]:
     """The names to follow, in the order in which to set them. Without earlier values, these are all custom settings."""
-    values = await _values(transaction, plan, arguments, server)
+    values = await read_values(transaction, plan, arguments, server)
     earlier = transaction.earlier_settings.pop(server, None)
     if earlier is None:
         return [name for name in values if "." in name]
     names = {name for name, _ in values.items() ^ earlier.items()}
     names.update(name for name in transaction.local_settings() if "." in name)  # the same value may now last for the session
+    return in_order(names)
+
+
+def in_order(names: Iterable[str]) -> list[str]:
     return sorted(names, key=lambda name: (_ORDER.get(name, 0), name))
 
 
-async def _values(transaction: Transaction, plan: StatementPlan, arguments: Arguments, server: ServerConnection) -> dict[str, str]:
+async def read_values(transaction: Transaction, plan: StatementPlan, arguments: Arguments, server: ServerConnection) -> dict[str, str]:
     planned = {source.constant.decode() for source in plan.settings if source.constant}
     text = b" ".join(value[:_ARGUMENT_BYTES_MAX] for value in arguments.values if value).decode(errors="replace")
     names = possible_names(text, planned) | transaction.plans.table.map.schema.read_settings | transaction.setting_names()

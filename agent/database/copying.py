@@ -27,6 +27,7 @@ async def copy_in(transaction: Transaction, plan: StatementPlan, sql: bytes) -> 
     if plan.all_buckets:
         servers = [target] if isinstance(target, ServerConnection) else await transaction.join_all(target)
         statements, head, following = await _plan_sharded_copy(transaction, plan, sql, servers)
+        await routes.before_spread(transaction, plan, Arguments())
     else:
         assert isinstance(target, ServerConnection)
         await routes.before(transaction, plan, target)

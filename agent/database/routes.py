@@ -2,10 +2,14 @@
 
 import random
 
+import msgspec
+
 from agent.database import computed_settings
+from agent.database.commit import together
 from agent.database.postgres import wire
 from agent.database.postgres.connection import ServerConnection
 from agent.database.sql import reference_tables
+from agent.database.sql.ddl import text_array
 from agent.database.sql.effects import ANY_NAME, COMPUTED_NAMES
 from agent.database.sql.errors import NOT_READY, SqlError, unsupported
 from agent.database.sql.plan import ANY_SHARD, MANY_SHARDS, Arguments, StatementPlan
@@ -132,6 +136,7 @@ async def _replica(transaction: Transaction, plan: StatementPlan, arguments: Arg
 
 async def before(transaction: Transaction, plan: StatementPlan, server: ServerConnection) -> None:
     """Prepare a server, and the transaction, for a statement's side effects."""
+    transaction.settings_before_spread.pop(plan, None)
     if plan.pin:
         transaction.pin(server, plan.pin)
     if plan.cannot_prepare:
@@ -141,6 +146,17 @@ async def before(transaction: Transaction, plan: StatementPlan, server: ServerCo
         await server.execute(reference_tables.START_CAPTURE.encode())
     if plan.runs_generated_sql:
         await server.execute(b"SELECT pilotfish.note_definitions()")
+
+
+async def before_spread(transaction: Transaction, plan: StatementPlan, arguments: Arguments) -> None:
+    """Record the settings with which a statement on several shards starts, since its triggers may change them on any."""
+    if not plan.settings:
+        return
+    server = await transaction.any_server()
+    earlier = await _setting_values(server, await _setting_names(plan, arguments, server))
+    if computed_settings.is_needed(plan):
+        earlier |= await computed_settings.read_values(transaction, plan, arguments, server)
+    transaction.settings_before_spread[plan] = earlier
 
 
 async def after(transaction: Transaction, plan: StatementPlan, arguments: Arguments, server: ServerConnection) -> None:
@@ -160,15 +176,58 @@ async def after(transaction: Transaction, plan: StatementPlan, arguments: Argume
 
 
 async def _follow_settings(transaction: Transaction, plan: StatementPlan, arguments: Arguments, server: ServerConnection) -> None:
-    names = [name for name in await _setting_names(plan, arguments, server) if ANY_NAME not in name]
-    if computed_settings.is_needed(plan):
-        changed = await computed_settings.changed(transaction, plan, arguments, server)
-        names = [name for name in names if name not in changed] + changed
     if not plan.local:
         for used in transaction.servers:
             if used.shard not in transaction.pins.pools:
                 used.settings = None  # the next client must not inherit what the code has set, on any shard where it ran
-    await transaction.follow_settings(server, names, plan.local)
+    earlier = transaction.settings_before_spread.pop(plan, None)
+    if earlier is None:
+        await transaction.follow_settings(server, await _names_to_follow(transaction, plan, arguments, server), plan.local)
+    else:
+        await _follow_spread_settings(transaction, plan, arguments, earlier)
+
+
+async def _follow_spread_settings(transaction: Transaction, plan: StatementPlan, arguments: Arguments, earlier: dict[str, str]) -> None:
+    """Follow each setting from a shard on which its value has changed."""
+
+    async def read(server: ServerConnection) -> dict[str, str]:
+        if computed_settings.is_needed(plan):
+            transaction.earlier_settings[server] = earlier
+        return await _setting_values(server, await _names_to_follow(transaction, plan, arguments, server))
+
+    servers = transaction.servers
+    found = dict(zip(servers, await together(map(read, servers)), strict=True))
+    for name in computed_settings.in_order(set().union(*found.values())):
+        values = {server: own[name] for server, own in found.items() if name in own}
+        changed = {server: value for server, value in values.items() if value != earlier.get(name, "")}
+        source = next(reversed(changed or values))
+        if len(set(changed.values())) > 1 and await _may_decide_row_security(transaction, name, source):
+            raise unsupported(f'the statement gave "{name}" different values on different shards', "Write one shard key at a time.")
+        if not plan.local:
+            for server in values:
+                transaction.setting_changes.add(name, server, changed.get(server, values[source]))
+        await transaction.follow_settings(source, [name], plan.local)
+
+
+async def _may_decide_row_security(transaction: Transaction, name: str, server: ServerConnection) -> bool:
+    if "." in name and name not in transaction.plans.table.map.schema.read_settings:
+        return False
+    return await server.execute(b"SELECT EXISTS (SELECT FROM pg_catalog.pg_policy)") == b"t"
+
+
+async def _setting_values(server: ServerConnection, names: list[str]) -> dict[str, str]:
+    """The values of those settings that the server has."""
+    query = f"""SELECT pg_catalog.json_object_agg(name, value)
+        FROM pg_catalog.unnest({text_array(names)}) name, pg_catalog.current_setting(name, true) value WHERE value IS NOT NULL"""
+    return msgspec.json.decode(await server.execute(query.encode()) or b"{}", type=dict[str, str])
+
+
+async def _names_to_follow(transaction: Transaction, plan: StatementPlan, arguments: Arguments, server: ServerConnection) -> list[str]:
+    names = await _setting_names(plan, arguments, server)
+    if not computed_settings.is_needed(plan):
+        return names
+    changed = await computed_settings.changed(transaction, plan, arguments, server)
+    return [name for name in names if name not in changed] + changed
 
 
 async def _setting_names(plan: StatementPlan, arguments: Arguments, server: ServerConnection) -> list[str]:
@@ -177,7 +236,7 @@ async def _setting_names(plan: StatementPlan, arguments: Arguments, server: Serv
     if COMPUTED_NAMES.encode() in names:
         computed = await server.execute(f"SELECT pg_catalog.current_setting('{COMPUTED_NAMES}', true)".encode()) or b""
         names = [name for name in dict.fromkeys([*names, *computed.split(b",")]) if name != COMPUTED_NAMES.encode()]
-    return [name.decode(errors="replace").lower() for name in names if name]
+    return [name.decode(errors="replace").lower() for name in names if name and ANY_NAME.encode() not in name]
 
 
 async def _repeat_setval(transaction: Transaction, server: ServerConnection, others: list[str]) -> None:

@@ -138,6 +138,8 @@ class Executor:
             if isinstance(spread, JoinedPortal) and spread.server is not None:
                 await routes.before(transaction, plan, spread.server)
                 await computed_settings.remember(transaction, plan, arguments, spread.server)
+            elif isinstance(spread, JoinedPortal):
+                await routes.before_spread(transaction, plan, arguments)
             if not isinstance(spread, OnServer):
                 return spread
             placed = spread

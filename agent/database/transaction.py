@@ -13,7 +13,7 @@ import msgspec
 
 from agent.database.backends import Account, Backends, Lease
 from agent.database.client import ClientConnection
-from agent.database.commit import Commit, together, unable_to_prepare, writers_among
+from agent.database.commit import ROLE_SETTINGS, Commit, together, unable_to_prepare, writers_among
 from agent.database.commit_gate import CommitGate
 from agent.database.commit_order import CommitOrder
 from agent.database.last_values import discard_last_values
@@ -24,6 +24,7 @@ from agent.database.postgres import wire
 from agent.database.postgres.connection import ServerConnection, last_value
 from agent.database.recovery import read_outcome
 from agent.database.session_settings import SessionSettings, assignment
+from agent.database.setting_changes import SettingChanges
 from agent.database.sql import plan as kinds
 from agent.database.sql.calls import Driver, Procedure
 from agent.database.sql.column_origins import ORIGINS_QUERY
@@ -49,6 +50,8 @@ class _Logged(NamedTuple):
     sql: bytes
     pending: Pending
     """As it was before the statement."""
+    setting_changes: int
+    """Their position before the statement."""
 
 
 class ServerFull(SqlError):
@@ -110,11 +113,13 @@ class Transaction:
         self.cleanups: list[Callable[[], Awaitable[None]]] = []
         self.earlier_settings: dict[ServerConnection, dict[str, str]] = {}
         """See `agent.database.computed_settings`."""
+        self.settings_before_spread: dict[StatementPlan, dict[str, str]] = {}
+        """The values with which a statement on several shards has started."""
+        self.setting_changes = SettingChanges()
         self._log_bytes = 0
         self._isolation = b""
         self._timed: set[ServerConnection] = set()
         self._limits_waits = False
-        self._changed_settings: dict[str, ServerConnection] = {}
         self.commit_order = CommitOrder(self.backends.config.deadlock_timeout, self._may_have_committed)
 
     @property
@@ -128,7 +133,7 @@ class Transaction:
     @property
     def is_plain(self) -> bool:
         """Whether the one server can end the transaction without the router."""
-        return len(self._leases) == 1 and self.pending == Pending() and not (self._changed_settings or self.cleanups)
+        return len(self._leases) == 1 and self.pending == Pending() and not (self.setting_changes.servers or self.cleanups)
 
     def take_over(self) -> None:
         """Continue a transaction that the fast path opened."""
@@ -172,8 +177,8 @@ class Transaction:
         if shard not in self._leases:
             lease = await self._acquire(shard, pool=self.pins.pools.get(shard))
             try:
-                for plan, sql, _ in self._log:
-                    await self._apply(lease.server, plan, sql)
+                for entry in self._log:
+                    await self._apply(lease.server, entry.plan, entry.sql)
             except BaseException:
                 lease.discard()
                 raise
@@ -277,7 +282,7 @@ class Transaction:
     async def isolation(self, server: ServerConnection) -> bytes:
         """The transaction's isolation level. The default for the session's settings is cached."""
         settings = self.client.settings
-        usual = not any(b"isolation" in sql.lower() for _, sql, _ in self._log)
+        usual = not any(b"isolation" in entry.sql.lower() for entry in self._log)
         if not self._isolation:
             known = self.account.isolation.get(settings) if usual else None
             self._isolation = known or await server.execute(b"SHOW transaction_isolation") or b""
@@ -296,6 +301,8 @@ class Transaction:
         for server in servers:
             if plan.hidden_last_values is not None:
                 await self.client.last_values.discard_stale(server, plan.hidden_last_values, self.backends.table.map.schema)
+            if plan.settings and not plan.local:
+                await self.setting_changes.mark(server)
             server.has_read |= plan.uses_rows
             if plan.writes:
                 await self._admit_write(server, plan)
@@ -369,19 +376,18 @@ class Transaction:
 
     def setting_names(self) -> set[str]:
         """The settings that the session or this transaction has given a value."""
-        return self.settings.names() | {plan.name for plan, _, _ in self._log if plan.kind == kinds.SET}
+        return self.settings.names() | {plan.name for plan, *_ in self._log if plan.kind == kinds.SET}
 
     def local_settings(self) -> set[str]:
         """Those whose value is known to end with the transaction."""
-        return {plan.name for plan, _, _ in self._log if plan.kind == kinds.SET and plan.local} - self._changed_settings.keys()
+        return {plan.name for plan, *_ in self._log if plan.kind == kinds.SET and plan.local} - self.setting_changes.servers.keys()
 
     async def follow_settings(self, server: ServerConnection, names: list[str], local: bool) -> None:
         """Carry the settings that a function may have changed to the other shards, and later to the session."""
         for name in names:
-            if not local:
-                server.settings = None
-                self._changed_settings[name] = server
             value = await server.execute(f"SELECT pg_catalog.current_setting({literal(name)}, true)".encode())
+            if not local:
+                self.setting_changes.add(name, server, None if value is None else value.decode())
             if value is not None and not name.startswith("transaction"):
                 plan, sql = assignment(name, value.decode(), local=True)
                 await together(self._apply(other, plan, sql) for other in self.servers if other is not server)
@@ -413,13 +419,14 @@ class Transaction:
         if plan.kind not in (kinds.RELEASE, kinds.ROLLBACK_TO):
             if self._log_bytes + len(sql) > _LOG_BYTES_MAX:
                 raise SqlError(LIMIT_EXCEEDED, "the transaction has over 1 MiB of SET and SAVEPOINT statements", "Release savepoints.")
-            self._log.append(_Logged(plan, sql, self.pending))
+            self._log.append(_Logged(plan, sql, self.pending, self.setting_changes.position))
             self._log_bytes += len(sql)
             return
         savepoints = [at for at, entry in enumerate(self._log) if entry.plan.kind == kinds.SAVEPOINT]
         start = max(at for at in savepoints if self._log[at].plan.name == plan.name)
         if plan.kind == kinds.ROLLBACK_TO:
             self.pending = self._log[start].pending
+            self.setting_changes.roll_back(self._log[start].setting_changes)
             del self._log[start + 1 :]
         else:
             self._log[start:] = [entry for entry in self._log[start:] if entry.plan.kind != kinds.SAVEPOINT]
@@ -430,7 +437,7 @@ class Transaction:
         if plan.chain and client.status == wire.IDLE:
             raise SqlError("25P01", f"{plan.tag} AND CHAIN can only be used in transaction blocks")
         opening = []
-        for old, sql, _ in self._log:
+        for old, sql, *_ in self._log:
             sets_transaction_mode = old.local and old.name.startswith("transaction")
             if old.kind == kinds.BEGIN or sets_transaction_mode:
                 opening.append((old, sql))
@@ -453,7 +460,8 @@ class Transaction:
             await action()
         if steps:
             await self._record_schema(steps)
-        commit = Commit(self.servers, shard_map, resets_role=len(self._leases) > 1 and self._changes_role())
+        role_changers = {server for name in ROLE_SETTINGS for server in self.setting_changes.servers.get(name, ())}
+        commit = Commit(self.servers, shard_map, resets_role=len(self._leases) > 1 and self._changes_role(), role_changers=role_changers)
         await commit.run(self._choose_decider(), replayable=not self.writes_rows_elsewhere)
         for warning in commit.warnings:
             self.client.send(wire.notice("WARNING", warning))
@@ -462,7 +470,7 @@ class Transaction:
         if steps:
             with suppress(SqlError):
                 self.backends.adopt(await self._leases[shard_map.home].server.query(b"SELECT document FROM pilotfish.map"))
-        await self._committed()
+        await self._committed(commit.roles)
 
     def _choose_decider(self) -> str:
         """The shard that may be unable to prepare, if there is one."""
@@ -477,7 +485,7 @@ class Transaction:
         return len(written) > 1
 
     def _changes_role(self) -> bool:
-        changes = b" ".join([self.client.settings, *(sql for _, sql, _ in self._log)]).lower()
+        changes = b" ".join([self.client.settings, *(entry.sql for entry in self._log)]).lower()
         return b"role" in changes or b"authorization" in changes
 
     async def _record_schema(self, steps: tuple[Step, ...]) -> None:
@@ -506,7 +514,7 @@ class Transaction:
             for server in self.servers:
                 if server.status != wire.IDLE:
                     raise SqlError("XX000", f'the transaction on shard "{server.shard}" did not commit')
-            await self._committed()
+            await self._committed({})
         elif self._leases:
             self.report(self.servers[0].parameters)
         client.pinned = self.servers[0] if len(self._leases) == 1 and self.pending.plans is None else None
@@ -527,12 +535,19 @@ class Transaction:
         else:
             await self._ended()
 
-    async def _committed(self) -> None:
-        changes = [(plan, sql) for plan, sql, _ in self._log if plan.kind in (kinds.SET, kinds.RESET) and not plan.local]
-        for name, server in self._changed_settings.items():
-            value = await server.query(f"SELECT pg_catalog.current_setting({literal(name)}, true)".encode())
+    async def _committed(self, roles: dict[tuple[ServerConnection, str], bytes | None]) -> None:
+        """Pass the transaction's settings on to the session. `roles` are those that the commit has reset."""
+        changes = [(plan, sql) for plan, sql, *_ in self._log if plan.kind in (kinds.SET, kinds.RESET) and not plan.local]
+        for name, servers in self.setting_changes.servers.items():
+            query = f"SELECT pg_catalog.current_setting({literal(name)}, true)".encode()
+            committed = {}
+            for server in servers:
+                found = roles.get((server, name)) or await server.query(query)
+                if found is not None:
+                    committed[server] = found.decode()
+            value = self.setting_changes.session_value(name, committed)
             if value is not None and not name.startswith("transaction"):
-                changes.append(assignment(name, value.decode(), local=False))
+                changes.append(assignment(name, value, local=False))
         for change in changes:
             self.settings.commit(*change)
         if changes:
@@ -545,8 +560,8 @@ class Transaction:
             with suppress(SqlError):
                 await cleanup()
         for shard, lease in self._leases.items():
-            has_every_change = all(server is lease.server for server in self._changed_settings.values())
-            if lease.pool.dedicated and (self._log or self._changed_settings) and has_every_change and not reset_role:
+            has_every_change = self.setting_changes.are_all_on(lease.server)
+            if lease.pool.dedicated and (self._log or self.setting_changes.servers) and has_every_change and not reset_role:
                 lease.server.settings = self.client.settings  # it has run every SET, and a reset would lose what functions have set
             if self.may_unpin:
                 with suppress(SqlError):

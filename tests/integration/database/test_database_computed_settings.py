@@ -1,5 +1,7 @@
 """A setting reaches every shard, also if its name is computed or it is set by generated SQL."""
 
+from itertools import cycle
+
 import psycopg
 import pytest
 
@@ -25,6 +27,14 @@ SCHEMA = """
     CREATE FUNCTION log_in() RETURNS void LANGUAGE plpgsql AS $$BEGIN SET SESSION AUTHORIZATION computed_guest; END$$;
     CREATE FUNCTION context(name text) RETURNS text STABLE LANGUAGE sql AS $$SELECT current_setting('app.' || name, true)$$;
     CREATE FUNCTION load_context() RETURNS text LANGUAGE sql AS $$SELECT set_config('app.' || 'squ' || 'ad', 'blue', false)$$;
+    CREATE TABLE visits (owner int, name text, value text, is_local bool);
+    GRANT ALL ON visits TO computed_member, computed_guest;
+    CREATE FUNCTION visit() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN
+        IF NEW.name = 'team' THEN PERFORM set_config('app.team', NEW.value, NEW.is_local); END IF;
+        IF NEW.name = 'unread' THEN PERFORM set_config('app.visit', NEW.value, NEW.is_local); END IF;
+        IF NEW.name = 'role' THEN PERFORM set_config('role', NEW.value, NEW.is_local); END IF;
+        RETURN NEW; END$$;
+    CREATE TRIGGER visit BEFORE INSERT OR UPDATE ON visits FOR EACH ROW EXECUTE FUNCTION visit();
     CREATE POLICY squad ON secrets TO computed_guest USING (team = context('squad'));
     CREATE POLICY own ON secrets TO computed_member USING (team = current_setting('app.team'))"""
 VISIBLE = "SELECT team, count(*) FROM secrets GROUP BY team"
@@ -44,13 +54,25 @@ GENERATED = (
     "DO $$BEGIN EXECUTE format('SET app.%I = %L', 'team', 'blue'); END$$",
     "SELECT run('SET app.team = blue')",
 )
+VISIT = "INSERT INTO visits VALUES (%s, %s, %s, %s)"
 
 
 @pytest.fixture(scope="module")
-def router(server, tmp_path_factory):
+def database(server, tmp_path_factory):
     server.query("CREATE ROLE computed_member; CREATE ROLE computed_guest")
-    database = ShardedDatabase(tmp_path_factory.mktemp("database"), {"a": server, "b": server}, tables={"secrets": {"key": "owner"}})
-    with database.init(buckets=4).router() as running:
+    tables = {"secrets": {"key": "owner"}, "visits": {"key": "owner"}}
+    return ShardedDatabase(tmp_path_factory.mktemp("database"), {"a": server, "b": server}, tables=tables).init(buckets=4)
+
+
+@pytest.fixture(scope="module", params=["ab", "ba"])
+def owners(database, request):
+    """A key on each shard, in both orders."""
+    return [next(database.keys_on(shard)) for shard in request.param]
+
+
+@pytest.fixture(scope="module")
+def router(database):
+    with database.router() as running:
         running.query(SCHEMA)
         yield running
 
@@ -157,3 +179,79 @@ def test_kept_connection_gets_a_setting_from_another_shard(router):
 def test_sql_prepare_cannot_change_a_setting(member):
     with pytest.raises(psycopg.errors.FeatureNotSupported, match="change a setting"):
         member.execute("PREPARE choose (text) AS SELECT set_config('app.team', $1, false)")
+
+
+@pytest.mark.parametrize(
+    ("changes", "kept"),
+    [
+        ([("blue", False), ("green", True)], "blue"),
+        ([("blue", False), ("red", True)], "blue"),
+        ([("blue", False), ("red", False)], "red"),
+        ([("blue", True), ("blue", False)], "blue"),
+        ([("blue", True), ("blue", True)], "red"),
+        ([("green", False), ("blue", False), ("white", True)], "blue"),
+    ],
+)
+def test_session_keeps_the_last_change_that_is_not_local(member, owners, changes, kept):
+    with member.transaction():
+        for owner, (team, is_local) in zip(cycle(owners), changes):
+            member.execute(VISIT, (owner, "team", team, is_local))
+            assert member.execute("SELECT current_setting('app.team')").fetchone() == (team,)
+    assert member.execute(VISIBLE).fetchall() == [(kept, 10)]
+
+
+def test_code_that_changes_nothing_keeps_another_shards_change(member, owners):
+    with member.transaction():
+        member.execute(VISIT, (owners[0], "team", "blue", False))
+        member.execute(VISIT, (owners[1], None, None, None))
+        assert member.execute(VISIBLE).fetchall() == [("blue", 10)]
+    assert member.execute(VISIBLE).fetchall() == [("blue", 10)]
+
+
+def test_savepoint_rolls_back_only_the_later_change(member, owners):
+    with member.transaction():
+        member.execute(VISIT, (owners[0], "team", "blue", False))
+        with member.transaction(force_rollback=True):
+            member.execute(VISIT, (owners[1], "team", "red", False))
+    assert member.execute(VISIBLE).fetchall() == [("blue", 10)]
+
+
+@pytest.mark.parametrize(("is_local", "kept"), [(False, "computed_guest"), (True, "computed_member")])
+def test_role_outlasts_a_two_phase_commit(member, owners, is_local, kept):
+    with member.transaction():
+        member.execute(VISIT, (owners[0], "role", "computed_guest", is_local))
+        member.execute(VISIT, (owners[1], None, None, None))
+        member.execute("SELECT count(*) FROM visits")
+    assert member.execute("SELECT current_user").fetchone() == (kept,)
+
+
+def insert_visits(connection, rows):
+    connection.execute(VISIT + ", (%s, %s, %s, %s)", [value for row in rows for value in row])
+
+
+def copy_visits(connection, rows):
+    with connection.cursor().copy("COPY visits FROM STDIN") as copy:
+        for row in rows:
+            copy.write_row(row)
+
+
+def update_visits(connection, rows):
+    connection.execute("DELETE FROM visits")
+    insert_visits(connection, [(owner, f"later {name}", value, is_local) for owner, name, value, is_local in rows])
+    connection.execute("UPDATE visits SET name = substr(name, 7)")
+
+
+@pytest.mark.parametrize("write", [insert_visits, copy_visits, update_visits])
+@pytest.mark.parametrize(("is_local", "kept"), [(False, "blue"), (True, "red")])
+def test_write_on_several_shards_may_change_a_setting_on_any(member, owners, write, is_local, kept):
+    with member.transaction():
+        write(member, [(owners[0], "team", "blue", is_local), (owners[1], None, None, None)])
+        assert member.execute(VISIBLE).fetchall() == [("blue", 10)]
+    assert member.execute(VISIBLE).fetchall() == [(kept, 10)]
+
+
+def test_shards_must_agree_on_a_setting_that_row_security_may_read(member, owners):
+    insert_visits(member, [(owners[0], "unread", "blue", True), (owners[1], "unread", "green", True)])
+    with pytest.raises(psycopg.errors.FeatureNotSupported, match="different values"):
+        insert_visits(member, [(owners[0], "team", "blue", False), (owners[1], "team", "green", False)])
+    assert member.execute(VISIBLE).fetchall() == [("red", 10)]
