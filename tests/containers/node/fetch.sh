@@ -92,6 +92,7 @@ for version in "$CURRENT_PYTHON" "$RELEASED_PYTHON"; do
   micromamba create --yes --quiet --prefix "$STATE/python-$version" --override-channels --channel conda-forge "python=$version" pip
   make_base "$version"
 done
+cp "$CHECKOUT/tests/containers/stand_ins/sitecustomize.py" "base-$RELEASED_PYTHON/usr/local/lib/python$RELEASED_PYTHON"
 fetch_wheels
 rm -r base python-*
 micromamba create --yes --quiet --prefix "$STATE/env" --override-channels --channel conda-forge \
