@@ -21,6 +21,8 @@ from tests.harness.consensus.group import Group
 
 CHECKOUT = Path(os.environ["CURRENT_CHECKOUT"])
 EXPECTED_FAILURES = CHECKOUT / "tests/compat/released_suite/expected_failures.toml"
+RACING = {"test_session_recovers_after_a_failover_that_loses_a_write"}
+"""Not run. It reads before the owner can notice a fast failover; the working tree's test of that name waits for it."""
 
 
 def upgrade_configuration(agent):
@@ -73,6 +75,7 @@ def pytest_configure():
 
 def pytest_collection_modifyitems(items):
     """An expected failure that passes fails the run, so the list stays true."""
+    items[:] = [item for item in items if item.name not in RACING]
     expected = tomllib.loads(EXPECTED_FAILURES.read_text(encoding="utf-8")).get(released_version, {})
     for item in items:
         module = item.path.relative_to(item.config.rootpath / "tests")
