@@ -9,7 +9,7 @@ import pytest
 from tests.harness.agent import ROOT
 from tests.release.stages import stages
 
-TARGETS = ["site", "dist", "test-all", "compare-released", "test-released", "test-wheel", "test-wheel", "test-containers"]
+TARGETS = ["site", "dist", "test-wheel", "test-wheel", "test-all", "compare-released", "test-released", "test-containers"]
 MAKEFILE = f"""
 {" ".join(set(TARGETS))}:
 \t@echo $@ $(COMPILE) $(TESTS) $(ARGS) >> ran
@@ -41,7 +41,7 @@ def test_stages_run_in_order_until_one_fails(root):
     code, ran = run(root)
     assert (code, [words[0] for words in ran]) == (0, TARGETS)
     code, ran = run(root, FAILING="compare-released")
-    assert (code, [words[0] for words in ran]) == (1, TARGETS[:4])
+    assert (code, [words[0] for words in ran]) == (1, TARGETS[:6])
 
 
 def test_the_environment_cannot_narrow_a_stage(root):

@@ -37,8 +37,8 @@ def stages(root: Path, last_release: str) -> dict[str, list[Step]]:
     return {
         "site": [Step("site")],
         "dist": [Step("dist")],
+        "test-wheel": [Step("test-wheel", WHEEL_WHOLE), Step("test-wheel", WHEEL_SLOW, "slow and not nightly")],
         "test-all": [Step("test-all", IN_PROCESS, "slow and not nightly")],
         "test-released": [Step("compare-released"), Step("test-released")],
-        "test-wheel": [Step("test-wheel", WHEEL_WHOLE), Step("test-wheel", WHEEL_SLOW, "slow and not nightly")],
         "test-containers": [Step("test-containers", containers, variables=("COMPILE=dist",))],
     }
