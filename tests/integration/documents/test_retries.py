@@ -1,12 +1,14 @@
 """A write whose response is lost applies once, or ends as unknown, whichever replica its retry reaches."""
 
 import http.server
+import sqlite3
 import threading
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 
 import httpx
 import pytest
 
+from agent.documents.storage.sqlite import FILE_NAME
 from pilotfish import OutcomeUnknown, Sidecar, Update
 from tests.harness.documents.regions import DocumentRegions
 from tests.harness.faults.injection import paused
@@ -110,9 +112,7 @@ def test_retry_at_a_replica_that_got_the_write_without_its_key_is_unknown(tmp_pa
             return httpx.post(url, json=body, headers={"Idempotency-Key": "once", **headers}, timeout=60, trust_env=False)
 
         assert like("eu", {}).status_code == 200
-        coupon = region.client("eu").documents.document("coupons", "clock")
-        coupon.put({}, ttl_s=0.1)
-        wait_until(lambda: not list_coupons(region), "the log to be older than its history", interval_s=0.2)
+        wait_until(lambda: not logs_a_motto(tmp_path / "eu"), "the write to leave the log", 60, interval_s=0.2)
         region.add("eu-2")
         region.start("eu-2")
         region.wait_connected()
@@ -142,8 +142,9 @@ def test_a_sidecar_recognizes_a_retry_that_its_client_does_not_mark(tmp_path):
         assert settled(region, "ann").value == {"likes": 1}
 
 
-def list_coupons(region):
-    return httpx.get(f"http://{region.api('eu')}/v1/documents/coupons", timeout=60, trust_env=False).json()["documents"]
+def logs_a_motto(directory):
+    with closing(sqlite3.connect(f"file:{directory / FILE_NAME}?mode=ro", uri=True)) as database:
+        return bool(database.execute("SELECT 1 FROM partition_changes WHERE collection = 'mottos'").fetchall())
 
 
 def test_replayed_write_has_an_etag_that_overwrites_nothing(region):
